@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import subprocess
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 import pytest
+from attrs import frozen
 
 from tests.nodes import leader_among
 from tests.processes import DEADLINE, Program, until
@@ -50,6 +52,36 @@ def eventually(line: Sequence[str], given: str = "") -> str:
 
     output: str = until(succeeded, f"{line[0]} succeeds", 2 * DEADLINE).stdout
     return output
+
+
+@frozen
+class Etcdctl:
+    """etcdctl, with these nodes as its endpoints."""
+
+    nodes: Sequence[Node]
+    options: Sequence[str] = ()
+
+    def line(self, *words: str) -> list[str]:
+        endpoints = ",".join(f"127.0.0.1:{node.http_port}" for node in self.nodes)
+        timeouts = "--dial-timeout=30s", "--command-timeout=30s"
+        keepalive = "--keepalive-timeout=60s"
+        options = f"--endpoints={endpoints}", *timeouts, keepalive, *self.options
+        return ["etcdctl", *options, *words]
+
+    def run(self, *words: str, given: str = "") -> list[str]:
+        """Return the words that a successful command prints."""
+        return eventually(self.line(*words), given).split()
+
+    def error(self, *words: str) -> str:
+        """Return the error of a command that must fail."""
+        done = attempt(self.line(*words))
+        assert done.returncode, done.stdout
+        return done.stderr
+
+    def put(self, key: str, value: str) -> str:
+        """Set a key, and return the revision."""
+        answer = json.loads(eventually(self.line("put", key, value, "-w", "json")))
+        return str(answer["header"]["revision"])
 
 
 @contextmanager

@@ -9,7 +9,6 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 import pytest
-from attrs import frozen
 from twisted.names import dns
 
 from hraftd.security.directory import add_user
@@ -17,46 +16,15 @@ from tests.nodes import leader_among
 from tests.ports import free_port
 from tests.processes import until
 
-from .programs import attempt, background, eventually, kill_leader, needs
+from .programs import Etcdctl, background, eventually, kill_leader, needs
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
     from pathlib import Path
 
     from tests.nodes import Node, Processes
     from tests.processes import Program
 
 pytestmark = needs("etcdctl", "etcd")
-
-
-@frozen
-class Etcdctl:
-    """etcdctl, with these nodes as its endpoints."""
-
-    nodes: Sequence[Node]
-    options: Sequence[str] = ()
-
-    def line(self, *words: str) -> list[str]:
-        endpoints = ",".join(f"127.0.0.1:{node.http_port}" for node in self.nodes)
-        timeouts = "--dial-timeout=30s", "--command-timeout=30s"
-        keepalive = "--keepalive-timeout=60s"
-        options = f"--endpoints={endpoints}", *timeouts, keepalive, *self.options
-        return ["etcdctl", *options, *words]
-
-    def run(self, *words: str, given: str = "") -> list[str]:
-        """Return the words that a successful command prints."""
-        return eventually(self.line(*words), given).split()
-
-    def error(self, *words: str) -> str:
-        """Return the error of a command that must fail."""
-        done = attempt(self.line(*words))
-        assert done.returncode, done.stdout
-        return done.stderr
-
-    def put(self, key: str, value: str) -> str:
-        """Set a key, and return the revision."""
-        answer = json.loads(eventually(self.line("put", key, value, "-w", "json")))
-        return str(answer["header"]["revision"])
 
 
 def printed(program: Program, word: str) -> list[str]:

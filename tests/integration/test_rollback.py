@@ -13,6 +13,7 @@ from hraftd.client.blocking import Client
 from hraftd.client.transactions import Absent, Set
 from hraftd.etcd.layout import PAUSED
 from tests.etcd_json import call, prefix
+from tests.integration.programs import Etcdctl, background, needs
 from tests.integration.releases import PREVIOUS, transfer_leadership_to
 from tests.integration.secure import run, status_of
 from tests.integration.test_recovery import members_file, recover
@@ -29,7 +30,8 @@ from tests.replicated.test_processes import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Processes
+    from tests.etcd_json import Message
+    from tests.nodes import Node, Processes
 
 pytestmark = pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
 
@@ -212,4 +214,53 @@ def test_previous_release_starts_from_a_recovery_by_this_version(
     for node in nodes:
         node.learns("later", "2")
         assert node.get("kept") == "1"
+        assert "Traceback" not in node.log
+
+
+@needs("etcdctl", "etcd")
+def test_cluster_that_has_only_used_grpc_rolls_back(
+    processes: Processes, released: Path, tmp_path: Path
+) -> None:
+    """The previous release replays all that etcdctl wrote, and then carries on."""
+    nodes = processes.cluster(3)
+    etcdctl = Etcdctl(nodes)
+    first = etcdctl.put("a", "1")
+    assert etcdctl.run("put", "a", "2", "--prev-kv") == ["OK", "a", "1"]
+    txn = 'value("a") = "2"\n\nput b 3 --prev-kv\nput gone 4\n\n\n'
+    assert etcdctl.run("txn", given=txn)[0] == "SUCCESS"
+    assert etcdctl.run("del", "gone", "--prev-kv") == ["1", "gone", "4"]
+    txn = f"\nget a --rev={first}\nput c 5\n\n\n"
+    assert etcdctl.run("txn", given=txn) == ["SUCCESS", "a", "1", "OK"]
+    assert etcdctl.run("get", "a", "--rev", first) == ["a", "1"]
+    kept, revoked = (etcdctl.run("lease", "grant", "600")[1] for _ in range(2))
+    etcdctl.run("put", "leased", "6", "--lease", kept)
+    etcdctl.run("put", "revoked", "7", "--lease", revoked)
+    etcdctl.run("lease", "keep-alive", "--once", kept)
+    etcdctl.run("lease", "revoke", revoked)
+    etcdctl.run("compaction", first)
+    assert etcdctl.run("lock", "released", "echo", "held") == ["held"]
+    with background(tmp_path / "holder", etcdctl.line("lock", "lock", "--ttl=600")):
+        [lock] = until(lambda: etcdctl.run("get", "lock/", "--prefix"), "it is locked")
+
+    def stored(node: Node) -> tuple[list[Message], list[Message]]:
+        """Return the keys and leases, through JSON, which both versions speak."""
+        keys = call(node, "kv/range", {"key": "\0", "range_end": "\0"})
+        return keys["kvs"], call(node, "lease/leases", {})["leases"]
+
+    keys, _ = expected = stored(leader_among(nodes))
+    values = {each["key"]: each.get("value") for each in keys}
+    assert values == {"a": "2", "b": "3", "c": "5", "leased": "6", lock: None}
+
+    for node in nodes:
+        node.kill()
+        node.prefix = sys.executable, str(released)
+    for node in nodes:
+        node.launch()
+    until_caught_up(nodes)
+    for node in nodes:
+        assert stored(node) == expected
+    leader = leader_among(nodes)
+    call(leader, "lease/revoke", {"ID": int(kept, 16)})
+    assert "kvs" not in call(leader, "kv/range", {"key": "leased"})
+    for node in nodes:
         assert "Traceback" not in node.log
