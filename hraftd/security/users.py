@@ -16,6 +16,7 @@ contains it; see :class:`CertificateEntry`.
 from __future__ import annotations
 
 import re
+import ssl
 from base64 import b64decode, b64encode
 from binascii import Error as Base64Error
 from hashlib import sha256
@@ -210,9 +211,12 @@ class CertificateEntry:
             return None
         try:
             _, name, digest, encoded = line.split()
-            return cls(name, digest, b64decode(encoded, validate=True))
-        except ValueError:
+            der = b64decode(encoded, validate=True)
+            # Check it now, so that the file is either used or rejected as a whole.
+            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_verify_locations(cadata=der)
+        except (ValueError, ssl.SSLError):
             raise SecurityError("the certificate is damaged") from None
+        return cls(name, digest, der)
 
     @classmethod
     def for_user(cls, line: str, der: bytes) -> CertificateEntry:

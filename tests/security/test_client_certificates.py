@@ -11,7 +11,9 @@ import pytest
 from twisted.internet.protocol import Protocol
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
+from twisted.logger import capturedLogs, formatEvent
 
+from hraftd.node.secure_setup import wrap_in_tls
 from hraftd.security.certificates import new_certificate
 from hraftd.security.contexts import NODE_NAME, for_clients
 from hraftd.security.credentials import Credentials, NodeSecurity
@@ -261,5 +263,37 @@ def test_damaged_certificate_is_reported(tmp_path: Path, rest: str) -> None:
     text = (tmp_path / "users").read_text()
     line = f"#hraftd-certificate {rest.format(text.split()[-1])}\n"
     (tmp_path / "users").write_text(text + line)
-    with pytest.raises(SecurityError, match=r"certificate .*is damaged"):
+    with pytest.raises(SecurityError, match=r"line 3 .* certificate is damaged"):
         Credentials.of(read_directory(tmp_path), [])
+    with pytest.raises(SecurityError, match=r"line 3 .* certificate is damaged"):
+        listed_certificates(tmp_path)
+
+
+def test_file_with_a_damaged_certificate_changes_nothing(tmp_path: Path) -> None:
+    node = Node(tmp_path, fast_path=True)
+    files = node.issue("app")
+    users = node.directory / "users"
+    text = users.read_text()
+    # The copy is still valid Base64.
+    damaged = text.splitlines()[-1].replace(" MII", " AAAAMII")
+    users.write_text(f"{text.replace('write:app/', 'read')}{damaged}\n")
+    # A new name makes the node renew its own certificate, and so its TLS contexts.
+    (node.directory / "names").write_text("db.example\n")
+    node.reload()
+    assert "certificate is damaged" in node.security.outdated
+    assert node.connect(files, "db.example").status("PUT /key/app/x", None, "1") == 200
+
+
+def test_log_says_why_an_unknown_certificate_is_refused(tmp_path: Path) -> None:
+    node = Node(tmp_path, fast_path=True)
+    context = for_clients((node.directory / "ca.pem").read_bytes())
+    context.load_cert_chain(*node.issue("app"))
+    node.issue("other")
+    remove_user(node.directory, "app")
+    node.reload()
+    layer = wrap_in_tls(node.site, node.security, node.clock).buildProtocol(None)
+    assert layer is not None
+    with capturedLogs() as events:
+        Link(layer, context, "localhost", node.clock)
+    [message] = map(formatEvent, events)
+    assert "the users file" in message
