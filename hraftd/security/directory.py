@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve, field, frozen
 
 from hraftd.security.errors import SecurityError
-from hraftd.security.private_files import replacing
+from hraftd.security.private_files import locked, replacing
 from hraftd.security.users import (
     ADMIN,
     ANYONE,
@@ -196,10 +196,11 @@ def add_user(directory: Path, name: str, rights: Sequence[str]) -> str | None:
     """
     password = None if name == ANYONE else new_password()
     line = user_line(name, password, rights)
-    lines = _lines(directory)
-    if password is None:
-        lines = [each for each in lines if name_in(each) != name]
-    _replace(directory, [*lines, line])
+    with locked(directory):
+        lines = _lines(directory)
+        if password is None:
+            lines = [each for each in lines if name_in(each) != name]
+        _replace(directory, [*lines, line])
     return password
 
 
@@ -219,11 +220,11 @@ def add_certificate(directory: Path, name: str, certificate: Path, key: Path) ->
             f"{name} cannot have a certificate; add another user with: "
             f"hraftd user {directory} NAME RIGHT..."
         )
-    lines, numbers = _lines_of(directory, name)
-    der, key_pem = new_client_certificate(name)
-    pem = ssl.DER_cert_to_PEM_cert(der).encode("ascii")
-    entry = CertificateEntry.for_user(lines[numbers[-1]], der)
-    with ExitStack() as undo:
+    with locked(directory), ExitStack() as undo:
+        lines, numbers = _lines_of(directory, name)
+        der, key_pem = new_client_certificate(name)
+        pem = ssl.DER_cert_to_PEM_cert(der).encode("ascii")
+        entry = CertificateEntry.for_user(lines[numbers[-1]], der)
         for path, mode, content in ((certificate, 0o644, pem), (key, 0o600, key_pem)):
             try:
                 path.touch(mode, exist_ok=False)
@@ -237,10 +238,11 @@ def add_certificate(directory: Path, name: str, certificate: Path, key: Path) ->
 
 def change_rights(directory: Path, name: str, rights: Sequence[str]) -> None:
     """Replace a user's access rights; raises the same errors as :func:`add_user`."""
-    lines, numbers = _lines_of(directory, name)
-    for number in numbers:
-        lines[number] = with_rights(lines[number], rights)
-    _replace(directory, lines)
+    with locked(directory):
+        lines, numbers = _lines_of(directory, name)
+        for number in numbers:
+            lines[number] = with_rights(lines[number], rights)
+        _replace(directory, lines)
 
 
 def remove_user(directory: Path, name: str, *, but_newest: bool = False) -> int:
@@ -253,23 +255,25 @@ def remove_user(directory: Path, name: str, *, but_newest: bool = False) -> int:
         and certificate.
     :return: how many passwords and certificates were removed.
     """
-    lines, numbers = _lines_of(directory, name)
-    certificates = {
-        number: entry
-        for number, line in enumerate(lines)
-        if (entry := CertificateEntry.of(line)) and entry.name == name
-    }
-    if but_newest:
-        password_line = lines[numbers.pop()]
-        valid = _certificates(lines)
-        if kept := [each for each in certificates if certificates[each].der in valid]:
-            der = certificates.pop(kept[-1]).der
-            lines[kept[-1]] = CertificateEntry.for_user(password_line, der).line
-    numbers.extend(certificates)
-    _replace(
-        directory,
-        [line for number, line in enumerate(lines) if number not in numbers],
-    )
+    with locked(directory):
+        lines, numbers = _lines_of(directory, name)
+        certificates = {
+            number: entry
+            for number, line in enumerate(lines)
+            if (entry := CertificateEntry.of(line)) and entry.name == name
+        }
+        if but_newest:
+            password_line = lines[numbers.pop()]
+            valid = _certificates(lines)
+            kept = [each for each in certificates if certificates[each].der in valid]
+            if kept:
+                der = certificates.pop(kept[-1]).der
+                lines[kept[-1]] = CertificateEntry.for_user(password_line, der).line
+        numbers.extend(certificates)
+        _replace(
+            directory,
+            [line for number, line in enumerate(lines) if number not in numbers],
+        )
     return len(numbers)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -34,6 +34,25 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
         # On success the temporary file has already been renamed.
         with suppress(OSError):
             part.unlink(missing_ok=True)
+
+
+@contextmanager
+def locked(directory: Path) -> Iterator[None]:
+    """
+    Wait for an exclusive lock on a directory, and hold it until the block ends.
+
+    The block runs without a lock where directories cannot be locked, as on Windows and
+    some network file systems.
+    """
+    with ExitStack() as cleanup:
+        if sys.platform != "win32":
+            from fcntl import LOCK_EX, flock
+
+            with suppress(OSError):
+                descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+                cleanup.callback(os.close, descriptor)
+                flock(descriptor, LOCK_EX)
+        yield
 
 
 def _sync(descriptor: int) -> None:

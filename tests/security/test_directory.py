@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import ssl
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +18,10 @@ from hraftd.security import certificates
 from hraftd.security.access import for_administrator, for_user
 from hraftd.security.credentials import POLL_SECONDS, Credentials, NodeSecurity
 from hraftd.security.directory import (
+    add_certificate,
     add_user,
+    change_rights,
+    listed_certificates,
     listed_users,
     make_directory,
     read_directory,
@@ -398,3 +402,24 @@ def test_hung_disk_does_not_prevent_the_node_from_stopping(directory: Path) -> N
     node.startService()
     node.stopService()
     assert reactor.getDelayedCalls() == []
+
+
+@pytest.mark.skipif(os.name != "posix", reason="only POSIX can lock a directory")
+def test_concurrent_changes_to_the_users_are_all_kept(tmp_path: Path) -> None:
+    directory = tmp_path / "shared"
+    make_directory(directory)
+    names = [f"user{number}" for number in range(8)]
+
+    def change(name: str) -> None:
+        add_user(directory, name, ["write"])
+        add_user(directory, f"{name}-removed", [])
+        files = tmp_path / f"{name}.crt", tmp_path / f"{name}.key"
+        add_certificate(directory, name, *files)
+        change_rights(directory, name, ["read"])
+        remove_user(directory, f"{name}-removed")
+
+    with ThreadPoolExecutor(len(names)) as pool:
+        list(pool.map(change, names))
+    for entries in (listed_users(directory), listed_certificates(directory)):
+        found = sorted((entry.name, entry.rights) for entry in entries)
+        assert found == [(name, ("read",)) for name in names]
