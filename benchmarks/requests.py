@@ -72,9 +72,11 @@ class Kind(Enum):
     #: Reads a key from the node's own state, which may be stale.
     LOCAL_READ = "local read"
     LINEARIZABLE_READ = "linearizable read"
-    #: A plain and a conditional put in etcd's JSON API, which both systems understand.
+    #: Requests in etcd's JSON API, which both systems understand: a plain put, a
+    #: conditional put, and a linearizable read.
     GATEWAY_PUT = "gateway put"
     GATEWAY_TRANSACTION = "gateway transaction"
+    GATEWAY_READ = "gateway read"
 
 
 def key_name(number: int) -> str:
@@ -154,7 +156,12 @@ class Request:
 
 
 def gateway_request(kind: Kind, value: str) -> Request:
-    """Return a put or a transaction for etcd's JSON API."""
+    """Return a put, a transaction or a read for etcd's JSON API."""
+    if kind is Kind.GATEWAY_READ:
+        item = f'{{"key": "{KEY}"}}'
+        return Request(
+            "POST", "/v3/kv/range", item=item, is_base64=True, expected='"kvs"'
+        )
     put = f'{{"key": "{KEY}", "value": "{b64encode(value.encode()).decode()}"}}'
     if kind is Kind.GATEWAY_PUT:
         return Request("POST", "/v3/kv/put", item=put, is_base64=True)

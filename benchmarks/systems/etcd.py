@@ -131,8 +131,7 @@ class Etcd(System):
             case Kind.WRITE | Kind.PUT:
                 return gateway_request(Kind.GATEWAY_PUT, value)
             case Kind.LINEARIZABLE_READ:
-                item = f'{{"key": "{KEY}"}}'
-                return Request("POST", "/v3/kv/range", "", item, "", True)
+                return gateway_request(Kind.GATEWAY_READ, value)
             case Kind.LOCAL_READ:
                 item = f'{{"key": "{KEY}", "serializable": true}}'
                 return Request("POST", "/v3/kv/range", "", item, "", True)
@@ -146,7 +145,8 @@ class Etcd(System):
         return Request("POST", "/v3/kv/txn", '{"success": [', item, "]}", True)
 
     def run_load(self, port: int, workload: Workload) -> Result:
-        if workload.kind in (Kind.GATEWAY_PUT, Kind.GATEWAY_TRANSACTION):
+        gateway = Kind.GATEWAY_PUT, Kind.GATEWAY_TRANSACTION, Kind.GATEWAY_READ
+        if workload.kind in gateway:
             request = gateway_request(workload.kind, workload.value)
             return run_wrk(port, request, workload)
         if workload.headers:

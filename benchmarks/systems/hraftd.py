@@ -57,6 +57,8 @@ class Features:
     remote_calls: bool = False
     #: Whether clients use etcd's gRPC API, exactly as they do with etcd.
     grpc: bool = False
+    #: Whether the cluster is filled through etcd's API, which has keys of its own.
+    etcd_keys: bool = False
 
 
 @define(eq=False)
@@ -190,7 +192,7 @@ class Hraftd(System):
         return request
 
     def body_of_many(self, value: str) -> Request:
-        if self.features.grpc:
+        if self.features.grpc or self.features.etcd_keys:
             return Etcd().body_of_many(value)
         return self.request(Kind.WRITE, value)
 
@@ -229,7 +231,7 @@ def _request(kind: Kind, value: str) -> Request:
             return Request("GET", path)
         case Kind.LINEARIZABLE_READ:
             return Request("GET", f"{path}?level=linearizable")
-        case Kind.GATEWAY_PUT | Kind.GATEWAY_TRANSACTION:
+        case Kind.GATEWAY_PUT | Kind.GATEWAY_TRANSACTION | Kind.GATEWAY_READ:
             return gateway_request(kind, value)
         case _:
             assert_never(kind)
