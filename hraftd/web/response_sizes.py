@@ -29,8 +29,10 @@ def transaction_size(store: KeyValueStore, command: Transaction) -> int:
 
 def etcd_size(store: KeyValueStore, request: KeyRequest) -> int:
     """Return the size of the values that an etcd request returns, in base64."""
+    # The most common requests need at most one lookup.
+    if isinstance(request, Put) and not request.prev_kv:
+        return 0
     if isinstance(request, Range) and not request.range_end and request.revision <= 0:
-        # The most common request needs only one lookup.
         return len(store.record(name_of(request.key)) or b"") * 4 // 3
     sizes = list(islice(_etcd_sizes(store, request), STEP))
     # Looking at more keys would delay other requests, so assume the worst.
