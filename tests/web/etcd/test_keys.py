@@ -312,7 +312,7 @@ class OutcomeTests(WithNode):
     ) -> None:
         """The outcome stays unknown even if the node cannot confirm its state."""
         requests = self.node.requests
-        self.patch(requests, "write", lambda *_: fail(unknown("no answer")))
+        self.patch(requests, "write_etcd", lambda *_: fail(unknown("no answer")))
         self.patch(
             requests,
             "until_fresh",
