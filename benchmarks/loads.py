@@ -143,18 +143,18 @@ LOADS: dict[str, tuple[Load, ...]] = {
     "gateway": (
         Load("gateway-put", "/v3/kv/put", _DURABLE, kind=Kind.GATEWAY_PUT),
         Load("gateway-txn", "/v3/kv/txn", _DURABLE, kind=Kind.GATEWAY_TRANSACTION),
-        Load(
-            "gateway-get",
-            "/v3/kv/range",
-            _DURABLE,
-            kind=Kind.GATEWAY_READ,
-            features=Features(etcd_keys=True),
-        ),
     ),
     "grpc": (
         _grpc("grpc-put", "Put", Kind.PUT),
         _grpc("grpc-txn", "Txn", Kind.TRANSACTION),
         _grpc("grpc-get", "Range, linearizable", Kind.LINEARIZABLE_READ),
+        Load(
+            "gateway-get",
+            "Range through the JSON API",
+            _DURABLE,
+            kind=Kind.GATEWAY_READ,
+            features=Features(etcd_keys=True),
+        ),
     ),
     "variants": (
         _variant(_PUT, "tls", "With TLS", features=Features(tls=True)),
