@@ -28,12 +28,12 @@ from hraftd.raft.ready import Timing
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.timers import ANNOUNCE_SECONDS, TICK
 from hraftd.server.voter_management import VotePolicy
-from hraftd.simulator.checks.monitor import Monitor, MonitoredStore
-from hraftd.simulator.trace import Transcript
-from hraftd.simulator.world.clock import Process, ProcessClock, World
-from hraftd.simulator.world.machines import Machine, SimulatedCluster
-from hraftd.simulator.world.network import Connection, Stream
-from hraftd.simulator.world.storage import Disk, SimulatedStorage
+from hraftd.testbed.checks.monitor import Monitor, MonitoredStore
+from hraftd.testbed.clock import Process, ProcessClock, World
+from hraftd.testbed.machines import Machine, SimulatedCluster
+from hraftd.testbed.network import Connection, Stream
+from hraftd.testbed.storage import Disk, SimulatedStorage
+from hraftd.testbed.trace import Transcript
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -13,18 +13,14 @@ schedule that fails prints the command that reproduces it.
 Suggested reading order:
 
 1. :mod:`hraftd.simulator.schedule`: how one schedule is built from a seed and run.
-2. :mod:`~hraftd.simulator.world`: :mod:`~hraftd.simulator.world.clock` first, then
-   :mod:`~hraftd.simulator.world.machines`, :mod:`~hraftd.simulator.world.network` and
-   :mod:`~hraftd.simulator.world.storage`.
-3. :mod:`~hraftd.simulator.events`: the :mod:`~hraftd.simulator.events.faults` that
-   occur and the actions of :mod:`~hraftd.simulator.events.operators`.
-   :mod:`~hraftd.simulator.clients` sends requests.
-4. :mod:`~hraftd.simulator.checks`: the properties that must hold.
+2. :mod:`hraftd.testbed`: the simulated world, its faults, and the checks.
+3. :mod:`~hraftd.simulator.events`: the actions of
+   :mod:`~hraftd.simulator.events.operators`. :mod:`~hraftd.simulator.clients` sends
+   requests.
 
-:mod:`hraftd.simulator.trace` writes a history as text. From a
-:mod:`~hraftd.simulator.recording`, :mod:`hraftd.simulator.diagram` draws an SVG diagram
-and :mod:`hraftd.simulator.page` builds an interactive page. See ``docs/simulator.rst``
-for how to use them.
+From a :mod:`~hraftd.simulator.recording`, :mod:`hraftd.simulator.diagram` draws an SVG
+diagram and :mod:`hraftd.simulator.page` builds an interactive page. See
+``docs/simulator.rst`` for how to use them.
 
 With ``--whole``, the command runs :mod:`hraftd.simulator.whole` instead: complete nodes
 and clients on a simulated operating system. That level covers SQLite, AMP, HTTP and

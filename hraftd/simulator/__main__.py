@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, cast
 from hraftd.cli.closed_pipe import exit_quietly
 from hraftd.cli.option_values import count
 from hraftd.simulator.diagram import draw
-from hraftd.simulator.events.faults import KINDS
 from hraftd.simulator.events.operators import ACTIONS
 from hraftd.simulator.page import write_page
 from hraftd.simulator.recording import Recording
@@ -27,6 +26,7 @@ from hraftd.simulator.whole.operations import operator as whole_operator
 from hraftd.simulator.whole.plan import THEMES
 from hraftd.simulator.whole.schedule import SECONDS as WHOLE_SECONDS
 from hraftd.simulator.whole.schedule import WholeSchedule
+from hraftd.testbed.faults import KINDS
 
 if TYPE_CHECKING:
     from argparse import Namespace

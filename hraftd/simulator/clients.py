@@ -27,13 +27,13 @@ from hraftd.kv.conditions import Absent, HasValue
 from hraftd.kv.results import TransactionResult
 from hraftd.raft.invariants import require
 from hraftd.server.refusals import Refusal
-from hraftd.simulator.checks.linearizability import Operation, Read
+from hraftd.testbed.checks.linearizability import Operation, Read
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
     from random import Random
 
-    from hraftd.simulator.world.machines import Machine, Running, SimulatedCluster
+    from hraftd.testbed.machines import Machine, Running, SimulatedCluster
 
 #: The maximum time that a request takes to reach a server, in seconds.
 _ARRIVAL = 0.002

@@ -6,9 +6,9 @@ settings, what the clients do, and which faults occur. It runs for a few seconds
 virtual time, then ends all faults and checks that the cluster recovers: there is a
 leader, the logs and stores are identical, and every client has a response. Some
 schedules go on to check that the cluster also works with a slow minority
-(:mod:`hraftd.simulator.checks.liveness`).
+(:mod:`hraftd.testbed.checks.liveness`).
 
-:class:`~hraftd.simulator.checks.monitor.Monitor` checks the servers after each event,
+:class:`~hraftd.testbed.checks.monitor.Monitor` checks the servers after each event,
 and the clients' history is compared with the log at the end. The first violation is
 raised as :exc:`ScheduleFailed`, whose message says how to reproduce the history.
 """
@@ -33,26 +33,26 @@ from hraftd.server.leases import LEASE_TICKS, LeasePolicy
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.timers import TICK
 from hraftd.server.voter_management import VotePolicy
-from hraftd.simulator.checks.histories import check_history
-from hraftd.simulator.checks.liveness import DegradedMinority
-from hraftd.simulator.checks.monitor import Monitor, state_of
 from hraftd.simulator.clients import Clients
-from hraftd.simulator.events.faults import FASTEST, KINDS, SLOWEST, Faults
 from hraftd.simulator.events.founders import Founders
 from hraftd.simulator.events.operators import ACTIONS, MOVE_ALL, TAKE_DOWN, Operators
 from hraftd.simulator.failures import ScheduleFailed, command_line, explain
-from hraftd.simulator.trace import Transcript
-from hraftd.simulator.world.clock import World
-from hraftd.simulator.world.machines import SimulatedCluster
-from hraftd.simulator.world.storage import FAST
+from hraftd.testbed.checks.histories import check_history
+from hraftd.testbed.checks.liveness import DegradedMinority
+from hraftd.testbed.checks.monitor import Monitor, state_of
+from hraftd.testbed.clock import World
+from hraftd.testbed.faults import FASTEST, KINDS, SLOWEST, Faults
+from hraftd.testbed.machines import SimulatedCluster
+from hraftd.testbed.storage import FAST
+from hraftd.testbed.trace import Transcript
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from twisted.logger import LogEvent
 
-    from hraftd.simulator.checks.linearizability import Operation
-    from hraftd.simulator.world.clock import Process
+    from hraftd.testbed.checks.linearizability import Operation
+    from hraftd.testbed.clock import Process
 
 __all__ = ["SECONDS", "Schedule", "ScheduleFailed"]
 

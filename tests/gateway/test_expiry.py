@@ -26,7 +26,7 @@ from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import AppendEntries
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.timers import TICK
-from hraftd.simulator.world.clock import ProcessClock
+from hraftd.testbed.clock import ProcessClock
 from tests.servers import Group
 
 if TYPE_CHECKING:

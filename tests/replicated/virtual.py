@@ -6,10 +6,10 @@ from hraftd.raft.ready import Timing
 from hraftd.replicated.classes import Application
 from hraftd.replicated.service import ReplicatedService
 from hraftd.server.snapshots import SnapshotPolicy
-from hraftd.simulator.checks.monitor import Monitor
-from hraftd.simulator.trace import Transcript
-from hraftd.simulator.world.clock import World
-from hraftd.simulator.world.machines import SimulatedCluster
+from hraftd.testbed.checks.monitor import Monitor
+from hraftd.testbed.clock import World
+from hraftd.testbed.machines import SimulatedCluster
+from hraftd.testbed.trace import Transcript
 
 CALL_SECONDS = 1.5
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.ready import Timing
-    from hraftd.simulator.world.clock import Process
+    from hraftd.testbed.clock import Process
     from tests.servers import Message
 
 

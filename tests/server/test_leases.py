@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.interfaces import ReadConfirmation, ReadIndex
 from hraftd.raft.messages import TimeoutNow
 from hraftd.server.leases import LeasePolicy
-from hraftd.simulator.world.peers import SimulatedPeers
+from hraftd.testbed.peers import SimulatedPeers
 from tests.servers import Group, set_command
 
 if TYPE_CHECKING:

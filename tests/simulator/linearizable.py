@@ -11,13 +11,13 @@ from hraftd.kv.conditions import Absent, HasValue
 from hraftd.kv.declarations import needs_time
 from hraftd.kv.results import TransactionResult
 from hraftd.server.refusals import Refusal
-from hraftd.simulator.checks.linearizability import Read
+from hraftd.testbed.checks.linearizability import Read
 from tests import linearizability as single
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from hraftd.simulator.checks.linearizability import Operation
+    from hraftd.testbed.checks.linearizability import Operation
 
 
 def must_be_linearizable(operations: Sequence[Operation]) -> None:

@@ -16,8 +16,8 @@ from hraftd.raft.invariants import InvariantViolated
 from hraftd.raft.messages import Entry, NoOp
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, unavailable, unknown
-from hraftd.simulator.checks.histories import check_history
-from hraftd.simulator.checks.linearizability import Operation, Read
+from hraftd.testbed.checks.histories import check_history
+from hraftd.testbed.checks.linearizability import Operation, Read
 from tests.simulator.linearizable import must_be_linearizable
 
 

@@ -18,8 +18,8 @@ import pytest
 from hraftd.raft.outbox import Outbox
 from hraftd.simulator import __main__ as command
 from hraftd.simulator import runs
-from hraftd.simulator.events.faults import KINDS
 from hraftd.simulator.version import origin
+from hraftd.testbed.faults import KINDS
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from hraftd.simulator.world.clock import Process, World
-from hraftd.simulator.world.network import Network, Stream
+from hraftd.testbed.clock import Process, World
+from hraftd.testbed.network import Network, Stream
 
 
 def network(seed: int = 0) -> Network:

@@ -17,10 +17,10 @@ from hraftd.interfaces import IPeers, IStateMachine, IStorage
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.server.membership import MembershipChanges
 from hraftd.server.raft_server import RaftServer
-from hraftd.simulator.events.faults import KINDS
 from hraftd.simulator.events.operators import ACTIONS, TAKE_DOWN
 from hraftd.simulator.schedule import Schedule, ScheduleFailed
-from hraftd.simulator.world.machines import SimulatedCluster
+from hraftd.testbed.faults import KINDS
+from hraftd.testbed.machines import SimulatedCluster
 from tests.seeds import SEED
 from tests.simulator.linearizable import must_be_linearizable
 

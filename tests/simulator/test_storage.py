@@ -11,10 +11,10 @@ from zope.interface.verify import verifyObject
 
 from hraftd.interfaces import IStorage, StorageError
 from hraftd.raft.messages import Entry, HardState
-from hraftd.simulator.checks.monitor import Monitor
-from hraftd.simulator.trace import Transcript
-from hraftd.simulator.world.clock import Process, World
-from hraftd.simulator.world.storage import Disk, SimulatedStorage
+from hraftd.testbed.checks.monitor import Monitor
+from hraftd.testbed.clock import Process, World
+from hraftd.testbed.storage import Disk, SimulatedStorage
+from hraftd.testbed.trace import Transcript
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred

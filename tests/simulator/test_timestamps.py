@@ -7,8 +7,8 @@ import pytest
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Timestamped
 from hraftd.raft.invariants import InvariantViolated
-from hraftd.simulator.checks.histories import Stamps
-from hraftd.simulator.world.clock import Process, World
+from hraftd.testbed.checks.histories import Stamps
+from hraftd.testbed.clock import Process, World
 
 
 def check(*told: tuple[float, int], rates: tuple[float, ...] = (1.0,)) -> None:

@@ -1,1 +1,1 @@
-"""Simulated events: faults and operator actions."""
+"""Simulated events: the creation of a cluster, and operator actions."""

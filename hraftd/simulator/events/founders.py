@@ -26,12 +26,12 @@ from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.invariants import require
 from hraftd.server.bootstrap import Bootstrap
 from hraftd.server.refusals import Refusal
-from hraftd.simulator.world.network import Stream
+from hraftd.testbed.network import Stream
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from hraftd.simulator.world.machines import Machine, Running, SimulatedCluster
+    from hraftd.testbed.machines import Machine, Running, SimulatedCluster
 
 #: The maximum number of seconds between two rounds of queries.
 _PAUSE = 0.5

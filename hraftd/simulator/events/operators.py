@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from hraftd.raft.configuration import Server
     from hraftd.server.raft_server import RaftServer
-    from hraftd.simulator.world.machines import Machine, Running, SimulatedCluster
+    from hraftd.testbed.machines import Machine, Running, SimulatedCluster
 
 #: An action that is used only in worlds where unresponsive voters are demoted.
 TAKE_DOWN = "let die"

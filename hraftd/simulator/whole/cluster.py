@@ -17,12 +17,12 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
-    from hraftd.simulator.trace import Transcript
     from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.machines import NodeOptions
     from hraftd.simulator.whole.system.network import Network
     from hraftd.simulator.whole.system.program import Program
-    from hraftd.simulator.world.clock import World
+    from hraftd.testbed.clock import World
+    from hraftd.testbed.trace import Transcript
 
 
 @define(eq=False)

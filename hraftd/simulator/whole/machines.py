@@ -28,12 +28,12 @@ if TYPE_CHECKING:
 
     from hraftd.interfaces import Restoration
     from hraftd.node.settings import Settings
-    from hraftd.simulator.trace import Transcript
     from hraftd.simulator.whole.checks.history import History
     from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.checks.timeline import Timeline
     from hraftd.simulator.whole.system.network import Network
     from hraftd.simulator.whole.system.program import Program
+    from hraftd.testbed.trace import Transcript
 
 HTTP_PORT, RAFT_PORT = 11000, 12000
 

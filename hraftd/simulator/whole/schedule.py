@@ -26,7 +26,6 @@ from hraftd.kv.history import MAX_CHANGES
 from hraftd.kv.records import MANY_KEYS
 from hraftd.kv.snapshot import CHUNK_BYTES
 from hraftd.simulator.failures import command_line, explain
-from hraftd.simulator.trace import Transcript
 from hraftd.simulator.whole.checks.promises import Promise, Verdict
 from hraftd.simulator.whole.checks.timeline import State
 from hraftd.simulator.whole.checks.watches import CURRENT_SECONDS
@@ -50,7 +49,8 @@ from hraftd.simulator.whole.users.pipelining import poll_key, use_http
 from hraftd.simulator.whole.users.replicated import APPLICATION, Guests
 from hraftd.simulator.whole.users.user import User
 from hraftd.simulator.whole.users.watches import mirror_keys, watch_keys
-from hraftd.simulator.world.clock import World
+from hraftd.testbed.clock import World
+from hraftd.testbed.trace import Transcript
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -20,10 +20,10 @@ from hraftd.kv.commands import FIRST_VERSION, Transaction
 from hraftd.kv.records import Versioned
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.server.refusals import Refusal, invalid
-from hraftd.simulator.checks.linearizability import Listed, Operation, Read, check_order
-from hraftd.simulator.checks.model import Model
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import TRACKED, Cause, Timeline
+from hraftd.testbed.checks.linearizability import Listed, Operation, Read, check_order
+from hraftd.testbed.checks.model import Model
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from hraftd.kv.commands import DeletePrefix, Write
     from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.checks.timeline import State, Step
-    from hraftd.simulator.world.clock import World
+    from hraftd.testbed.clock import World
 
 #: Lua programs, such as APISIX, keep only 14 digits of an index.
 _INDEX_LIMIT = 10**14

@@ -10,8 +10,8 @@ from attrs import define
 from hraftd.raft.invariants import InvariantViolated
 
 if TYPE_CHECKING:
-    from hraftd.simulator.trace import Transcript
-    from hraftd.simulator.world.clock import World
+    from hraftd.testbed.clock import World
+    from hraftd.testbed.trace import Transcript
 
 
 class Promise(Enum):

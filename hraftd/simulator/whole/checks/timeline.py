@@ -20,7 +20,7 @@ from hraftd.etcd.layout import KEYS as ETCD_KEYS
 from hraftd.etcd.layout import KeyValue
 from hraftd.kv.commands import FIRST_VERSION
 from hraftd.kv.records import Versioned, versioned
-from hraftd.simulator.checks.model import Model
+from hraftd.testbed.checks.model import Model
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

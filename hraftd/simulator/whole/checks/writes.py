@@ -17,11 +17,11 @@ from attrs import define, field, frozen
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.raft.invariants import InvariantViolated
-from hraftd.simulator.checks.histories import check_independent
-from hraftd.simulator.checks.linearizability import Listed
-from hraftd.simulator.checks.model import Model
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import TRACKED, Cause, State
+from hraftd.testbed.checks.histories import check_independent
+from hraftd.testbed.checks.linearizability import Listed
+from hraftd.testbed.checks.model import Model
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -12,14 +12,14 @@ from contextlib import contextmanager
 from math import ceil, inf
 from typing import TYPE_CHECKING
 
-from hraftd.simulator.world.clock import Process
+from hraftd.testbed.clock import Process
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from hraftd.simulator.whole.system.network import Network
     from hraftd.simulator.whole.system.sockets import Endpoint
-    from hraftd.simulator.world.clock import ScheduledEvent
+    from hraftd.testbed.clock import ScheduledEvent
 
 
 class Program:

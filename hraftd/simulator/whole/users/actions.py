@@ -28,10 +28,10 @@ from hraftd.kv.commands import (
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue
 from hraftd.kv.records import Versioned
 from hraftd.kv.results import TransactionResult
-from hraftd.simulator.checks.linearizability import Listed, Read
 from hraftd.simulator.whole.checks.history import Acknowledged
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import OWN
+from hraftd.testbed.checks.linearizability import Listed, Read
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -18,13 +18,13 @@ from hraftd.kv.commands import Delete, DeletePrefix, Get, Set, Transaction
 from hraftd.kv.conditions import ChangedAt, Exists, HasValue
 from hraftd.kv.records import Versioned
 from hraftd.kv.results import TransactionResult
-from hraftd.simulator.checks.linearizability import Listed, Read
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import ETCD
 from hraftd.simulator.whole.checks.watches import Change, Watched
 from hraftd.simulator.whole.users.actions import KEYS, Actions
 from hraftd.simulator.whole.users.connection import Connection, encode, request_once
 from hraftd.simulator.whole.users.pipelining import Exchange, pipeline, poll
+from hraftd.testbed.checks.linearizability import Listed, Read
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

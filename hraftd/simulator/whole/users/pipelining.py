@@ -17,13 +17,13 @@ from hraftd.client.responses import InvalidResponse, parse_optional_value
 from hraftd.gateway.forwarding import SEEN_SECONDS
 from hraftd.gateway.reads import ReadLevel
 from hraftd.server.refusals import invalid
-from hraftd.simulator.checks.linearizability import FRESH
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.history import ConditionFailed, is_for_version
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.users.actions import KEYS, Actions, as_versioned
 from hraftd.simulator.whole.users.connection import Connection, encode
 from hraftd.simulator.whole.users.keys import perform
+from hraftd.testbed.checks.linearizability import FRESH
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,10 +31,10 @@ if TYPE_CHECKING:
     from hraftd.client.messages.request import Request as HttpRequest
     from hraftd.client.responses import Reply
     from hraftd.kv.commands import DeletePrefix, Write
-    from hraftd.simulator.checks.linearizability import Operation
     from hraftd.simulator.whole.checks.history import Request
     from hraftd.simulator.whole.users.actions import Action, Outcome
     from hraftd.simulator.whole.users.user import User
+    from hraftd.testbed.checks.linearizability import Operation
 
 _IDEMPOTENCY_KEY = "Idempotency-Key"
 

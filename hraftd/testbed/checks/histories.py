@@ -1,10 +1,10 @@
 """
 Checks the clients' responses against the committed log.
 
-The log is replayed on a :mod:`~hraftd.simulator.checks.model` of the store. An
+The log is replayed on a :mod:`~hraftd.testbed.checks.model` of the store. An
 acknowledged write must be in the log with the result that its client got, a rejected
 write must not be, and no write may be applied twice. The responses must also be in an
-order that respects real time (:mod:`~hraftd.simulator.checks.linearizability`).
+order that respects real time (:mod:`~hraftd.testbed.checks.linearizability`).
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ from hraftd.kv.results import TransactionResult
 from hraftd.kv.store import EXPIRED_AT_ONCE
 from hraftd.raft.invariants import InvariantViolated, require
 from hraftd.server.refusals import Refusal
-from hraftd.simulator.checks.linearizability import check_order
-from hraftd.simulator.checks.model import Model
+from hraftd.testbed.checks.linearizability import check_order
+from hraftd.testbed.checks.model import Model
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from hraftd.kv.commands import Command, Write
     from hraftd.kv.commands import Operation as Part
     from hraftd.raft.messages import Entry
-    from hraftd.simulator.checks.linearizability import Operation
-    from hraftd.simulator.world.clock import Process, World
+    from hraftd.testbed.checks.linearizability import Operation
+    from hraftd.testbed.clock import Process, World
 
 #: The tolerance for log timestamps, which are rounded to whole milliseconds.
 _ROUNDED = 1.001

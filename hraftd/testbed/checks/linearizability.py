@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from hraftd.kv.commands import Command, DeletePrefix, Write
     from hraftd.kv.records import Versioned
-    from hraftd.simulator.checks.model import Model
+    from hraftd.testbed.checks.model import Model
 
 #: The read levels that must be linearizable.
 FRESH = (ReadLevel.LEASE, ReadLevel.LINEARIZABLE, ReadLevel.STRONG)

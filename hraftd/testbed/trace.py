@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from attrs import define, field, frozen
 
 if TYPE_CHECKING:
-    from hraftd.simulator.world.clock import World
+    from hraftd.testbed.clock import World
 
 
 def shortened(text: str) -> str:

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.messages import Call, Entry, Response
     from hraftd.server.voter_management import VotePolicy
-    from hraftd.simulator.trace import Transcript
-    from hraftd.simulator.world.clock import ProcessClock
+    from hraftd.testbed.clock import ProcessClock
+    from hraftd.testbed.trace import Transcript
 
 #: A tolerance factor: a leader counts whole ticks and checks only periodically.
 _TOLERANCE = 0.8

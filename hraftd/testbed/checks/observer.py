@@ -5,7 +5,7 @@ Checks Raft's invariants (figure 3 and related rules) throughout a simulation.
 committed entries, the contents of each disk and the last index that each state machine
 has applied. It raises :exc:`~hraftd.raft.invariants.InvariantViolated` at the first
 event that breaks a rule. The checks on disks and messages are in
-:mod:`hraftd.simulator.checks.observed_disks`. Checks that need only the current state
+:mod:`hraftd.testbed.checks.observed_disks`. Checks that need only the current state
 of all servers, and no history, are in :mod:`hraftd.raft.invariants`.
 
 The observer takes no part in the algorithm.
@@ -23,7 +23,7 @@ from hraftd.raft.configuration import Configuration
 from hraftd.raft.invariants import InvariantViolated, name, require
 from hraftd.raft.leader import Leader
 from hraftd.raft.messages import HardState
-from hraftd.simulator.checks.observed_disks import (
+from hraftd.testbed.checks.observed_disks import (
     ObservedDisk,
     ObservedDisks,
     check_succession,

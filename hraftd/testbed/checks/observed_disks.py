@@ -2,7 +2,7 @@
 Tracks the contents of all disks, and checks the invariants that depend on them.
 
 :class:`ObservedDisks` is the part of
-:class:`~hraftd.simulator.checks.observer.Observer` that checks writes and messages: no
+:class:`~hraftd.testbed.checks.observer.Observer` that checks writes and messages: no
 disk loses a committed entry, chunks of different snapshots are never mixed, and no
 message is sent before the state that it depends on is on disk.
 

@@ -24,14 +24,14 @@ from hraftd.raft.messages import Entry, HardState
 from hraftd.server.leases import LeasePolicy
 from hraftd.server.raft_server import RaftServer
 from hraftd.server.voter_management import VotePolicy
-from hraftd.simulator.checks.histories import Stamps
-from hraftd.simulator.checks.monitor import MonitoredStore, record_questions
-from hraftd.simulator.checks.vote_rules import VoteRules
-from hraftd.simulator.world.clock import Process, ProcessClock
-from hraftd.simulator.world.network import Network
-from hraftd.simulator.world.peers import SimulatedPeers
-from hraftd.simulator.world.storage import Disk, InjectedDiskError
 from hraftd.storage.memory_storage import MemoryStorage
+from hraftd.testbed.checks.histories import Stamps
+from hraftd.testbed.checks.monitor import MonitoredStore, record_questions
+from hraftd.testbed.checks.vote_rules import VoteRules
+from hraftd.testbed.clock import Process, ProcessClock
+from hraftd.testbed.network import Network
+from hraftd.testbed.peers import SimulatedPeers
+from hraftd.testbed.storage import Disk, InjectedDiskError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -41,10 +41,10 @@ if TYPE_CHECKING:
 
     from hraftd.raft.ready import Timing
     from hraftd.server.snapshots import SnapshotPolicy
-    from hraftd.simulator.checks.monitor import Monitor
-    from hraftd.simulator.trace import Transcript
-    from hraftd.simulator.world.clock import World
-    from hraftd.simulator.world.storage import SimulatedStorage
+    from hraftd.testbed.checks.monitor import Monitor
+    from hraftd.testbed.clock import World
+    from hraftd.testbed.storage import SimulatedStorage
+    from hraftd.testbed.trace import Transcript
 
 #: The timeout for client requests in seconds, after which the server reports that the
 #: outcome is unknown.

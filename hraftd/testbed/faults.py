@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field
 
-from hraftd.simulator.world.machines import Machine
-from hraftd.simulator.world.storage import FAST
+from hraftd.testbed.machines import Machine
+from hraftd.testbed.storage import FAST
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from random import Random
 
-    from hraftd.simulator.world.machines import SimulatedCluster
-    from hraftd.simulator.world.network import Path
+    from hraftd.testbed.machines import SimulatedCluster
+    from hraftd.testbed.network import Path
 
 #: The range of clock rates in worlds with the "skew" fault.
 SLOWEST, FASTEST = 0.5, 2.0

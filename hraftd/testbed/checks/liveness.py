@@ -16,12 +16,12 @@ from attrs import define
 from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.invariants import require
 from hraftd.server.timers import TICK
-from hraftd.simulator.world.storage import FAST
+from hraftd.testbed.storage import FAST
 
 if TYPE_CHECKING:
     from random import Random
 
-    from hraftd.simulator.world.machines import Machine, SimulatedCluster
+    from hraftd.testbed.machines import Machine, SimulatedCluster
 
 #: A write must succeed within this many election timeouts, including retries. With the
 #: default timeout, that is three seconds.

@@ -34,8 +34,8 @@ if TYPE_CHECKING:
 
     from hraftd.interfaces import PersistentState
     from hraftd.raft.messages import HardState, Snapshot
-    from hraftd.simulator.checks.monitor import Monitor
-    from hraftd.simulator.world.clock import Process, World
+    from hraftd.testbed.checks.monitor import Monitor
+    from hraftd.testbed.clock import Process, World
 
 #: The maximum duration of an operation on a healthy disk, in seconds.
 FAST = 0.002

@@ -2,7 +2,7 @@
 A simulated server's links to the other members.
 
 The links are real (:mod:`hraftd.peers.links`). Only their connections
-(:mod:`hraftd.simulator.world.network`) and the handshake are simulated. A server
+(:mod:`hraftd.testbed.network`) and the handshake are simulated. A server
 accepts a ``Hello`` handshake only from its own cluster.
 """
 
@@ -18,7 +18,7 @@ from hraftd.errors import Stopped, WrongCluster
 from hraftd.peers.link import awaits_connection
 from hraftd.peers.links import PeerLinks
 from hraftd.peers.outbound import ANSWER_SECONDS, NotConnected
-from hraftd.simulator.world.network import Connection, Stream
+from hraftd.testbed.network import Connection, Stream
 
 if TYPE_CHECKING:
     from random import Random
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from hraftd.raft.configuration import Server
     from hraftd.raft.messages import Call, Response
     from hraftd.server.raft_server import RaftServer
-    from hraftd.simulator.checks.monitor import Monitor
-    from hraftd.simulator.world.clock import Process
-    from hraftd.simulator.world.network import Network
+    from hraftd.testbed.checks.monitor import Monitor
+    from hraftd.testbed.clock import Process
+    from hraftd.testbed.network import Network
 
 
 class SimulatedPeers(PeerLinks):

@@ -2,7 +2,7 @@
 Passes everything that simulated servers do to the checks.
 
 :class:`Monitor` reports what each server writes, sends, applies and restores to
-:class:`~hraftd.simulator.checks.observer.Observer`, which checks the invariants. It
+:class:`~hraftd.testbed.checks.observer.Observer`, which checks the invariants. It
 checks a server after each event that changes the server's state, and checks all servers
 together whenever the leader changes. It also compares state machines: two that have
 applied the same entries must be equal.
@@ -21,8 +21,8 @@ from attrs import define
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.invariants import InvariantViolated, check_group, require
 from hraftd.raft.messages import RequestVote, RequestVoteResponse
-from hraftd.simulator.checks.observer import Observer
-from hraftd.simulator.trace import shortened
+from hraftd.testbed.checks.observer import Observer
+from hraftd.testbed.trace import shortened
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from hraftd.raft.messages import Piece, Request, Response, Snapshot
     from hraftd.raft.ready import Ready
     from hraftd.server.raft_server import RaftServer
-    from hraftd.simulator.trace import Transcript
+    from hraftd.testbed.trace import Transcript
 
 #: The methods of a server that return a Deferred to clients and operators.
 _REQUEST_METHODS = (

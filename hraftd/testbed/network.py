@@ -50,7 +50,7 @@ from hraftd.peers.commands import RPCS
 from hraftd.peers.hello import WIRE_VERSION
 from hraftd.peers.outbound import ANSWER_RATE, ANSWER_SECONDS, NotConnected
 from hraftd.raft.messages import RequestVote
-from hraftd.simulator.world.clock import Process
+from hraftd.testbed.clock import Process
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -62,8 +62,8 @@ if TYPE_CHECKING:
     from hraftd.peers.schema import Schema
     from hraftd.raft.messages import Request, Response
     from hraftd.server.raft_server import RaftServer
-    from hraftd.simulator.checks.monitor import Monitor
-    from hraftd.simulator.world.clock import World
+    from hraftd.testbed.checks.monitor import Monitor
+    from hraftd.testbed.clock import World
 
 
 class _Machines(Protocol):

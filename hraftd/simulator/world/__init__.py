@@ -1,1 +1,0 @@
-"""The simulated world: clock, network, disks and machines."""

@@ -1,0 +1,10 @@
+"""
+The checks that the simulator runs on servers and on their responses to clients.
+
+:mod:`~hraftd.testbed.checks.monitor` sees each event and passes it to the
+:mod:`~hraftd.testbed.checks.observer`, which checks Raft's invariants. The invariants
+about disks and messages are in :mod:`~hraftd.testbed.checks.observed_disks`.
+:mod:`~hraftd.testbed.checks.histories` compares the clients' requests with the log,
+using a :mod:`~hraftd.testbed.checks.model` of the store and the check for
+:mod:`~hraftd.testbed.checks.linearizability`.
+"""
