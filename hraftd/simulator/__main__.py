@@ -22,6 +22,7 @@ from hraftd.simulator.schedule import SECONDS, Schedule, ScheduleFailed
 from hraftd.simulator.specification.steps import run_as_tla
 from hraftd.simulator.summary import Summary, duration
 from hraftd.simulator.whole import faults as whole_faults
+from hraftd.simulator.whole import situations
 from hraftd.simulator.whole.operations import operator as whole_operator
 from hraftd.simulator.whole.plan import THEMES
 from hraftd.simulator.whole.schedule import SECONDS as WHOLE_SECONDS
@@ -65,8 +66,9 @@ fault kinds with --whole: {", ".join(whole_faults.KINDS)}
 operator actions with --whole: {", ".join(whole_operator.ACTIONS)}
 themes with --whole: {", ".join(THEMES)}
 
-exit status: 0 if all schedules passed, 1 if a schedule failed, 2 for invalid options,
-130 if interrupted, 141 if the output was closed.
+exit status: 0 if all schedules passed, 1 if a schedule failed or a long run with
+--whole missed a rare situation, 2 for invalid options, 130 if interrupted, 141 if the
+output was closed.
 """
 
 
@@ -221,7 +223,9 @@ def main(arguments: Sequence[str]) -> int:
     schedules = options.schedules
     if schedules is None and options.minutes is None:
         schedules = 20
-    summary = Summary(whole_faults.KINDS if options.whole else KINDS)
+    summary = Summary(KINDS)
+    if options.whole:
+        summary = Summary(whole_faults.KINDS, situations.NAMES)
     began = monotonic()
     result: Result | None = None
     is_interrupted = False
@@ -251,7 +255,20 @@ def main(arguments: Sequence[str]) -> int:
         options.tla.write_text(run_as_tla(cast("Schedule", make(result.seed))), "utf-8")
     if result.failure is not None:
         return 1
-    return 130 if is_interrupted else 0
+    if is_interrupted:
+        return 130
+    missing = _missing_situations(options, summary)
+    sys.stdout.writelines(f"no schedule had {name}\n" for name in missing)
+    return 1 if missing else 0
+
+
+def _missing_situations(options: Namespace, summary: Summary) -> list[str]:
+    """Return the rare situations that a long, unrestricted run should have had."""
+    is_restricted = options.only is not None or options.servers is not None
+    is_long = summary.schedules >= situations.LONG_RUN
+    if not options.whole or is_restricted or options.seconds < WHOLE_SECONDS:
+        return []
+    return situations.never_seen(summary.seen) if is_long else []
 
 
 def _print_summary(

@@ -32,6 +32,8 @@ def duration(seconds: float) -> str:
 class Summary:
     #: The kinds of fault that the schedules may have.
     faults: Collection[str]
+    #: The names of the rare situations that they may get into.
+    situations: Collection[str] = ()
     schedules: int = 0
     #: Virtual seconds.
     seconds: float = 0.0
@@ -57,8 +59,9 @@ class Summary:
         ):
             yield f"{number:>12} {what}"
         groups: dict[str, dict[str, int]] = {
-            # Show zeros too: they mean that a fault was not tested.
+            # Show zeros too: they mean that something was not tested.
             "faults": dict.fromkeys(self.faults, 0),
+            "rare situations": dict.fromkeys(self.situations, 0),
             "server events": {},
             "final cluster sizes": {},
             "client requests": {},
@@ -66,7 +69,8 @@ class Summary:
             "operator outcomes": {},
         }
         for kind, count in self.seen.items():
-            groups["faults" if kind in self.faults else _group_of(kind)][kind] = count
+            declared = (counts for counts in groups.values() if kind in counts)
+            next(declared, groups[_group_of(kind)])[kind] = count
         for heading, counts in groups.items():
             if counts:
                 yield f"{heading}:"

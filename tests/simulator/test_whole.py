@@ -20,6 +20,7 @@ from hraftd.gateway.forwarding import Forwarding
 from hraftd.interfaces import Applied
 from hraftd.simulator import __main__ as command
 from hraftd.simulator.runs import run
+from hraftd.simulator.whole import situations
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.faults import KINDS
 from hraftd.simulator.whole.operations.operator import ACTIONS
@@ -64,6 +65,20 @@ def test_successful_run_reports_faults_and_calls(
     for kind in KINDS:
         assert re.search(rf"^ +0 {kind}$", said, re.M), kind
     assert re.search(r"^ +[1-9]\d* Succeeded$", said, re.M)
+
+
+@not_on_windows
+def test_long_run_fails_if_a_rare_situation_never_happens(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(situations, "LONG_RUN", 1)
+    monkeypatch.setattr(command, "WHOLE_SECONDS", 1.0)
+    options = ["--whole", "--seed", "1", "--schedules", "1"]
+    assert command.main(options) == 1
+    said = capsys.readouterr().out
+    zeros = re.findall(r"^ +0 (.+)$", said.partition("rare situations:")[2], re.M)
+    assert sorted(re.findall(r"^no schedule had (.+)$", said, re.M)) == zeros
+    assert command.main([*options, "--only", "none"]) == 0
 
 
 @not_on_windows

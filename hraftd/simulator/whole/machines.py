@@ -18,6 +18,7 @@ from hraftd.node.system import System
 from hraftd.raft.configuration import Server
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import LOCKS, Cause, State, Step
+from hraftd.simulator.whole.probes import Probes
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
 
@@ -91,6 +92,7 @@ class Surroundings(Protocol):
     history: History
     verdict: Verdict
     transcript: Transcript
+    members: list[Machine]
 
     def announce(self, moment: Moment, machine: Machine) -> None: ...
 
@@ -209,11 +211,12 @@ class RunningNode:
         self.program.cost = cluster.options.cost
         if cluster.options.is_optimized:
             self.reactor.use_optimized_loop()
+        self._probes = Probes(machine.id, cluster.transcript, self._leaders)
         system = System(
             rng=cluster.rng,
             time_of_day=machine.time_of_day,
             new_storage=self._new_storage,
-            new_store=lambda: _ObservedStore(machine),
+            new_store=lambda: self._probes.attach_to_store(_ObservedStore(machine)),
             new_instance=lambda: repr(self.reactor.seconds()),
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
@@ -224,6 +227,10 @@ class RunningNode:
     @property
     def leads(self) -> bool:
         return bool(self.node.running) and self.node.server.leads
+
+    def _leaders(self) -> list[Node]:
+        runs = (member.running for member in self._cluster.members)
+        return [run.node for run in runs if run is not None and run.leads]
 
     def _new_storage(self, data_dir: Path, name: str, _: object) -> SimulatedStorage:
         self.storage = SimulatedStorage(data_dir, name, self.reactor)
@@ -236,6 +243,7 @@ class RunningNode:
             except CannotStart as error:
                 self.fail(f"cannot start: {error}")
                 return
+            self._probes.attach_to_node(self.node, self.storage)
             self.node.server.on_change(self._server_changed)
             self._cluster.announce(Moment.START, self._machine)
 

@@ -15,6 +15,8 @@ from hraftd.client.errors import HraftdError, NotAcquired, PreconditionFailed
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.machines import ALL_MEMBERS, HTTP_PORT
+from hraftd.simulator.whole.probes import after
+from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
 
 if TYPE_CHECKING:
@@ -31,6 +33,9 @@ TIMEOUT = 10.0
 
 #: In burst mode, all tasks act at multiples of this many seconds.
 _BURST_INTERVAL = 0.5
+
+#: A renewal that takes this many seconds is late: a third of the shortest TTL.
+_LATE = 0.66
 
 
 class User:
@@ -66,6 +71,20 @@ class User:
         own_rng = Random(rng.getrandbits(64))
         self.client = Client(endpoints, reactor=reactor, timeout=TIMEOUT, rng=own_rng)
         self.client._session.page_keys = own_rng.choice((1000, 2))
+        after(self.client, "_renew", self._renewing)
+
+    def _renewing(self, renewal: Deferred[_T]) -> Deferred[_T]:
+        began = self.now
+
+        def answered(result: _T) -> _T:
+            if self.now - began > _LATE:
+                self.count(Situation.LATE_RENEWAL)
+            return result
+
+        return renewal.addCallback(answered)
+
+    def count(self, situation: Situation) -> None:
+        situation.count(self.cluster.transcript, self.name)
 
     @property
     def now(self) -> float:

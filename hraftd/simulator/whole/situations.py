@@ -1,0 +1,57 @@
+"""
+The rare situations that schedules must get into, by name.
+
+A line of code can run without the combination that makes it dangerous, so coverage does
+not show these. The summary counts each, and a long run fails if one never happens. To
+add one, name it here, and count it where the simulator notices it: in a task, or in
+:mod:`.probes`.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from hraftd.testbed.trace import Transcript
+
+#: A run of this many schedules with the default options must have every situation.
+LONG_RUN = 1000
+
+
+class Situation(Enum):
+    # Snapshots and long commands.
+    WRITE_DURING_SNAPSHOT = "a write during a snapshot"
+    SNAPSHOT_DURING_LONG_COMMAND = "a snapshot that arrives during a long command"
+    READ_DURING_LONG_COMMAND = "a read during a long command"
+
+    # The log.
+    TRUNCATION = "a truncation of the stored log"
+    TRUNCATION_INSIDE_ROW = "a truncation inside a stored row"
+
+    # Leaders.
+    READ_AT_DEPOSED_LEADER = "a read at a deposed leader"
+
+    # Writes.
+    RETRY_OF_APPLIED_WRITE = "a retry of a write that was already applied"
+
+    # Watches.
+    WATCH_AT_EDGE = "a watch resumed at the edge of the history"
+    WATCH_DURING_LONG_COMMAND = "a watch that begins during a long command"
+    WATCHED_SNAPSHOT = "a snapshot that arrives at a node with watchers"
+
+    # Locks.
+    LATE_RENEWAL = "a renewal that is answered late"
+
+    def count(self, transcript: Transcript, who: str) -> None:
+        transcript.count(self.value, who, self.value)
+
+
+NAMES = tuple(situation.value for situation in Situation)
+
+
+def never_seen(seen: Mapping[str, int]) -> list[str]:
+    """Return the names of the situations that have not been counted."""
+    return [name for name in NAMES if not seen.get(name)]
