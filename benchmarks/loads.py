@@ -17,7 +17,7 @@ from benchmarks.relay_server import Link
 from benchmarks.requests import TOKEN, Kind
 from benchmarks.slow_disks import HungLeader, SlowFailover, SlowLeader
 from benchmarks.systems.hraftd import Features
-from hraftd.kv.idempotency import MAX_IDEMPOTENCY_KEYS
+from hraftd.common.tuning import DEFAULT_TUNING
 
 if TYPE_CHECKING:
     from benchmarks.scenario import Scenario
@@ -168,7 +168,7 @@ LOADS: dict[str, tuple[Load, ...]] = {
             _PUT,
             "full-idempotency-table",
             "With a full idempotency table",
-            warm_up_requests=MAX_IDEMPOTENCY_KEYS,
+            warm_up_requests=DEFAULT_TUNING.shared.idempotency_keys,
         ),
         _variant(_PUT, "five-nodes", "With five nodes", setting=Setting(nodes=5)),
         _variant(

@@ -18,10 +18,9 @@ from typing import TYPE_CHECKING, Any
 from attrs import define, evolve, field, frozen
 from twisted.internet.defer import Deferred, fail
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
-from hraftd.kv.records import MANY_KEYS
-from hraftd.kv.snapshot import CHUNK_BYTES
 from hraftd.peers.outbound import NotConnected
 from hraftd.raft.configuration import Server
 from hraftd.raft.ready import Timing
@@ -265,7 +264,10 @@ class _Machine(Machine):
         if make is not None:
             return make()
         return MonitoredStore(
-            self.server_id, self.cluster.monitor, self.cluster.chunk_bytes, MANY_KEYS
+            self.server_id,
+            self.cluster.monitor,
+            self.cluster.chunk_bytes,
+            DEFAULT_TUNING.many_keys,
         )
 
     def failed(self, failure: Failure) -> None:
@@ -310,7 +312,7 @@ class Group:
         timing: Timing | None = None,
         votes: VotePolicy | None = None,
         leases: LeasePolicy | None = None,
-        chunk_bytes: int = CHUNK_BYTES,
+        chunk_bytes: int = DEFAULT_TUNING.chunk_bytes,
         make_store: Callable[[], Any] | None = None,
     ) -> None:
         """

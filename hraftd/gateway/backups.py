@@ -28,6 +28,7 @@ from attrs import frozen
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.etcd.layout import LEASES
 from hraftd.etcd.leases import has_leases
 from hraftd.gateway.backup_file import BackupHeader, frame
@@ -43,7 +44,7 @@ from hraftd.kv.indexes import (
 )
 from hraftd.kv.results import BackupRejected
 from hraftd.kv.snapshot_header import version_of_snapshot
-from hraftd.kv.staged_backup import STALE_ENTRIES, encode_restore_name
+from hraftd.kv.staged_backup import encode_restore_name
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, invalid, unavailable, unknown
 
@@ -66,7 +67,7 @@ PAUSE_SECONDS = 0.25
 
 #: The least that a restore raises the cluster's index by, which leaves room for the
 #: entries that are appended during the upload.
-MIN_JUMP = 2 * STALE_ENTRIES
+MIN_JUMP = 2 * DEFAULT_TUNING.shared.stale_upload_entries
 
 #: How many seconds a restore may wait for the time of day to pass the cluster's index.
 #: A wait is needed just after another restore, or if the nodes' clocks differ.
@@ -254,7 +255,8 @@ class RestoreUpload:
     def _check_jump(self) -> None:
         """Check that no write before the last chunk can reach the keys' new index."""
         # The store drops the upload unless the last chunk arrives by this index.
-        latest = self._uploaded_at + STALE_ENTRIES
+        stale_entries = self._backups.requests.tuning.shared.stale_upload_entries
+        latest = self._uploaded_at + stale_entries
         if self._jumps_to is not None and latest > self._jumps_to:
             raise Refusal(
                 ErrorCode.RESTORE_CONFLICT,

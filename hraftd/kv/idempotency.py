@@ -11,7 +11,7 @@ restart or a restore.
 *The table is bounded.* Idempotency keys are grouped in *chunks*, in log order. When the
 table has too many keys or too many bytes, the oldest chunk is dropped. A command's
 effect depends on whether its idempotency key is known, so the limits must be the same
-on all nodes; they are constants, not options. A retry that arrives after 130,000 other
+on all nodes; they are not options. A retry that arrives after 130,000 other
 writes with idempotency keys is treated as a new write.
 
 *Every operation is fast*, and the garbage collector has little to visit, because the
@@ -35,6 +35,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.encoding.entries import CodecError
 from hraftd.encoding.values import decode_value
 from hraftd.kv.commands import DIGEST_BYTES, is_idempotency_key
@@ -45,17 +46,6 @@ if TYPE_CHECKING:
     from hraftd.encoding.values import PlainValue
     from hraftd.kv.records import Leaf
 
-#: The maximum number of tokens in all chunks together. At ten thousand writes a second,
-#: a token outlasts the timeout of a client's write.
-MAX_IDEMPOTENCY_KEYS = 1 << 17
-
-#: Bytes of tokens and records in all chunks together.
-MAX_IDEMPOTENCY_BYTES = 64 << 20
-
-#: A chunk is full with this many tokens or bytes. That depends only on its content, so
-#: chunks have the same boundaries in a state that was read from a snapshot.
-KEYS_PER_CHUNK = 256
-CHUNK_BYTES = 1 << 20
 
 _INDEX = 8
 #: Where the result begins in a record.
@@ -93,14 +83,15 @@ def _index_in(record: bytes) -> int:
 class IdempotencyTable:
     """The idempotency keys of applied writes, in log order."""
 
-    def __init__(self) -> None:
+    def __init__(self, tuning: Tuning = DEFAULT_TUNING) -> None:
+        self._limits = tuning.shared
         #: The chunks, in log order. Tokens are added to the last one.
         self._chunks: deque[Leaf] = deque([{}])
         #: Bytes in each chunk.
         self._sizes: deque[int] = deque([0])
         self._bytes = 0
         self._count = 0
-        self._records = OrderedRecords()
+        self._records = OrderedRecords(tuning)
         #: A lower bound on the index of the oldest live token.
         self._oldest = 0
         self._last = 0
@@ -143,10 +134,12 @@ class IdempotencyTable:
         )
 
     def _add(self, idempotency_key: str, index: int, record: bytes) -> None:
+        limits = self._limits
         if self._dropped:
             self._evict_batch()
         if index != self._last and (
-            len(self._chunks[-1]) >= KEYS_PER_CHUNK or self._sizes[-1] >= CHUNK_BYTES
+            len(self._chunks[-1]) >= limits.idempotency_chunk_keys
+            or self._sizes[-1] >= limits.idempotency_chunk_bytes
         ):
             self._chunks.append({})
             self._sizes.append(0)
@@ -157,7 +150,10 @@ class IdempotencyTable:
         added = len(idempotency_key) + len(record)
         self._sizes[-1] += added
         self._bytes += added
-        while self._count > MAX_IDEMPOTENCY_KEYS or self._bytes > MAX_IDEMPOTENCY_BYTES:
+        while (
+            self._count > limits.idempotency_keys
+            or self._bytes > limits.idempotency_bytes
+        ):
             if len(self._chunks) == 1:
                 # No entry has that many tokens, but a malformed snapshot may.
                 break
@@ -176,7 +172,7 @@ class IdempotencyTable:
         does not have to wait for many small ones.
         """
         cleared = 0
-        while self._dropped and cleared < 2 * KEYS_PER_CHUNK:
+        while self._dropped and cleared < 2 * self._limits.idempotency_chunk_keys:
             chunk = self._dropped.pop()
             cleared += len(chunk)
             for idempotency_key, record in chunk.items():

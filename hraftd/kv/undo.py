@@ -24,19 +24,16 @@ from attrs import frozen
 
 from hraftd.etcd.errors import revision_compacted
 from hraftd.etcd.layout import KEYS
-from hraftd.etcd.view import STEP
 from hraftd.kv.records import INDEX_BYTES, index_in
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
+    from hraftd.common.tuning import Tuning
     from hraftd.etcd.layout import Span, Stored
     from hraftd.etcd.view import KeyState, Steps, View
     from hraftd.kv.history import History
 
-#: The size of the undo log. It is separate from the history's, so that a large delete
-#: does not push watchers out of the history.
-MAX_BYTES = 32 << 20
 
 #: Approximate bytes of memory for a change besides its key and its record.
 _OVERHEAD = 300
@@ -52,7 +49,9 @@ class Forgotten(LookupError):
 class UndoLog:
     """A bounded log of the records that recent changes have replaced."""
 
-    def __init__(self, history: History) -> None:
+    def __init__(self, history: History, tuning: Tuning) -> None:
+        self._max_bytes = tuning.undo_bytes
+        self._step = tuning.etcd_step_keys
         self._history = history
         #: The replaced record, or ``None`` if there was none, by index and key.
         self._records: OrderedDict[tuple[int, str], bytes | None] = OrderedDict()
@@ -67,10 +66,10 @@ class UndoLog:
             if name.startswith(KEYS) and (index, name) not in records:
                 record = records[index, name] = look_up(name)
                 self._bytes += _size(name, record)
-                while self._bytes > MAX_BYTES:
+                while self._bytes > self._max_bytes:
                     (_, oldest), record = records.popitem(last=False)
                     self._bytes -= _size(oldest, record)
-            if number % STEP == 0:
+            if number % self._step == 0:
                 yield
 
     def before(self, index: int, name: str) -> Stored | None:
@@ -129,7 +128,7 @@ class Past:
             if is_reset or revision < history.complete_after(view.revision):
                 raise Forgotten
             changes, rest = history.read(
-                position, span.prefix, revision, STEP, _BYTES_AT_ONCE
+                position, span.prefix, revision, view.step, _BYTES_AT_ONCE
             )
             view.count((history.end if rest is None else rest) - position)
             for (index, name, _, _), _ in changes:

@@ -10,16 +10,16 @@ from __future__ import annotations
 import time
 from random import Random, SystemRandom
 from secrets import token_hex
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv.store import KeyValueStore
 from hraftd.storage.sqlite_storage import SqliteStorage
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from pathlib import Path
 
 
 @frozen
@@ -30,10 +30,13 @@ class System:
     rng: Random = field(factory=SystemRandom)
     #: Returns the seconds since the Unix epoch.
     time_of_day: Callable[[], float] = time.time
-    #: Creates the storage, given the data directory, the node's id and its reactor.
-    new_storage: Callable[[Path, str, Any], SqliteStorage] = SqliteStorage
-    #: Creates the store. The simulator's has small limits, and reports what it applies.
-    new_store: Callable[[], KeyValueStore] = KeyValueStore
+    #: The internal limits. The simulator's are small.
+    tuning: Tuning = DEFAULT_TUNING
+    #: Creates the storage, given the data directory, the node's id, its reactor, and
+    #: ``tuning`` as a keyword argument.
+    new_storage: Callable[..., SqliteStorage] = SqliteStorage
+    #: Creates the store. The simulator's reports what it applies.
+    new_store: Callable[[Tuning], KeyValueStore] = KeyValueStore
     #: Returns a name for this run of the node; see :mod:`hraftd.peers.hello`.
     new_instance: Callable[[], str] = lambda: token_hex(8)
 

@@ -22,10 +22,6 @@ if TYPE_CHECKING:
     from hraftd.interfaces import Restoration
     from hraftd.raft.messages import Piece
 
-#: The maximum size of the chunks that wait to be decoded. If the state machine falls
-#: further behind the network, the remaining chunks are left on the disk.
-MAX_QUEUED_BYTES = 32 << 20
-
 
 @define(eq=False)
 class Preload:
@@ -33,6 +29,7 @@ class Preload:
 
     _clock: IReactorTime
     restoration: Restoration
+    _max_queued_bytes: int
     #: The bytes that have been added to the restoration.
     size: int = field(default=0, init=False)
     #: Whether the restoration refused a chunk, which makes it useless.
@@ -44,7 +41,7 @@ class Preload:
 
     def offer(self, chunk: Piece) -> None:
         """Queue a chunk, unless the queue is full or an earlier chunk was skipped."""
-        is_full = self._end - self.size >= MAX_QUEUED_BYTES
+        is_full = self._end - self.size >= self._max_queued_bytes
         if chunk.offset != self._end or is_full or self.has_failed:
             return
         self.queue.append(chunk.data)

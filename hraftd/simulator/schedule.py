@@ -24,7 +24,7 @@ from attrs import define, field
 from twisted.logger import ILogObserver, LogLevel, formatEvent, globalLogPublisher
 from zope.interface import implementer
 
-from hraftd.gateway.batching import RESULT_BYTES
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.gateway.reads import ReadLevel
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.invariants import require
@@ -228,7 +228,9 @@ class Schedule:
         clients.keys, clients.weights = keys, (2, 1, 1, 3)
         clients.expiring = rng.choice(((), keys[::2]))
         # With the small limit, some transactions have to be resent individually.
-        self.cluster.batch_result_bytes = rng.choice((RESULT_BYTES, 25))
+        self.cluster.batch_result_bytes = rng.choice(
+            (DEFAULT_TUNING.batch_result_bytes, 25)
+        )
 
     def _set_clocks(self) -> None:
         """Choose the actual clock drift, and the drift that the servers assume."""

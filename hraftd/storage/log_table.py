@@ -23,6 +23,7 @@ import json
 from bisect import bisect_right
 from contextlib import closing
 from itertools import accumulate
+from math import inf
 from typing import TYPE_CHECKING
 
 from hraftd.encoding.entries import CodecError, decode_payload, encode_payload
@@ -33,20 +34,10 @@ if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Iterable, Iterator, Sequence
 
+    from hraftd.common.tuning import Tuning
     from hraftd.raft.messages import Snapshot
     from hraftd.storage.tables import Statement
 
-#: A row takes no further entries once it has this many bytes of payload, because
-#: reading one entry means reading its whole row.
-_FULL_ROW = 256 * 1024
-
-#: The maximum rows, and bytes of payload, deleted in one transaction. A save may have
-#: to wait for that transaction, so it is kept short.
-_DISCARDED_ROWS = 8192
-_DISCARDED_BYTES = 16 * 1024 * 1024
-
-#: The maximum number of entries that one query in :func:`read_entries` covers.
-_READ_ENTRIES = 1024
 
 #: Finds the row with entry ?1, and the last row up to entry ?2 that is preceded by
 #: fewer than ?3 bytes of payload. SQLite reads only the lengths for this; it would read
@@ -176,7 +167,11 @@ def read_log(
 
 
 def read_entries(
-    connection: sqlite3.Connection, first_index: int, last_index: int, max_bytes: int
+    connection: sqlite3.Connection,
+    first_index: int,
+    last_index: int,
+    max_bytes: int,
+    tuning: Tuning,
 ) -> tuple[Entry, ...]:
     """
     Return the entries from ``first_index`` to ``last_index``, which must exist.
@@ -188,7 +183,7 @@ def read_entries(
     entries: list[Entry] = []
     next_index = first_index
     while next_index <= last_index:
-        end = min(last_index, next_index + _READ_ENTRIES - 1)
+        end = min(last_index, next_index + tuning.read_entries - 1)
         [(first_row, last_row)] = connection.execute(
             _ROWS_WITHIN, (next_index, end, max_bytes)
         ).fetchall()
@@ -306,7 +301,9 @@ def truncate_log(
     yield from insert_entries(kept)
 
 
-def end_of_batch(connection: sqlite3.Connection, first_index: int) -> int:
+def end_of_batch(
+    connection: sqlite3.Connection, first_index: int, tuning: Tuning
+) -> int:
     """
     Return the end index (exclusive) of the next batch of entries to delete.
 
@@ -315,7 +312,7 @@ def end_of_batch(connection: sqlite3.Connection, first_index: int) -> int:
         index otherwise.
     """
     [(row,)] = connection.execute(
-        _ROW_AFTER_BATCH, (first_index, _DISCARDED_ROWS, _DISCARDED_BYTES)
+        _ROW_AFTER_BATCH, (first_index, tuning.discarded_rows, tuning.discarded_bytes)
     ).fetchall()
     return first_index if row is None else int(row)
 
@@ -352,12 +349,18 @@ def clear_log() -> Statement:
     return "DELETE FROM log", ()
 
 
-def insert_entries(entries: Iterable[Entry]) -> Iterator[Statement]:
-    """Yield statements that insert consecutive entries, one statement per row."""
+def insert_entries(
+    entries: Iterable[Entry], row_bytes: float = inf
+) -> Iterator[Statement]:
+    """
+    Yield statements that insert consecutive entries, one statement per row.
+
+    :param row_bytes: a row takes no further entries once it has this much payload.
+    """
     first_index = term = size = 0
     payloads: list[bytes] = []
     for entry in entries:
-        if payloads and (entry.term != term or size >= _FULL_ROW):
+        if payloads and (entry.term != term or size >= row_bytes):
             yield _insert(first_index, term, payloads)
             payloads = []
         if not payloads:

@@ -37,10 +37,6 @@ if TYPE_CHECKING:
     from hraftd.raft.messages import Piece
     from hraftd.storage.tables import Statement
 
-#: Bytes of chunks that one statement deletes, unless a single chunk has more. SQLite
-#: reads all pages of the rows that it deletes, and a save may have to wait for that.
-_DELETED = 2 * 1024 * 1024
-
 
 def update_snapshot(stored: StoredSnapshot) -> Statement:
     snapshot = stored.snapshot
@@ -142,16 +138,16 @@ def read_generations(connection: sqlite3.Connection) -> list[int]:
     return [generation for (generation,) in rows]
 
 
-def delete_chunks(generation: int) -> Statement:
+def delete_chunks(generation: int, size: int) -> Statement:
     """
-    Return the SQL that deletes the first few megabytes of an obsolete snapshot.
+    Return the SQL that deletes the first ``size`` bytes of an obsolete snapshot.
 
     The statement affects no rows once all of the snapshot's chunks are deleted.
     """
     return (
         'DELETE FROM snapshot_piece WHERE generation = ?1 AND "offset" < '
         '(SELECT min("offset") FROM snapshot_piece WHERE generation = ?1) + ?2',
-        (generation, _DELETED),
+        (generation, size),
     )
 
 

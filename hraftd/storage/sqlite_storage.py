@@ -33,6 +33,7 @@ from attrs import define, evolve, field
 from twisted.internet.defer import Deferred, fail, succeed
 from zope.interface import implementer
 
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.interfaces import IStorage, PersistentState, StorageError
 from hraftd.storage.database import Database
 
@@ -106,6 +107,8 @@ class SqliteStorage:
         node_id: str,
         reactor: IReactorFromThreads,
         new_thread: Callable[[Callable[[], bool]], Worker] | None = None,
+        *,
+        tuning: Tuning = DEFAULT_TUNING,
     ) -> None:
         """
         Store the data directory and node id; :meth:`load` opens the database.
@@ -117,8 +120,9 @@ class SqliteStorage:
             results.
         :param new_thread: creates a substitute for the :class:`DiskThread`, given the
             function that does the idle work.
+        :param tuning: internal limits, which only tests change.
         """
-        self._database = Database(data_dir, node_id)
+        self._database = Database(data_dir, node_id, tuning)
         new_thread = new_thread or partial(DiskThread, reactor)
         self._thread = new_thread(self._database.sweep)
         self._is_loaded = False

@@ -14,10 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define, evolve, field, frozen
 
-from hraftd.gateway.batching import RESULT_BYTES
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.expiry import Expiry
-from hraftd.kv.records import MANY_KEYS
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.invariants import require
 from hraftd.raft.messages import Entry, HardState
@@ -73,12 +72,14 @@ class SimulatedCluster:
     #: What leaders assume about clock drift, and the actual maximum drift between two
     #: machines.
     leases: LeasePolicy = field(factory=LeasePolicy)
+    #: The internal limits of the servers.
+    tuning: Tuning = DEFAULT_TUNING
     drift: float = 0.0
     #: The election timeouts, in ticks, that a server chooses from each time it starts.
     #: By default, all servers use the timeout in ``timing``.
     election_timeouts: Sequence[int] = ()
     #: The maximum total size of the values in the results of one write batch.
-    batch_result_bytes: int = RESULT_BYTES
+    batch_result_bytes: int = DEFAULT_TUNING.batch_result_bytes
     machines: dict[str, Machine] = field(factory=dict)
     #: The cluster that new servers expect to join.
     cluster_id: str | None = None
@@ -237,6 +238,7 @@ class Machine:
             on_failure=self.failed,
             votes=cluster.votes,
             leases=cluster.leases,
+            tuning=cluster.tuning,
         )
         requests = Gateway(
             server,
@@ -279,7 +281,7 @@ class Machine:
     def new_store(self) -> MonitoredStore:
         """Return an empty state machine for the next start of the server."""
         # Some servers apply every command in steps, and the others apply none in steps.
-        many_keys = 1 if self.server_id[-1] in "13579" else MANY_KEYS
+        many_keys = 1 if self.server_id[-1] in "13579" else DEFAULT_TUNING.many_keys
         return MonitoredStore(
             self.server_id, self.cluster.monitor, self.cluster.chunk_bytes, many_keys
         )

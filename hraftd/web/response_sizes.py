@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from hraftd.etcd.checks import parts_of
 from hraftd.etcd.layout import name_of, span_of
 from hraftd.etcd.requests import Compare, Put, Range
-from hraftd.etcd.view import MAX_RESPONSE_BYTES, STEP
+from hraftd.etcd.view import MAX_RESPONSE_BYTES
 from hraftd.kv.commands import Get
 from hraftd.kv.results import MAX_RESULT_BYTES
 
@@ -34,9 +34,10 @@ def etcd_size(store: KeyValueStore, request: KeyRequest) -> int:
         return 0
     if isinstance(request, Range) and not request.range_end and request.revision <= 0:
         return len(store.record(name_of(request.key)) or b"") * 4 // 3
-    sizes = list(islice(_etcd_sizes(store, request), STEP))
+    step = store.tuning.etcd_step_keys
+    sizes = list(islice(_etcd_sizes(store, request), step))
     # Looking at more keys would delay other requests, so assume the worst.
-    size = sum(sizes) if len(sizes) < STEP else MAX_RESPONSE_BYTES
+    size = sum(sizes) if len(sizes) < step else MAX_RESPONSE_BYTES
     return min(size, MAX_RESPONSE_BYTES) * 4 // 3
 
 
@@ -54,10 +55,11 @@ def _etcd_sizes(store: KeyValueStore, request: KeyRequest) -> Iterator[int]:
         yield len(store.record(span.first) or b"")
         if isinstance(part, Put) or not part.range_end:
             continue
-        limit = part.limit if is_range and part.limit > 0 else STEP
+        step = store.tuning.etcd_step_keys
+        limit = part.limit if is_range and part.limit > 0 else step
         has_values = not (is_range and (part.keys_only or part.count_only))
         records = store.records(span.prefix, span.first)
-        for name, record in islice(records, min(limit, STEP)):
+        for name, record in islice(records, min(limit, step)):
             if name not in span:
                 break
             yield len(record) if has_values else len(name)

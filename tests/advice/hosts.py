@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
     from twisted.logger import LogEvent
 
+    from hraftd.common.tuning import Tuning
+
 #: Seconds of virtual time after which a test stops waiting, and between two checks.
 _DEADLINE, _INTERVAL = 90.0, 0.25
 
@@ -97,8 +99,10 @@ class Host:
                 self._exit(str(error))
         return self
 
-    def _new_storage(self, data_dir: Path, node_id: str, reactor: Any) -> Any:
-        self.storage = SimulatedStorage(data_dir, node_id, reactor)
+    def _new_storage(
+        self, data_dir: Path, node_id: str, reactor: Any, tuning: Tuning
+    ) -> Any:
+        self.storage = SimulatedStorage(data_dir, node_id, reactor, tuning)
         return self.storage
 
     def _exit(self, reason: str) -> None:

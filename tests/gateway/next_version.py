@@ -11,6 +11,7 @@ import sys
 from typing import Any
 
 from hraftd.common.steps import run_to_completion
+from hraftd.common.tuning import Tuning
 from hraftd.encoding.entries import CodecError
 from hraftd.etcd.commands import EtcdCommand
 from hraftd.etcd.requests import Ping
@@ -95,7 +96,7 @@ COMMANDS = {
 
 def describe(command: Any) -> dict[str, Any]:
     encoded = encode_command(command)
-    store = KeyValueStore(many_keys=50)
+    store = KeyValueStore(Tuning(many_keys=50))
     steps = store.apply_in_steps(1, encoded)
     if steps is None:
         store.apply(1, encoded)

@@ -8,8 +8,9 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.steps import run_to_completion
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import LeadershipLost, LeaderUnreachable, Overloaded, Stopped
-from hraftd.gateway.client_requests import GAP_SECONDS, MANY_PARTS, Gateway
+from hraftd.gateway.client_requests import GAP_SECONDS, Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import Applied, ClientRequest
@@ -23,7 +24,7 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.records import MANY_KEYS, Versioned
+from hraftd.kv.records import Versioned
 from hraftd.kv.results import TransactionResult
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Server, Suffrage
@@ -97,7 +98,7 @@ class ForwardTests(Scripted):
 
     def test_write_with_many_keys_yields_to_the_reactor(self) -> None:
         command = Idempotent(
-            "t", Set(tuple((str(n), "") for n in range(MANY_PARTS + 1)))
+            "t", Set(tuple((str(n), "") for n in range(DEFAULT_TUNING.many_parts + 1)))
         )
         self.server.leaders_outcome = Applied(42, None, index_offset=0)
         written = self.requests.write(command)
@@ -115,7 +116,9 @@ class ForwardTests(Scripted):
     def test_data_replaced_by_a_huge_write_is_freed_incrementally(self) -> None:
         store = KeyValueStore()
         Gateway(self.server, store, self.clock)
-        pairs = tuple((str(number), "") for number in range(5 * MANY_KEYS))
+        pairs = tuple(
+            (str(number), "") for number in range(5 * DEFAULT_TUNING.many_keys)
+        )
         for index in (1, 2):
             run_to_completion(store.apply_in_steps(index, encode_command(Set(pairs))))
         assert store.get("0") == Versioned("", 2)

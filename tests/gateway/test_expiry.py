@@ -16,12 +16,13 @@ from twisted.internet.task import Clock
 from twisted.logger import LogLevel, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import Overloaded, Stopped
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.expiry import POLL_SECONDS, TIMESTAMP_SECONDS, Expiry
 from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import BackupChunk, Delete, Set, Timestamped
-from hraftd.kv.store import EXPIRED_AT_ONCE, KeyValueStore
+from hraftd.kv.store import KeyValueStore
 from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import AppendEntries
 from hraftd.server.snapshots import SnapshotPolicy
@@ -174,7 +175,10 @@ class TTLTests(SynchronousTestCase):
         assert_clock_is_monotonic(self.group.leader())
 
     def test_mass_expiry_is_split_across_consecutive_log_entries(self) -> None:
-        pairs = tuple((f"{number:05}", "v") for number in range(3 * EXPIRED_AT_ONCE))
+        pairs = tuple(
+            (f"{number:05}", "v")
+            for number in range(3 * DEFAULT_TUNING.shared.expired_at_once)
+        )
         began = self.cluster.do(Set(pairs, 2000))
         self.cluster.pass_time(1.9)
         length = self.cluster.length

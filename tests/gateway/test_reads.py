@@ -8,13 +8,9 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.timeouts import TimeoutQueue
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.reads import (
-    MAX_BARRIERS_IN_FLIGHT,
-    Consistency,
-    ReadBatcher,
-    ReadLevel,
-)
+from hraftd.gateway.reads import Consistency, ReadBatcher, ReadLevel
 from hraftd.interfaces import ReadIndex
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
@@ -91,13 +87,13 @@ class ReadBatcherTests(SynchronousTestCase):
 
     def test_number_of_read_requests_in_flight_is_limited(self) -> None:
         self.turns.batch_gap = 0.0
-        for _ in range(MAX_BARRIERS_IN_FLIGHT + 5):
+        for _ in range(DEFAULT_TUNING.barriers_in_flight + 5):
             self.add(1)
             self.turns.take()
-        assert len(self.questions) == MAX_BARRIERS_IN_FLIGHT
+        assert len(self.questions) == DEFAULT_TUNING.barriers_in_flight
         self.questions[0].callback(None)
         self.turns.take()
-        assert len(self.questions) == MAX_BARRIERS_IN_FLIGHT + 1
+        assert len(self.questions) == DEFAULT_TUNING.barriers_in_flight + 1
 
     def test_reads_that_arrive_while_a_request_is_in_flight_share_the_next_request(
         self,

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from hypothesis import strategies as st
 
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv.commands import (
     Delete,
     DeletePrefix,
@@ -32,9 +33,9 @@ def restore(store: KeyValueStore, pieces: Iterable[bytes]) -> None:
     restoration.finish()
 
 
-def restored(pieces: Iterable[bytes]) -> KeyValueStore:
+def restored(pieces: Iterable[bytes], tuning: Tuning = DEFAULT_TUNING) -> KeyValueStore:
     """Return a store with the state of a snapshot."""
-    store = KeyValueStore()
+    store = KeyValueStore(tuning)
     restore(store, pieces)
     return store
 

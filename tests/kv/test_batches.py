@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.encoding.entries import CodecError
-from hraftd.kv import idempotency as idempotency_keys
 from hraftd.kv.codec import decode_command, encode_command, version_of
 from hraftd.kv.commands import (
     BackupChunk,
@@ -169,19 +169,18 @@ def test_write_skipped_in_a_batch_changes_nothing_and_stores_no_idempotency_key(
     ]
 
 
-def test_idempotency_keys_from_one_entry_are_evicted_together(monkeypatch) -> None:
+def test_idempotency_keys_from_one_entry_are_evicted_together() -> None:
     """
     Otherwise a node restored from a snapshot would remember different idempotency
     keys.
     """
-    monkeypatch.setattr(idempotency_keys, "KEYS_PER_CHUNK", 4)
-    monkeypatch.setattr(idempotency_keys, "MAX_IDEMPOTENCY_KEYS", 16)
-    store, names = KeyValueStore(), []
+    tuning = Tuning(shared=SharedTuning(idempotency_keys=16, idempotency_chunk_keys=4))
+    store, names = KeyValueStore(tuning), []
     for index in range(1, 30):
         new = [f"{index}.{number}" for number in range(1 + index % 5)]
         names += new
         store.apply(index, batch(*((Delete(name), name) for name in new)))
-        copy = restored(store.snapshot())
+        copy = restored(store.snapshot(), tuning)
         known = [name for name in names if store.knows_idempotency_key(name)]
         assert known == [name for name in names if copy.knows_idempotency_key(name)]
         assert len(known) == store.idempotency_keys <= 16

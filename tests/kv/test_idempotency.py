@@ -7,20 +7,17 @@ import sys
 
 import pytest
 
+from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
 from hraftd.encoding.values import encode_value
-from hraftd.kv import idempotency as idempotency_keys
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Get, Idempotent, Set, Transaction, Write
-from hraftd.kv.idempotency import (
-    CHUNK_BYTES,
-    KEYS_PER_CHUNK,
-    MAX_IDEMPOTENCY_KEYS,
-    IdempotencyTable,
-)
+from hraftd.kv.idempotency import IdempotencyTable
 from hraftd.kv.records import Versioned
 from hraftd.kv.results import RecordedResult, Result, result_of
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import restored
+
+LIMITS = DEFAULT_TUNING.shared
 
 A = Set((("a", "1"),))
 B = Set((("a", "2"),))
@@ -49,38 +46,44 @@ def test_oldest_idempotency_key_is_evicted_first() -> None:
     log.
     """
     table = IdempotencyTable()
-    for index in range(1, MAX_IDEMPOTENCY_KEYS + 1):
+    for index in range(1, LIMITS.idempotency_keys + 1):
         table.remember(f"t{index}", index, bytes(16), encode_value(None))
-    assert len(table) == MAX_IDEMPOTENCY_KEYS
+    assert len(table) == LIMITS.idempotency_keys
     first = table.find("t1")
     assert first is not None
     assert first.index == 1
-    table.remember("one more", MAX_IDEMPOTENCY_KEYS + 1, bytes(16), encode_value(None))
-    assert len(table) == MAX_IDEMPOTENCY_KEYS - KEYS_PER_CHUNK + 1
+    table.remember(
+        "one more",
+        LIMITS.idempotency_keys + 1,
+        bytes(16),
+        encode_value(None),
+    )
+    assert len(table) == LIMITS.idempotency_keys - LIMITS.idempotency_chunk_keys + 1
     assert table.find("t1") is None
-    assert table.find(f"t{KEYS_PER_CHUNK}") is None
-    assert table.find(f"t{KEYS_PER_CHUNK + 1}") is not None
-    table.remember("t1", MAX_IDEMPOTENCY_KEYS + 2, bytes(16), encode_value(True))
+    assert table.find(f"t{LIMITS.idempotency_chunk_keys}") is None
+    assert table.find(f"t{LIMITS.idempotency_chunk_keys + 1}") is not None
+    table.remember("t1", LIMITS.idempotency_keys + 2, bytes(16), encode_value(True))
     again = table.find("t1")
     assert again is not None
-    assert again.index == MAX_IDEMPOTENCY_KEYS + 2
+    assert again.index == LIMITS.idempotency_keys + 2
     # Removing the old idempotency key from the map later must not remove the new one.
     for index in range(
-        MAX_IDEMPOTENCY_KEYS + 3, MAX_IDEMPOTENCY_KEYS + 4 * KEYS_PER_CHUNK
+        LIMITS.idempotency_keys + 3,
+        LIMITS.idempotency_keys + 4 * LIMITS.idempotency_chunk_keys,
     ):
         table.remember(f"t{index}", index, bytes(16), encode_value(None))
     assert table.find("t1") == again
 
 
-def test_stored_results_stay_within_the_byte_limit(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_stored_results_stay_within_the_byte_limit() -> None:
     """Large results evict many small idempotency keys, and are not held for long."""
-    monkeypatch.setattr(idempotency_keys, "MAX_IDEMPOTENCY_BYTES", 20_000)
-    monkeypatch.setattr(idempotency_keys, "CHUNK_BYTES", 2_000)
-    # Clear so few at a time that the large results would have to wait a long time.
-    monkeypatch.setattr(idempotency_keys, "KEYS_PER_CHUNK", 4)
-    table = IdempotencyTable()
+    shared = SharedTuning(
+        idempotency_bytes=20_000,
+        idempotency_chunk_bytes=2_000,
+        # Clear so few at a time that the large results would have to wait a long time.
+        idempotency_chunk_keys=4,
+    )
+    table = IdempotencyTable(Tuning(shared=shared))
     for index in range(1, 401):
         table.remember(f"{index:>8}", index, bytes(16), encode_value(None))
     assert len(table) == 400
@@ -105,23 +108,25 @@ def test_idempotency_table_chunks_stay_within_the_byte_limit() -> None:
     for index in range(1, 50):
         table.remember(str(index), index, bytes(16), encode_value("x" * 100_000))
     sizes = [sum(map(len, chunk.values())) for chunk in table.view()]
-    assert max(sizes) < CHUNK_BYTES + 101_000
+    assert max(sizes) < LIMITS.idempotency_chunk_bytes + 101_000
     assert len(sizes) == 5
 
 
-def test_store_restored_from_a_snapshot_evicts_the_same_idempotency_keys(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_store_restored_from_a_snapshot_evicts_the_same_idempotency_keys() -> None:
     """Its chunks start at the same idempotency keys as the original's."""
-    monkeypatch.setattr(idempotency_keys, "MAX_IDEMPOTENCY_KEYS", 20)
-    monkeypatch.setattr(idempotency_keys, "KEYS_PER_CHUNK", 4)
-    monkeypatch.setattr(idempotency_keys, "MAX_IDEMPOTENCY_BYTES", 700)
-    monkeypatch.setattr(idempotency_keys, "CHUNK_BYTES", 130)
+    tuning = Tuning(
+        shared=SharedTuning(
+            idempotency_keys=20,
+            idempotency_chunk_keys=4,
+            idempotency_bytes=700,
+            idempotency_chunk_bytes=130,
+        )
+    )
     for moment in range(1, 60):
-        store, copy = KeyValueStore(), KeyValueStore()
+        store, copy = KeyValueStore(tuning), KeyValueStore(tuning)
         for index in range(1, 120):
             if index == moment:
-                copy = restored(store.snapshot())
+                copy = restored(store.snapshot(), tuning)
             # Some of them have larger results.
             command = (
                 Transaction((), (Get("a"),) * (index % 7 == 0)) if index % 3 else A

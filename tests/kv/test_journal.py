@@ -2,6 +2,7 @@
 
 import pytest
 
+from hraftd.common.tuning import Tuning
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BackupChunk, JournalEntry, RequireVersion
@@ -9,7 +10,7 @@ from hraftd.kv.store import KeyValueStore
 
 
 def store_with(*payloads, application="App"):
-    store = KeyValueStore(chunk_bytes=60)
+    store = KeyValueStore(Tuning(chunk_bytes=60))
     store.apply(1, encode_command(RequireVersion(4)))
     for index, payload in enumerate(payloads, 2):
         store.apply(index, encode_command(JournalEntry(application, 0, payload)))

@@ -8,9 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hraftd.common.tuning import Tuning
 from hraftd.encoding.entries import CodecError
-from hraftd.kv import records
-from hraftd.kv import state as contents
 from hraftd.kv.codec import (
     decode_command,
     encode_command,
@@ -40,13 +39,14 @@ if TYPE_CHECKING:
     from hraftd.kv.commands import Command
     from hraftd.kv.history import Change
 
+#: A few keys fill a leaf and a step.
+AT_ONCE = Tuning(leaf_keys=3)
+IN_STEPS = Tuning(leaf_keys=3, keys_at_once=2, step_keys=2, many_keys=1)
+
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lower the limits so that a few keys fill a leaf and a step."""
-    monkeypatch.setattr(records, "LEAF_KEYS", 3)
-    monkeypatch.setattr(contents, "_KEYS_AT_ONCE", 2)
-    monkeypatch.setattr(contents, "_STEP", 2)
+    """Lower the limits of the codec so that a few keys fill a step."""
     monkeypatch.setattr(sets, "_MIN_PAIRS_FOR_LINES", 2)
     monkeypatch.setattr(sets, "_READ_AHEAD", 2)
     monkeypatch.setattr(sets, "_READ_AHEAD_BYTES", 2)
@@ -98,7 +98,7 @@ def test_incremental_apply_gives_the_same_result_as_applying_at_once(
 
     A snapshot that starts in between has the state from before the command.
     """
-    at_once, in_steps = KeyValueStore(), KeyValueStore(many_keys=1)
+    at_once, in_steps = KeyValueStore(AT_ONCE), KeyValueStore(IN_STEPS)
     for index, command in enumerate(given_commands, 1):
         encoded = encode_command(command)
         before = state_of(in_steps)
@@ -130,7 +130,7 @@ def test_incremental_apply_gives_the_same_result_as_applying_at_once(
 def test_partly_applied_command_has_no_effect_if_abandoned(
     first: Set, command: Command, taken: int
 ) -> None:
-    store = KeyValueStore(many_keys=1)
+    store = KeyValueStore(IN_STEPS)
     store.apply(1, encode_command(first))
     before = state_of(store)
     steps = store.apply_in_steps(2, encode_command(command))
@@ -141,7 +141,7 @@ def test_partly_applied_command_has_no_effect_if_abandoned(
             return
     steps.close()
     assert state_of(store) == before
-    at_once = KeyValueStore()
+    at_once = KeyValueStore(AT_ONCE)
     at_once.apply(1, encode_command(first))
     assert store.apply(2, encode_command(command)) == at_once.apply(
         2, encode_command(command)
@@ -155,7 +155,7 @@ def test_watchers_are_not_notified_of_a_partly_applied_command() -> None:
 
     A watcher that was added in between is notified too.
     """
-    store = KeyValueStore(many_keys=1)
+    store = KeyValueStore(IN_STEPS)
     store.apply(1, encode_command(Set((("old", ""),))))
     watchers = {prefix: Watcher() for prefix in ("", "b", "x")}
     for prefix, watcher in watchers.items():
@@ -221,7 +221,7 @@ def test_number_of_keys_is_estimated_from_the_encoded_command(command: Command) 
     ],
 )
 def test_truncated_command_is_never_partly_applied(command: Command, cut: int) -> None:
-    store = KeyValueStore(many_keys=1)
+    store = KeyValueStore(IN_STEPS)
     before = state_of(store)
     encoded = encode_command(command)[:cut]
     with pytest.raises(CodecError):
@@ -245,7 +245,7 @@ def test_incremental_and_one_shot_apply_reject_the_same_corrupt_commands(
         damaged[4] += more
         damaged[position] ^= 1
         outcomes: list[object] = []
-        for store in (KeyValueStore(), KeyValueStore(many_keys=1)):
+        for store in (KeyValueStore(AT_ONCE), KeyValueStore(IN_STEPS)):
             try:
                 apply_either_way(store, bytes(damaged))
             except CodecError:

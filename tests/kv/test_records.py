@@ -8,19 +8,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv import records as kv_records
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
-from hraftd.kv.records import LEAF_BYTES, LEAF_KEYS, OrderedRecords, Versioned
-from hraftd.kv.store import LISTING_BYTES, KeyValueStore
+from hraftd.kv.records import OrderedRecords, Versioned
+from hraftd.kv.store import KeyValueStore
 
 #: Keys that sort differently in UTF-16 and UTF-8, and that are prefixes of each other.
 KEYS = ["", "a", "a/", "a/1", "a/10", "a/2", "a0", "b", "é", "\uffff", "\U0001f600"]
 
-
-@pytest.fixture
-def small_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kv_records, "LEAF_KEYS", 3)
+SMALL_LEAVES = Tuning(leaf_keys=3)
 
 
 def put(records: OrderedRecords, key: str, record: bytes) -> None:
@@ -46,27 +44,27 @@ def sizes(records: OrderedRecords) -> list[tuple[int, int]]:
 def test_records_behave_like_a_sorted_dictionary(
     changes: list[tuple[str, bytes | None]], leaf_keys: int, leaf_bytes: int
 ) -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(kv_records, "LEAF_KEYS", leaf_keys)
-        patch.setattr(kv_records, "LEAF_BYTES", leaf_bytes)
-        records, model = OrderedRecords(), dict[str, bytes]()
-        for key, record in changes:
-            if record is None:
-                assert records.remove(key) == (model.pop(key, None) is not None)
-            else:
-                put(records, key, record)
-                model[key] = record
-        assert len(records) == len(model)
-        for key in KEYS:
-            assert records.get(key) == model.get(key)
-        for prefix in ("", "a", "a/", "a/1", "b", "é", "zz"):
-            for after in (None, *KEYS, "a/0", "zzz"):
-                assert [*records.items(prefix, after)] == [
-                    (key, model[key])
-                    for key in sorted(model)
-                    if key.startswith(prefix) and (after is None or key > after)
-                ]
-        assert all(keys <= leaf_keys for keys, _ in sizes(records))
+    records, model = (
+        OrderedRecords(Tuning(leaf_keys=leaf_keys, leaf_bytes=leaf_bytes)),
+        dict[str, bytes](),
+    )
+    for key, record in changes:
+        if record is None:
+            assert records.remove(key) == (model.pop(key, None) is not None)
+        else:
+            put(records, key, record)
+            model[key] = record
+    assert len(records) == len(model)
+    for key in KEYS:
+        assert records.get(key) == model.get(key)
+    for prefix in ("", "a", "a/", "a/1", "b", "é", "zz"):
+        for after in (None, *KEYS, "a/0", "zzz"):
+            assert [*records.items(prefix, after)] == [
+                (key, model[key])
+                for key in sorted(model)
+                if key.startswith(prefix) and (after is None or key > after)
+            ]
+    assert all(keys <= leaf_keys for keys, _ in sizes(records))
 
 
 _TEXT = st.text("abc", max_size=3)
@@ -90,44 +88,40 @@ def test_changes_to_a_working_copy_are_invisible_until_it_replaces_the_original(
 
     A copy that was frozen during the draft does not change.
     """
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(kv_records, "LEAF_KEYS", 3)
-        records = OrderedRecords()
-        records.put_all([key for key, _ in held], [record for _, record in held])
-        before = dict(held)
-        model = before.copy()
-        draft = records.draft()
-        view = None
-        for number, (key, record) in enumerate(changes):
-            if number == viewed_at:
-                view = records.freeze()
-            if record is None:
-                assert draft.remove(key) == (model.pop(key, None) is not None)
-            else:
-                put(draft, key, record)
-                model[key] = record
-            assert draft.get(key) == record
-            assert [*records.items("", None)] == sorted(before.items())
-            assert records.get(key) == before.get(key)
-            assert records.first() == min(before, default=None)
-            assert len(records) == len(before)
-        if is_abandoned:
-            replaced, model = [], before.copy()
+    records = OrderedRecords(SMALL_LEAVES)
+    records.put_all([key for key, _ in held], [record for _, record in held])
+    before = dict(held)
+    model = before.copy()
+    draft = records.draft()
+    view = None
+    for number, (key, record) in enumerate(changes):
+        if number == viewed_at:
+            view = records.freeze()
+        if record is None:
+            assert draft.remove(key) == (model.pop(key, None) is not None)
         else:
-            replaced = records.adopt(draft)
-        assert not {id(leaf) for leaf in replaced} & {
-            id(leaf) for leaf in records._leaves
-        }
-        assert len(records) == len(model)
-        put(records, "a", b"new")
-        model["a"] = b"new"
-        assert [*records.items("", None)] == sorted(model.items())
-        if view is not None:
-            assert len(view) == len(before)
-            assert [*view.drain()] == sorted(before.items())
-        # The actual size equals the counted size.
-        counted = [*records._sizes]
-        assert [size for _, size in sizes(records)] == counted
+            put(draft, key, record)
+            model[key] = record
+        assert draft.get(key) == record
+        assert [*records.items("", None)] == sorted(before.items())
+        assert records.get(key) == before.get(key)
+        assert records.first() == min(before, default=None)
+        assert len(records) == len(before)
+    if is_abandoned:
+        replaced, model = [], before.copy()
+    else:
+        replaced = records.adopt(draft)
+    assert not {id(leaf) for leaf in replaced} & {id(leaf) for leaf in records._leaves}
+    assert len(records) == len(model)
+    put(records, "a", b"new")
+    model["a"] = b"new"
+    assert [*records.items("", None)] == sorted(model.items())
+    if view is not None:
+        assert len(view) == len(before)
+        assert [*view.drain()] == sorted(before.items())
+    # The actual size equals the counted size.
+    counted = [*records._sizes]
+    assert [size for _, size in sizes(records)] == counted
 
 
 @pytest.mark.parametrize("step", [1, -1, 7919])
@@ -139,8 +133,8 @@ def test_tree_leaves_stay_balanced_for_any_insertion_order(step: int) -> None:
         put(records, f"{number * step % count:06}", b"v" * 8)
     found = sizes(records)
     assert sum(keys for keys, _ in found) == count
-    assert max(keys for keys, _ in found) <= LEAF_KEYS
-    assert len(found) <= 2 * count / LEAF_KEYS + 2
+    assert max(keys for keys, _ in found) <= DEFAULT_TUNING.leaf_keys
+    assert len(found) <= 2 * count / DEFAULT_TUNING.leaf_keys + 2
 
 
 def test_tree_leaves_stay_within_the_byte_limit() -> None:
@@ -155,15 +149,14 @@ def test_tree_leaves_stay_within_the_byte_limit() -> None:
     for key in ("0500", "0555", "large"):
         put(records, key, b"v" * 100_000)
     found = sizes(records)
-    assert max(size for keys, size in found if keys > 1) <= LEAF_BYTES
+    assert max(size for keys, size in found if keys > 1) <= DEFAULT_TUNING.leaf_bytes
     assert sum(keys for keys, _ in found) == 1001
     assert len(found) < 100
 
 
-@pytest.mark.usefixtures("small_leaves")
 def test_empty_tree_leaves_are_removed() -> None:
     """Removed keys leave nothing behind."""
-    records = OrderedRecords()
+    records = OrderedRecords(SMALL_LEAVES)
     keys = [f"{number:03}" for number in range(300)]
     for key in keys:
         put(records, key, b"")
@@ -173,8 +166,6 @@ def test_empty_tree_leaves_are_removed() -> None:
     assert sizes(records) == [(0, 0)]
 
 
-@pytest.mark.usefixtures("small_leaves")
-@pytest.mark.usefixtures("small_leaves")
 def test_listing_keys_visits_only_the_relevant_tree_leaves(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -186,18 +177,17 @@ def test_listing_keys_visits_only_the_relevant_tree_leaves(
         return sorted(keys)
 
     monkeypatch.setattr(kv_records, "sorted", counting, raising=False)
-    records = OrderedRecords()
+    records = OrderedRecords(SMALL_LEAVES)
     for number in range(1000):
         put(records, f"{number:04}", b"")
     sorted_keys.clear()
     assert len([*records.items("05", "0550")]) == 49
-    assert sum(sorted_keys) <= 49 + 2 * kv_records.LEAF_KEYS
+    assert sum(sorted_keys) <= 49 + 2 * SMALL_LEAVES.leaf_keys
 
 
-@pytest.mark.usefixtures("small_leaves")
 def test_sorted_key_cache_holds_only_a_few_tree_leaves() -> None:
     """The cache stays correct while keys are added and removed."""
-    records = OrderedRecords()
+    records = OrderedRecords(SMALL_LEAVES)
     expected: set[str] = set()
     rng = Random(1)
     for step in range(4000):
@@ -211,8 +201,8 @@ def test_sorted_key_cache_holds_only_a_few_tree_leaves() -> None:
         prefix = key[:3] if step % 500 else ""
         wanted = sorted(each for each in expected if each.startswith(prefix))
         assert [each for each, _ in records.items(prefix, None)] == wanted
-        assert len(records._sorted) <= kv_records.SORTED_LEAVES
-    assert len(records._leaves) > kv_records.SORTED_LEAVES
+        assert len(records._sorted) <= SMALL_LEAVES.sorted_leaves
+    assert len(records._leaves) > SMALL_LEAVES.sorted_leaves
 
 
 def test_equal_states_have_equal_snapshots() -> None:
@@ -232,7 +222,7 @@ def test_listing_stops_at_the_key_or_byte_limit_and_sets_the_more_flag() -> None
     store = KeyValueStore()
     assert store.page("", None, 1).items == ()
     for index, key in enumerate("abcd", 1):
-        value = "x" * (LISTING_BYTES // 2 + 1) if key in "bc" else ""
+        value = "x" * (DEFAULT_TUNING.listing_bytes // 2 + 1) if key in "bc" else ""
         store.apply(index, encode_command(Set(((key, value),))))
     page = store.page("", None, 4)
     assert ([key for key, _ in page.items], page.more) == (["a", "b", "c"], True)
@@ -243,9 +233,8 @@ def test_listing_stops_at_the_key_or_byte_limit_and_sets_the_more_flag() -> None
     assert store.page("e", None, 1).more is False
 
 
-@pytest.mark.usefixtures("small_leaves")
 def test_frozen_copy_is_unaffected_by_later_writes_or_by_other_copies() -> None:
-    records, rng = OrderedRecords(), Random(2)
+    records, rng = OrderedRecords(SMALL_LEAVES), Random(2)
     frozen: list[tuple[OrderedRecords, list]] = []
     view = None
     for step in range(2000):
@@ -265,10 +254,9 @@ def test_frozen_copy_is_unaffected_by_later_writes_or_by_other_copies() -> None:
         assert [*each.items("", None)] == items
 
 
-@pytest.mark.usefixtures("small_leaves")
 @pytest.mark.parametrize("drains", [False, True])
 def test_frozen_copy_can_be_listed_while_the_map_changes(*, drains: bool) -> None:
-    records, rng = OrderedRecords(), Random(3)
+    records, rng = OrderedRecords(SMALL_LEAVES), Random(3)
     for number in range(0, 200, 2):
         put(records, f"{number:03}", b"")
     expected, frozen = [*records.items("", None)], records.freeze()

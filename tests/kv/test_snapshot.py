@@ -8,11 +8,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.encoding.entries import CodecError
-from hraftd.kv import snapshot
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Get, Idempotent, Set, Timestamped, Transaction
-from hraftd.kv.snapshot import CHUNK_BYTES, CHUNK_KEYS
 from hraftd.kv.store import KeyValueStore, Versioned
 from tests.kv.stores import restored
 
@@ -23,8 +22,10 @@ if TYPE_CHECKING:
 EMPTY = b"\x03" + bytes(32) + b"K" + bytes(4)
 
 
-def filled(pairs: dict[str, str], index: int = 1) -> KeyValueStore:
-    store = KeyValueStore()
+def filled(
+    pairs: dict[str, str], index: int = 1, tuning: Tuning = DEFAULT_TUNING
+) -> KeyValueStore:
+    store = KeyValueStore(tuning)
     store.apply(index, encode_command(Set(tuple(pairs.items()))))
     return store
 
@@ -129,8 +130,8 @@ def test_chunks_are_filled_up_to_the_byte_limit() -> None:
     store = filled({str(number): "v" * 1000 for number in range(1000)})
     pieces = [*store.snapshot()]
     sizes = [len(piece) for piece in pieces]
-    assert max(sizes) <= CHUNK_BYTES + 5
-    assert min(sizes[:-1]) > CHUNK_BYTES - 1100
+    assert max(sizes) <= DEFAULT_TUNING.chunk_bytes + 5
+    assert min(sizes[:-1]) > DEFAULT_TUNING.chunk_bytes - 1100
     copy = restored(pieces)
     assert len(copy) == 1000
     assert copy.get("999") == Versioned("v" * 1000, 1)
@@ -138,21 +139,23 @@ def test_chunks_are_filled_up_to_the_byte_limit() -> None:
 
 def test_number_of_keys_per_chunk_is_limited() -> None:
     """However short the keys are, a chunk must be quick to encode."""
-    store = filled({str(number): "" for number in range(2 * CHUNK_KEYS + 1)})
+    store = filled(
+        {str(number): "" for number in range(2 * DEFAULT_TUNING.chunk_keys + 1)}
+    )
     counts = [
         int.from_bytes(piece[start : start + 4], "big")
         for piece, start in zip(store.snapshot(), (34, 1, 1), strict=True)
     ]
-    assert counts == [CHUNK_KEYS, CHUNK_KEYS, 1]
+    assert counts == [DEFAULT_TUNING.chunk_keys, DEFAULT_TUNING.chunk_keys, 1]
 
 
 def test_oversized_value_gets_a_chunk_of_its_own() -> None:
     """No empty chunk is produced as a result."""
-    large = "x" * (3 * CHUNK_BYTES)
+    large = "x" * (3 * DEFAULT_TUNING.chunk_bytes)
     pieces = [*filled({"a": "1", "b": large, "c": large, "d": "1"}).snapshot()]
     assert len(pieces) <= 4
-    assert sum(len(piece) > CHUNK_BYTES for piece in pieces) == 2
-    assert max(map(len, pieces)) < 3 * CHUNK_BYTES + 100
+    assert sum(len(piece) > DEFAULT_TUNING.chunk_bytes for piece in pieces) == 2
+    assert max(map(len, pieces)) < 3 * DEFAULT_TUNING.chunk_bytes + 100
     assert [*filled({"b": large}).snapshot()] == [
         header(1) + part(record(b"b", large.encode(), b"\0\0\0\0\0\0\0\x01"))
     ]
@@ -336,10 +339,10 @@ def test_chunks_added_after_a_restore_has_finished_are_refused() -> None:
     assert store.get("a") == Versioned("", 0)
 
 
-def four_pieces(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
+def four_pieces() -> list[bytes]:
     """Return a snapshot of a few keys and idempotency keys."""
-    monkeypatch.setattr(snapshot, "CHUNK_KEYS", 2)
-    store = filled({"a": "1", "é": "ж", "": "", "d": "4", "e": "5"})
+    pairs = {"a": "1", "é": "ж", "": "", "d": "4", "e": "5"}
+    store = filled(pairs, tuning=Tuning(chunk_keys=2))
     store.apply(2, encode_command(Idempotent("t", Delete("no such key"))))
     store.apply(3, encode_command(Idempotent("u", Transaction((), (Get("é"),)))))
     pieces = [*store.snapshot()]
@@ -355,10 +358,8 @@ def add_all_but(pieces: list[bytes], left_out: int) -> Restoration:
     return restoration
 
 
-def test_truncated_chunk_is_refused_at_every_length(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    pieces = four_pieces(monkeypatch)
+def test_truncated_chunk_is_refused_at_every_length() -> None:
+    pieces = four_pieces()
     for number, piece in enumerate(pieces):
         for length in range(len(piece)):
             restoration = add_all_but(pieces, number)
@@ -366,17 +367,15 @@ def test_truncated_chunk_is_refused_at_every_length(
                 restoration.add(piece[:length])
 
 
-def test_bit_flip_is_either_rejected_or_leaves_the_snapshot_structure_intact(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_bit_flip_is_either_rejected_or_leaves_the_snapshot_structure_intact() -> None:
     """The data is a name, a value or an index."""
-    pieces = four_pieces(monkeypatch)
+    pieces = four_pieces()
     outcomes = set()
     for number, piece in enumerate(pieces):
         for bit in range(8 * len(piece)):
             flipped = bytearray(piece)
             flipped[bit // 8] ^= 1 << bit % 8
-            store = KeyValueStore()
+            store = KeyValueStore(Tuning(chunk_keys=2))
             restoration = store.restore()
             damaged = [*pieces[:number], bytes(flipped), *pieces[number + 1 :]]
             try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.kv import staged_backup
+from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BackupChunk, Delete, Idempotent, Set, Timestamped
 from hraftd.kv.store import KeyValueStore
@@ -22,15 +22,15 @@ def backup(chunk_bytes: int = 30) -> list[bytes]:
     Return the chunks of a backup with three keys, one idempotency key and
     one TTL.
     """
-    store = KeyValueStore(chunk_bytes)
+    store = KeyValueStore(Tuning(chunk_bytes=chunk_bytes))
     store.apply(70, encode_command(Idempotent("token", Set((("a", "1"), ("b", "2"))))))
     store.apply(71, encode_command(Timestamped(HOUR, Set((("brief", "3"),), ttl=500))))
     return list(store.snapshot())
 
 
 class Restored:
-    def __init__(self) -> None:
-        self.store = KeyValueStore()
+    def __init__(self, tuning: Tuning = DEFAULT_TUNING) -> None:
+        self.store = KeyValueStore(tuning)
         self.index = 0
         self.apply(Idempotent("old", Set((("a", "old"), ("z", "old")))))
         self.apply(Timestamped(10_000))
@@ -146,11 +146,8 @@ def test_new_restore_aborts_the_previous_one() -> None:
     assert len(restored.store) == 3
 
 
-def test_abandoned_restore_expires_and_blocks_no_other_command(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(staged_backup, "STALE_ENTRIES", 5)
-    restored = Restored()
+def test_abandoned_restore_expires_and_blocks_no_other_command() -> None:
+    restored = Restored(Tuning(shared=SharedTuning(stale_upload_entries=5)))
     untouched = Restored()
     pieces = backup()
     restored.put("r", *pieces[:2])

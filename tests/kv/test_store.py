@@ -18,9 +18,8 @@ from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from zope.interface.verify import verifyObject
 
+from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
 from hraftd.interfaces import IStateMachine
-from hraftd.kv import idempotency as idempotency_keys
-from hraftd.kv import records, snapshot
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import (
     Delete,
@@ -34,7 +33,7 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.conditions import holds
-from hraftd.kv.records import LEAF_BYTES, Versioned, record_of
+from hraftd.kv.records import Versioned, record_of
 from hraftd.kv.results import (
     IdempotencyKeyReused,
     RecordedResult,
@@ -42,7 +41,6 @@ from hraftd.kv.results import (
     TransactionResult,
     result_of,
 )
-from hraftd.kv.snapshot import CHUNK_BYTES
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import COMMANDS, PAIRS, restore, restored
 from tests.kv.test_codec import in_lines
@@ -127,7 +125,7 @@ class _Held:
     FULL = 4096 * 1024
     #: The most that may be freed at once: a snapshot chunk and the rest of a leaf, plus
     #: Python's overhead for each value.
-    MOST = 1.1 * (CHUNK_BYTES + LEAF_BYTES)
+    MOST = 1.1 * (DEFAULT_TUNING.chunk_bytes + DEFAULT_TUNING.leaf_bytes)
 
     def __init__(self) -> None:
         self.store = KeyValueStore()
@@ -339,22 +337,19 @@ class StoreMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self._patch = pytest.MonkeyPatch()
-        self._patch.setattr(records, "LEAF_KEYS", self.leaf_keys)
-        self._patch.setattr(records, "LEAF_BYTES", self.leaf_bytes)
-        self._patch.setattr(snapshot, "CHUNK_KEYS", 2)
-        self._patch.setattr(idempotency_keys, "MAX_IDEMPOTENCY_KEYS", 6)
-        self._patch.setattr(idempotency_keys, "KEYS_PER_CHUNK", 2)
-        self.store = KeyValueStore()
+        self.tuning = Tuning(
+            shared=SharedTuning(idempotency_keys=6, idempotency_chunk_keys=2),
+            leaf_keys=self.leaf_keys,
+            leaf_bytes=self.leaf_bytes,
+            chunk_keys=2,
+        )
+        self.store = KeyValueStore(self.tuning)
         self.model = Model()
         self.index = 0
         self.reading: Generator[bytes, None, None] | None = None
         self.pieces: list[bytes] = []
         self.at_its_time = Model()
         self.last: tuple[list[bytes], Model] | None = None
-
-    def teardown(self) -> None:
-        self._patch.undo()
 
     @rule(command=COMMANDS)
     def apply(self, command: Command) -> None:
@@ -386,7 +381,7 @@ class StoreMachine(RuleBasedStateMachine):
             return
         self.reading = None
         self.last = self.pieces, self.at_its_time
-        copy = restored(self.pieces)
+        copy = restored(self.pieces, self.tuning)
         self.at_its_time.check(copy)
         for idempotency_key, command, done in self.at_its_time.idempotency_keys:
             retry = encode_command(Idempotent(idempotency_key, command))

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Get, Set, Timestamped, Transaction
-from hraftd.kv.store import EXPIRED_AT_ONCE, KeyValueStore
+from hraftd.kv.store import KeyValueStore
 
 if TYPE_CHECKING:
     from hraftd.kv.commands import Command
@@ -51,7 +52,7 @@ def test_transaction_with_an_oversized_result_sets_no_ttl() -> None:
 
 def test_keys_expire_in_deadline_order_and_in_limited_batches() -> None:
     told = ClockedStore()
-    total = EXPIRED_AT_ONCE + 10
+    total = DEFAULT_TUNING.shared.expired_at_once + 10
     for number in reversed(range(total)):
         told.put(0, 100 + number, f"{(number * 7919) % total:05}")
     assert told.store.next_due == 100

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.common.steps import run_to_completion
+from hraftd.common.tuning import Tuning
 from hraftd.etcd.commands import EtcdCommand
 from hraftd.etcd.requests import Operation, Put, Txn
-from hraftd.kv import records
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import (
     Delete,
@@ -80,10 +80,9 @@ def leaves_of(store: KeyValueStore) -> dict[int, Leaf]:
 @pytest.mark.parametrize("reader", READERS)
 @pytest.mark.parametrize("write", WRITES)
 def test_write_copies_and_frees_only_a_few_records_for_each_key(
-    monkeypatch: pytest.MonkeyPatch, write: str, reader: str, many_keys: int
+    write: str, reader: str, many_keys: int
 ) -> None:
-    monkeypatch.setattr(records, "LEAF_KEYS", 50)
-    store = KeyValueStore(many_keys=many_keys)
+    store = KeyValueStore(Tuning(leaf_keys=50, many_keys=many_keys))
     apply(store, 1, Timestamped(1, Set(pairs(STORED), 1000)))
     for index, start in enumerate(range(0, len(STORED), 100), 2):
         apply(store, index, etcd_puts(STORED[start : start + 100]))

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from hraftd.common.tuning import Tuning
 from hraftd.interfaces import StorageError
-from hraftd.kv import snapshot as kv_snapshot
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BackupChunk, Delete, RequireVersion, Set, Timestamped
 from hraftd.kv.store import KeyValueStore, Versioned
@@ -369,8 +369,7 @@ def test_recovery_that_crashes_at_any_step_changes_nothing_and_can_be_repeated(
         write(*arguments, **more)
 
     monkeypatch.setattr(Database, "write", write_after_image)
-    monkeypatch.setattr(kv_snapshot, "CHUNK_KEYS", 1)
-    with stopped_node(data_dir) as node:
+    with stopped_node(data_dir, Tuning(chunk_keys=1)) as node:
         node.replace_members(NEW, NOW)
     monkeypatch.undo()
     assert len(images) == 3

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.raft.invariants import check_group
 from hraftd.raft.leader import Leader
 from hraftd.raft.messages import HardState
@@ -47,10 +48,14 @@ class Cluster(Group):
 
     @classmethod
     def with_logs(
-        cls, logs: dict[str, Sequence[int]], timing: Timing | None = None
+        cls,
+        logs: dict[str, Sequence[int]],
+        timing: Timing | None = None,
+        tuning: Tuning = DEFAULT_TUNING,
     ) -> Cluster:
         """Start voters whose disks hold logs with entries of these terms."""
         cluster = cls(timing)
+        cluster.cluster.tuning = tuning
         latest = HardState(max(term for log in logs.values() for term in log))
         for server_id, log in logs.items():
             platter = cluster.disk(server_id).platter

@@ -74,6 +74,7 @@ from unittest.mock import patch
 
 from attrs import Factory, define, evolve
 
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.messages import AppendEntries
@@ -111,14 +112,16 @@ def carries_entry_of(term: int) -> Callable[[Message], bool]:
     return brings
 
 
-def check(path: Path, request: pytest.FixtureRequest) -> None:
+def check(
+    path: Path, request: pytest.FixtureRequest, tuning: Tuning = DEFAULT_TUNING
+) -> None:
     """
     Run a transcript, and compare the results with those in the file.
 
     With ``--regenerate-scenarios``, the results are written to the file instead.
     """
     text = path.read_text(encoding="utf-8")
-    played = Script().play(text)
+    played = Script(tuning=tuning).play(text)
     if request.config.getoption("--regenerate-scenarios"):
         path.write_text(played, encoding="utf-8")
     else:
@@ -133,6 +136,7 @@ class Script:
     cluster: Cluster = Factory(Cluster)
     #: Whether the latest command is still being issued.
     is_asking: bool = False
+    tuning: Tuning = DEFAULT_TUNING
 
     def play(self, text: str) -> str:
         """
@@ -323,7 +327,7 @@ class Script:
         if how and not one_by_one:
             raise ValueError(f"servers do not start {' '.join(how)!r}")
         timing = Timing(max_append_bytes=1) if one_by_one else None
-        self.cluster = Cluster.with_logs(self.logs, timing)
+        self.cluster = Cluster.with_logs(self.logs, timing, self.tuning)
         return list(self.cluster.chronicle.lines)
 
     def _rows(self) -> list[str]:

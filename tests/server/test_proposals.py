@@ -8,21 +8,16 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import LeadershipLost, Overloaded
 from hraftd.raft.messages import Entry
-from hraftd.server.proposals import (
-    MAX_PENDING,
-    MAX_PENDING_BYTES,
-    Applied,
-    DeferredProposer,
-    Proposals,
-)
+from hraftd.server.proposals import Applied, DeferredProposer, Proposals
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 #: Exactly two commands of this size fit.
-HALF = MAX_PENDING_BYTES // 2
+HALF = DEFAULT_TUNING.pending_bytes // 2
 
 
 def entry(index: int, term: int = 1) -> Entry:
@@ -78,7 +73,7 @@ class AnswerTests(SynchronousTestCase):
         second.append(self.proposals.postpone(1))
         self.proposals.resume()
         self.failureResultOf(second[0], CancelledError)
-        self.proposals.check_capacity(MAX_PENDING_BYTES)
+        self.proposals.check_capacity(DEFAULT_TUNING.pending_bytes)
 
     def test_when_empty_deferred_fires_once_all_pending_proposals_are_answered(
         self,
@@ -131,7 +126,7 @@ class CapacityTests(SynchronousTestCase):
 
     def test_number_of_pending_commands_is_limited(self) -> None:
         """Postponed and proposed commands both count, however small they are."""
-        for index in range(1, MAX_PENDING // 2 + 1):
+        for index in range(1, DEFAULT_TUNING.pending_proposals // 2 + 1):
             wait(self.proposals, entry(index), 0)
             self.proposals.check_capacity(0)
             self.proposals.postpone(0)
@@ -202,4 +197,4 @@ class CapacityTests(SynchronousTestCase):
                 way().addBoth(outcome.append)
                 assert len(outcome) == 1, way
             # This fits only if the count is zero.
-            self.proposals.check_capacity(MAX_PENDING_BYTES)
+            self.proposals.check_capacity(DEFAULT_TUNING.pending_bytes)

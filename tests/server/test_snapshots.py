@@ -16,7 +16,7 @@ from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Entry, HardState, InstallSnapshot, Piece, RequestVote
 from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.raft.ready import Timing
-from hraftd.server import preloading, snapshots
+from hraftd.server import snapshots
 from hraftd.server.snapshots import SnapshotPolicy
 from tests.server.journal import Journal
 from tests.servers import Group, member
@@ -606,7 +606,7 @@ class PreloadTests(BehindTestCase):
         assert c.restoring == []
 
     def test_chunks_that_do_not_fit_into_the_queue_are_read_from_disk(self) -> None:
-        self.patch(preloading, "MAX_QUEUED_BYTES", 1)
+        self.patch(self.group.servers["c"]._driver.snapshots, "_preload_bytes", 1)
         disk = self.group.disk("c")
         disk.hold("read")
         c = self.start_transfer()

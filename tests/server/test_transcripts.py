@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from hraftd.server import preloading
+from hraftd.common.tuning import Tuning
 from tests.scenarios.script import check
 
 HERE = Path(__file__).parent
@@ -14,8 +14,7 @@ HERE = Path(__file__).parent
 
 @pytest.mark.parametrize("name", sorted(path.name for path in HERE.glob("*.txt")))
 def test_transcript_matches_the_actual_output(
-    name: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+    name: str, request: pytest.FixtureRequest
 ) -> None:
     # Snapshots are restored from the disk, so that a slow read can hold a restore up.
-    monkeypatch.setattr(preloading, "MAX_QUEUED_BYTES", 0)
-    check(HERE / name, request)
+    check(HERE / name, request, Tuning(preload_bytes=0))

@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from attrs import evolve
 
+from hraftd.common.tuning import Tuning
 from hraftd.interfaces import PersistentState, StorageError
 from hraftd.raft.messages import Entry, HardState, Piece
-from hraftd.storage import database_file, log_table
+from hraftd.storage import database_file
 from hraftd.storage.database import Database
 from tests.disks import (
     ALL,
@@ -101,11 +102,10 @@ class TestTransactions:
             CLUSTER, HardState(2), entries=entries
         )
 
-    def test_entries_saved_together_share_a_row(
-        self, database: Database, directory: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    def test_entries_saved_together_share_a_row(self, directory: Path) -> None:
         """A new row starts when the term changes or the row is full."""
-        monkeypatch.setattr(log_table, "_FULL_ROW", 100)
+        database = Database(directory, NODE, Tuning(row_bytes=100))
+        database.open()
         entries = (
             *commands(1, 3),
             *commands(4, 2, term=2),
@@ -460,18 +460,15 @@ class TestCrash:
                 again.write(None, (), None, OWN, later)
             assert reload(image).snapshot == later
 
-    @pytest.mark.parametrize(("limit", "most"), [("ROWS", 4), ("BYTES", 75)])
+    @pytest.mark.parametrize(
+        "tuning", [Tuning(discarded_rows=4), Tuning(discarded_bytes=75)]
+    )
     def test_long_log_is_discarded_incrementally(
-        self,
-        database: Database,
-        directory: Path,
-        tmp_path: Path,
-        monkeypatch: pytest.MonkeyPatch,
-        limit: str,
-        most: int,
+        self, directory: Path, tmp_path: Path, tuning: Tuning
     ) -> None:
         """Nothing waits for the whole deletion; a kill just leaves more of the log."""
-        monkeypatch.setattr(log_table, f"_DISCARDED_{limit}", most)
+        database = Database(directory, NODE, tuning)
+        database.open()
         entries = commands(1, 22)
         for entry in entries[:20]:
             database.write(None, [entry], None)
@@ -490,6 +487,7 @@ class TestCrash:
             is_left = database.sweep()
         assert lengths[:6] == [18, 14, 10, 6, 2, 1]
         assert database.read_entries(22, 22, ALL) == entries[21:]
+        database.close()
 
 
 class TestSpace:

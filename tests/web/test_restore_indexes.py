@@ -11,14 +11,16 @@ from attrs import evolve
 from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs, formatEvent
 
+from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.gateway import backups
 from hraftd.gateway.backup_file import BackupReader
 from hraftd.gateway.backups import RestoreUpload
-from hraftd.kv import staged_backup
+from hraftd.kv.store import KeyValueStore
 from hraftd.raft.messages import AppendEntries
 from hraftd.server.raft_server import RaftServer
 from tests.seeds import SEED
-from tests.web.test_any_node import Cluster
+from tests.servers import Group
+from tests.web.test_any_node import POLICY, Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -186,11 +188,10 @@ def test_restore_is_refused_if_other_writes_may_overtake_its_index(
     backup: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The limits are scaled down, so that a few writes are enough."""
-    cluster = Cluster()
+    tuning = Tuning(shared=SharedTuning(stale_upload_entries=30))
+    cluster = Cluster(Group(policy=POLICY, make_store=lambda: KeyValueStore(tuning)))
     monkeypatch.setattr(backups, "continue_index", lambda known, *_: known + 1)
     monkeypatch.setattr(backups, "MIN_JUMP", 40)
-    for module in (backups, staged_backup):
-        monkeypatch.setattr(module, "STALE_ENTRIES", 30)
     during_upload(
         monkeypatch,
         cluster,

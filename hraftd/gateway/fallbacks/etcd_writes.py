@@ -72,7 +72,8 @@ class OptimisticWrites:
         revision = self._requests.applied_index
         state = self._requests.store.etcd_state.freeze()
         reads = _ReadSet(state)
-        view = View(reads, revision, revision + 1, MAX_EXAMINED_BY_WRITE)
+        step = self._requests.tuning.etcd_step_keys
+        view = View(reads, revision, revision + 1, MAX_EXAMINED_BY_WRITE, step)
         result = await run_in_steps(
             evaluate(view, request, writable), self._clock.callLater
         )
@@ -87,7 +88,7 @@ class OptimisticWrites:
         ):
             return None
         # Evaluate again, now that the revision for the response is known.
-        view = View(state, revision, applied.index, MAX_EXAMINED_BY_WRITE)
+        view = View(state, revision, applied.index, MAX_EXAMINED_BY_WRITE, step)
         return await run_in_steps(
             evaluate(view, request, writable), self._clock.callLater
         ), applied.index

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
 
+    from hraftd.common.tuning import Tuning
     from hraftd.interfaces import Applied, LeaderRequest
     from hraftd.lab.node.reports import Reports
     from hraftd.raft.configuration import Server
@@ -302,9 +303,10 @@ class _Storage(SqliteStorage):
         data_dir: Path,
         node_id: str,
         reactor: IReactorFromThreads,
+        tuning: Tuning,
     ) -> None:
         new_thread = partial(_DiskThread, lab.disk, reactor)
-        super().__init__(data_dir, node_id, reactor, new_thread)
+        super().__init__(data_dir, node_id, reactor, new_thread, tuning=tuning)
         self._lab = lab
         self._node = node_id
 

@@ -27,11 +27,13 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
+    from hraftd.common.tuning import Tuning
     from hraftd.interfaces import Restoration
     from hraftd.node.settings import Settings
     from hraftd.simulator.whole.checks.history import History
     from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.checks.timeline import Timeline
+    from hraftd.simulator.whole.small_limits import SmallLimits
     from hraftd.simulator.whole.system.network import Network
     from hraftd.simulator.whole.system.program import Program
     from hraftd.testbed.trace import Transcript
@@ -74,11 +76,8 @@ class NodeOptions:
     cost: float
     #: Whether nodes run their main loop for Linux, instead of Twisted's.
     is_optimized: bool
-    #: The arguments of :class:`~hraftd.kv.store.KeyValueStore`.
-    chunk_bytes: int
-    many_keys: int
-    #: Each run of a node has one of these, so that histories differ in length.
-    max_changes: tuple[int, ...]
+    #: Which internal limits are small.
+    limits: SmallLimits
     #: The name of the replicated class, if the nodes are members with one.
     application: str | None
 
@@ -183,6 +182,10 @@ class Machine:
         self.timeline, self.applied = self.cluster.history.timeline, None
         self.joins, self.expects, self.is_nonvoter = True, 0, False
 
+    def tuning(self) -> Tuning:
+        """Choose the internal limits for one run of a program on this machine."""
+        return self.cluster.options.limits.tuning(self.cluster.rng)
+
     def settings(self) -> Settings:
         member, shared = self.as_member, self.cluster.options
         words = ["--id", self.id, "--haddr", member.http, "--raddr", member.raft]
@@ -195,7 +198,8 @@ class Machine:
         options = Options()
         options.parseOptions([*words, *shared.words, str(self.data_dir)])
         assert options.settings is not None
-        return evolve(options.settings, application=shared.application)
+        timing = shared.limits.timing(options.settings.timing, self.cluster.rng)
+        return evolve(options.settings, application=shared.application, timing=timing)
 
 
 class RunningNode:
@@ -213,10 +217,11 @@ class RunningNode:
             self.reactor.use_optimized_loop()
         self._probes = Probes(machine.id, cluster.transcript, self._leaders)
         system = System(
+            tuning=machine.tuning(),
             rng=cluster.rng,
             time_of_day=machine.time_of_day,
             new_storage=self._new_storage,
-            new_store=lambda: self._probes.attach_to_store(_ObservedStore(machine)),
+            new_store=self._new_store,
             new_instance=lambda: repr(self.reactor.seconds()),
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
@@ -232,8 +237,13 @@ class RunningNode:
         runs = (member.running for member in self._cluster.members)
         return [run.node for run in runs if run is not None and run.leads]
 
-    def _new_storage(self, data_dir: Path, name: str, _: object) -> SimulatedStorage:
-        self.storage = SimulatedStorage(data_dir, name, self.reactor)
+    def _new_store(self, tuning: Tuning) -> KeyValueStore:
+        return self._probes.attach_to_store(_ObservedStore(self._machine, tuning))
+
+    def _new_storage(
+        self, data_dir: Path, name: str, _: object, tuning: Tuning
+    ) -> SimulatedStorage:
+        self.storage = SimulatedStorage(data_dir, name, self.reactor, tuning)
         return self.storage
 
     def start(self) -> None:
@@ -272,10 +282,8 @@ class RunningNode:
 class _ObservedStore(KeyValueStore):
     """A store that adds its states to the timeline, or compares them with it."""
 
-    def __init__(self, machine: Machine) -> None:
-        options = machine.cluster.options
-        max_changes = machine.cluster.rng.choice(options.max_changes)
-        super().__init__(options.chunk_bytes, options.many_keys, max_changes)
+    def __init__(self, machine: Machine, tuning: Tuning) -> None:
+        super().__init__(tuning)
         self._machine = machine
 
     def apply(self, index: int, command: bytes) -> object:

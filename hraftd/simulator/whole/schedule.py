@@ -22,9 +22,6 @@ from twisted.logger import ILogObserver, LogLevel, formatEvent, globalLogPublish
 from zope.interface import implementer
 
 from hraftd.client.errors import HraftdError
-from hraftd.kv.history import MAX_CHANGES
-from hraftd.kv.records import MANY_KEYS
-from hraftd.kv.snapshot import CHUNK_BYTES
 from hraftd.simulator.failures import command_line, explain
 from hraftd.simulator.whole.checks.promises import Promise, Verdict
 from hraftd.simulator.whole.checks.timeline import State
@@ -35,6 +32,7 @@ from hraftd.simulator.whole.faults import STOP_SECONDS, Faults
 from hraftd.simulator.whole.machines import Moment, NodeOptions
 from hraftd.simulator.whole.operations.operator import Operator
 from hraftd.simulator.whole.plan import choose_plan
+from hraftd.simulator.whole.small_limits import choose_limits
 from hraftd.simulator.whole.system.network import Network
 from hraftd.simulator.whole.users.etcd import (
     poll_etcd,
@@ -184,9 +182,7 @@ class WholeSchedule:
             tuple(words),
             cost=rng.choice((5e-6, 2e-5, 1e-4)),
             is_optimized=rng.random() < 0.7,
-            chunk_bytes=rng.choice((CHUNK_BYTES, 500)),
-            many_keys=rng.choice((MANY_KEYS, 3)),
-            max_changes=rng.choice(((MAX_CHANGES,), (MAX_CHANGES, 8), (32, 8))),
+            limits=choose_limits(self._rng("limits")),
             application=APPLICATION.name if rng.random() < 0.2 else None,
         )
         return Cluster(

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import (
@@ -30,7 +31,6 @@ from hraftd.kv.commands import (
 from hraftd.kv.declarations import needs_time
 from hraftd.kv.records import INDEX_BYTES, Versioned
 from hraftd.kv.results import TransactionResult
-from hraftd.kv.store import EXPIRED_AT_ONCE
 from hraftd.raft.invariants import InvariantViolated, require
 from hraftd.server.refusals import Refusal
 from hraftd.testbed.checks.linearizability import check_order
@@ -128,7 +128,7 @@ class _Order:
         model = self.model
         due = [key for key, time in model.deadlines.items() if time <= model.clock]
         require(
-            len(due) <= EXPIRED_AT_ONCE,
+            len(due) <= DEFAULT_TUNING.shared.expired_at_once,
             lambda: (
                 f"entry {index} is an expiry command that cannot remove all the keys "
                 "that are due"

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define
 
+from hraftd.common.tuning import Tuning
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.invariants import InvariantViolated, check_group, require
 from hraftd.raft.messages import RequestVote, RequestVoteResponse
@@ -65,7 +66,7 @@ class MonitoredStore(KeyValueStore):
     def __init__(
         self, server_id: str, monitor: Monitor, chunk_bytes: int, many_keys: int
     ) -> None:
-        super().__init__(chunk_bytes, many_keys=many_keys)
+        super().__init__(Tuning(chunk_bytes=chunk_bytes, many_keys=many_keys))
         self._server_id = server_id
         self._monitor = monitor
 

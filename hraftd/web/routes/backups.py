@@ -19,11 +19,11 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.logger import Logger
 from zope.interface import implementer
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import SnapshotImpossible
 from hraftd.gateway.backup_file import BackupDamaged, BackupReader
 from hraftd.interfaces import StorageError
 from hraftd.kv.results import ChunkStaged
-from hraftd.kv.snapshot import CHUNK_BYTES
 from hraftd.server.refusals import Refusal, invalid
 from hraftd.web.app import new_app
 from hraftd.web.parsing.headers import FORM_BYTES, check_no_form, no_preconditions
@@ -125,7 +125,8 @@ class _Download:
             self.pauseProducing()
         try:
             self._request.write(backup.header.encode())
-            while data := await self._channel.output.build(CHUNK_BYTES, backup.read):
+            size = DEFAULT_TUNING.chunk_bytes
+            while data := await self._channel.output.build(size, backup.read):
                 self._request.write(data)
                 # A stalled client must not keep a second copy in memory.
                 del data

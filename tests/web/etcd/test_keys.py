@@ -8,8 +8,8 @@ from twisted.internet.defer import fail
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.steps import PAUSE_SECONDS
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.etcd import view
-from hraftd.etcd.view import STEP
 from hraftd.gateway.version_gate import VersionGate
 from hraftd.kv.codec import allowed_when_full, encode_command
 from hraftd.kv.commands import Delete, Set
@@ -69,7 +69,7 @@ class KeyTests(WithNode):
 
     def test_long_range_read_returns_a_consistent_snapshot(self) -> None:
         """Writes continue during the read, and do not make it restart."""
-        names = self.fill(10 * STEP)
+        names = self.fill(10 * DEFAULT_TUNING.etcd_step_keys)
         last = {"key": b64(names[-1][9:])}
         ranges = [{"key": A, "range_end": Z}, last]
         reading = self.begin("kv/txn", success=[{"request_range": r} for r in ranges])
@@ -86,7 +86,7 @@ class KeyTests(WithNode):
         assert {each["value"] for each in everything["kvs"] + one["kvs"]} == {b64("x")}
 
     def test_long_write_runs_in_steps_but_becomes_visible_atomically(self) -> None:
-        names = self.fill(10 * STEP)
+        names = self.fill(10 * DEFAULT_TUNING.etcd_step_keys)
         deleting, counts = self.begin("kv/deleterange", key=A, range_end=Z), []
         while not deleting.called:
             counts.append(sum(map(bool, map(self.node.store.record, names))))

@@ -6,8 +6,8 @@ from base64 import b64decode
 from collections import Counter
 from random import Random
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.etcd import view
-from hraftd.kv import undo
 from hraftd.kv.history import History
 from tests.kv.stores import restore
 from tests.web.etcd import WithNode, b64, kv
@@ -98,7 +98,7 @@ class ReadTests(PastTestCase):
         assert (found["value"], found["lease"]) == (b64("1"), lease)
 
     def test_revision_is_compacted_once_its_values_no_longer_fit(self):
-        self.patch(undo, "MAX_BYTES", 5000)
+        self.patch(self.node.store.undo, "_max_bytes", 5000)
         revisions = [self.put("a", letter * 2000) for letter in "wxyz"]
         assert [self.error_at(each) for each in revisions] == [COMPACTED, *[None] * 3]
 
@@ -112,7 +112,10 @@ class ReadTests(PastTestCase):
 
     def test_long_read_is_refused_if_a_snapshot_arrives_meanwhile(self):
         revision = self.put("a", "1")
-        many = [{"request_put": kv(f"~{n}")} for n in range(2 * view.STEP)]
+        many = [
+            {"request_put": kv(f"~{n}")}
+            for n in range(2 * DEFAULT_TUNING.etcd_step_keys)
+        ]
         self.response_to("kv/txn", success=many)
         self.put("a", "2")
         everything = {"key": b64("a"), "range_end": b64(b"\0"), "revision": revision}

@@ -150,7 +150,7 @@ class Disasters:
         cluster, states = self._cluster, []
         members = [machine.as_member for machine in survivors]
         for machine in survivors:
-            with stopped_node(machine.data_dir) as node:
+            with stopped_node(machine.data_dir, machine.tuning()) as node:
                 now, bump = self._backups.clocks.prepare_recovery(
                     machine, node, members
                 )
@@ -202,11 +202,11 @@ def _saved_state(machine: Machine) -> State | None:
     if machine.applied is None:
         return None
     term, step = machine.applied
-    with stopped_node(machine.data_dir) as node:
+    with stopped_node(machine.data_dir, machine.tuning()) as node:
         is_saved = node.last_term == term and node.client_index >= step.index
     return step.state if is_saved else None
 
 
 def _position(machine: Machine) -> Position:
-    with stopped_node(machine.data_dir) as node:
+    with stopped_node(machine.data_dir, machine.tuning()) as node:
         return node.position

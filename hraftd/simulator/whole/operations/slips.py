@@ -88,7 +88,7 @@ class Recovery:
         self._user.say("ops", f"recovers {machine.id} with {[one.id for one in file]}")
         members, now = [one.as_member for one in file], self._user.now
         try:
-            with stopped_node(machine.data_dir) as node:
+            with stopped_node(machine.data_dir, machine.tuning()) as node:
                 if not despite_leader:
                     node.check_leaderless(members, self._probe)
                 bump = 0
@@ -106,7 +106,7 @@ class Recovery:
             if machine is self.source:
                 self._cluster.history.begin_timeline(state)
                 machine.timeline = self._cluster.history.timeline
-            with stopped_node(machine.data_dir) as node:
+            with stopped_node(machine.data_dir, machine.tuning()) as node:
                 self._clusters[node.cluster_id] = machine, machine.timeline
         return ""
 

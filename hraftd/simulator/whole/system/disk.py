@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.storage.sqlite_storage import SqliteStorage
 
 if TYPE_CHECKING:
@@ -26,10 +27,16 @@ FAST = 0.002
 class SimulatedStorage(SqliteStorage):
     """A storage whose program can be killed at any moment."""
 
-    def __init__(self, data_dir: Path, node_id: str, reactor: SimulatedReactor) -> None:
+    def __init__(
+        self,
+        data_dir: Path,
+        node_id: str,
+        reactor: SimulatedReactor,
+        tuning: Tuning = DEFAULT_TUNING,
+    ) -> None:
         self._data_dir = data_dir
         self.disk = Disk(reactor)
-        super().__init__(data_dir, node_id, reactor, self.disk.attach)
+        super().__init__(data_dir, node_id, reactor, self.disk.attach, tuning=tuning)
 
     def check_free_space(self) -> Deferred[int | None]:
         """Report enough space, since the real disk must not affect the simulation."""

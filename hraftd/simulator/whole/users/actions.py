@@ -150,6 +150,10 @@ class Actions:
     ) -> None:
         state = timeline.at(page.index).state
         keys = [key for key in sorted(state.values(prefix)) if key > after]
+        # A page may end early once it is large enough. An index counts as 8 bytes.
+        size = sum(8 + len(item.value.encode()) for item in page.items)
+        if size >= self._user.cluster.options.limits.least("listing_bytes"):
+            limit = min(limit, len(page.items))
         expected = [
             (key, state.keys[key], key in state.deadlines) for key in keys[:limit]
         ]

@@ -1,0 +1,113 @@
+"""
+The internal size limits beyond which other code runs: pages, chunks, steps and tables.
+
+They are not options, and real nodes always use :data:`DEFAULT_TUNING`. They are passed
+as an argument so that tests and the simulator can shrink them, and reach that code with
+little data. The limits on users' requests are :class:`hraftd.gateway.limits.Limits`,
+and those of the algorithm are :class:`hraftd.raft.ready.Timing`.
+"""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+
+@frozen(kw_only=True)
+class SharedTuning:
+    """
+    The limits that define a command's result or a stored format.
+
+    They must be equal wherever a cluster's log or snapshots are read: on all members,
+    in all runs and releases, and in a recovery.
+    """
+
+    #: The size of the table of idempotency keys, in keys and in bytes. At ten thousand
+    #: writes a second, a key outlasts the timeout of a client's write.
+    idempotency_keys: int = 1 << 17
+    idempotency_bytes: int = 64 << 20
+    #: A chunk of that table is full with this many keys or bytes. That depends only on
+    #: its content, so a table that was read from a snapshot has the same chunks.
+    idempotency_chunk_keys: int = 256
+    idempotency_chunk_bytes: int = 1 << 20
+    #: The maximum number of expired keys that one command removes.
+    expired_at_once: int = 1000
+    #: The number of entries without a new chunk after which a staged backup is dropped.
+    stale_upload_entries: int = 100_000
+
+
+@frozen(kw_only=True)
+class Tuning:
+    """All limits. Except for :attr:`shared`, they may differ between nodes and runs."""
+
+    shared: SharedTuning = SharedTuning()
+
+    # The store.
+
+    #: The maximum number of keys in a leaf of :mod:`hraftd.kv.records`. With a million
+    #: keys, cache misses dominate a lookup, so there should not be thousands of leaves,
+    #: and dictionaries should have few collisions. Python puts up to 2730 keys into a
+    #: dictionary table with 4096 slots. Half a leaf is one key more than that, so a
+    #: leaf that was just split gets a table with 8192 slots.
+    leaf_keys: int = 5462
+    #: The maximum bytes of keys and records in a leaf, unless it has a single key.
+    leaf_bytes: int = 1 << 20
+    #: The number of leaves whose sorted keys are cached. That takes up to 3 MB.
+    sorted_leaves: int = 64
+    #: The size of the history that watchers read, in changes and in bytes.
+    history_changes: int = 65_536
+    history_bytes: int = 32 << 20
+    #: The size of the undo log for etcd's past revisions. It is separate from the
+    #: history's, so that a large delete does not push watchers out of the history.
+    undo_bytes: int = 32 << 20
+    #: The size of a snapshot chunk, unless a single item is larger, and the maximum
+    #: number of its items, since even short items take time to process.
+    chunk_bytes: int = 256 << 10
+    chunk_keys: int = 1024
+    #: Bytes of values after which a page of a listing ends.
+    listing_bytes: int = 1 << 20
+    #: A command with at least this many keys is *long*: it is applied in steps.
+    many_keys: int = 5000
+    #: A long command yields after this many keys, or an equivalent amount of other
+    #: work. It checks its effort after every ``keys_at_once`` keys.
+    step_keys: int = 1000
+    keys_at_once: int = 50
+    #: A request of etcd's API yields after this much work, in units of examined keys.
+    etcd_step_keys: int = 300
+
+    # The gateway.
+
+    #: The maximum number of keys in a batch of writes, and its approximate size.
+    batch_keys: int = 1000
+    batch_bytes: int = 256 << 10
+    #: The maximum size of the values in one batch's results. The batch carries this
+    #: number, so all members apply it alike.
+    batch_result_bytes: int = 1 << 20
+    #: The number of open batches that are tried before a write starts a new one.
+    open_batches: int = 4
+    #: A write with more keys or operations than this is encoded and proposed in steps.
+    many_parts: int = 1000
+    #: How many read barriers per level may be in flight to a distant leader or
+    #: majority.
+    barriers_in_flight: int = 128
+
+    # The Raft server and its storage.
+
+    #: How many proposals, and how many bytes of commands, may wait to be committed.
+    pending_proposals: int = 10_000
+    pending_bytes: int = 64 << 20
+    #: The maximum size of the received snapshot chunks that wait to be decoded. If the
+    #: state machine falls further behind, the remaining chunks are left on the disk.
+    preload_bytes: int = 32 << 20
+    #: A row of the log takes no further entries once it has this many bytes of payload,
+    #: because reading one entry means reading its whole row.
+    row_bytes: int = 256 << 10
+    #: The maximum number of entries that one query covers.
+    read_entries: int = 1024
+    #: The most that one transaction deletes: rows of the log, bytes of their payload,
+    #: and bytes of an obsolete snapshot. A save may have to wait for that transaction.
+    discarded_rows: int = 8192
+    discarded_bytes: int = 16 << 20
+    discarded_snapshot_bytes: int = 2 << 20
+
+
+DEFAULT_TUNING = Tuning()

@@ -1,0 +1,115 @@
+"""
+Which internal limits a schedule shrinks, so that its few keys reach the code beyond.
+
+The idea is FoundationDB's. A schedule chooses a random subset of the limits. Each run
+of a node then chooses its own values for those, except for the shared ones.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import evolve, frozen
+
+from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
+
+if TYPE_CHECKING:
+    from random import Random
+
+    from hraftd.raft.ready import Timing
+
+#: The small values for each field of :class:`~hraftd.common.tuning.SharedTuning`.
+SHARED: dict[str, tuple[int, ...]] = {
+    "idempotency_chunk_keys": (1, 4),
+    "idempotency_chunk_bytes": (200,),
+    "expired_at_once": (2, 4),
+}
+
+#: The same for the other fields of :class:`~hraftd.common.tuning.Tuning`.
+LOCAL: dict[str, tuple[int, ...]] = {
+    "leaf_keys": (1, 2, 5),
+    "leaf_bytes": (60, 300),
+    "sorted_leaves": (1, 2),
+    "history_changes": (8, 8, 32),
+    "history_bytes": (2000, 6000),
+    "undo_bytes": (700, 3000),
+    "chunk_bytes": (200, 500),
+    "chunk_keys": (3, 10),
+    "listing_bytes": (20, 40),
+    "many_keys": (1, 2, 3),
+    "step_keys": (1, 3),
+    "keys_at_once": (1, 2),
+    "etcd_step_keys": (1, 3, 25),
+    "batch_keys": (1, 2, 4),
+    "batch_bytes": (30, 200),
+    "batch_result_bytes": (1, 40),
+    "open_batches": (1, 2),
+    "many_parts": (1, 2),
+    "barriers_in_flight": (1, 2),
+    "preload_bytes": (0, 600),
+    "row_bytes": (1, 100),
+    "read_entries": (1, 3),
+    "discarded_rows": (1, 4),
+    "discarded_bytes": (1, 300),
+    "discarded_snapshot_bytes": (1, 600),
+}
+
+#: The same for the sizes in :class:`~hraftd.raft.ready.Timing`.
+RAFT: dict[str, tuple[int, ...]] = {
+    "max_append_bytes": (100, 400),
+    "max_in_flight": (2, 4),
+    "max_in_flight_bytes": (1000, 4000),
+    "memory_entries": (1, 8),
+    "memory_bytes": (100, 1000),
+}
+
+#: Limits that have little effect unless others are small too.
+_NEEDS = {
+    "step_keys": ("many_keys", "keys_at_once"),
+    "sorted_leaves": ("leaf_keys",),
+}
+
+#: The share of a node's runs that keep a limit's real value nevertheless.
+_REAL_SHARE = 0.2
+
+
+@frozen
+class SmallLimits:
+    """The limits that one schedule shrinks."""
+
+    shared: SharedTuning
+    #: Keys of :data:`LOCAL` and :data:`RAFT`.
+    names: tuple[str, ...]
+
+    def tuning(self, rng: Random) -> Tuning:
+        """Choose the limits for one run of a node."""
+        return Tuning(shared=self.shared, **self._values(LOCAL, rng))
+
+    def timing(self, timing: Timing, rng: Random) -> Timing:
+        """Choose Raft's sizes for one run of a node, and keep its timeouts."""
+        return evolve(timing, **self._values(RAFT, rng))
+
+    def least(self, name: str) -> int:
+        """Return the lowest value that a field of the tuning has on any node."""
+        real: int = getattr(DEFAULT_TUNING, name)
+        return min(LOCAL[name]) if name in self.names else real
+
+    def _values(self, table: dict[str, tuple[int, ...]], rng: Random) -> dict[str, int]:
+        return {
+            name: rng.choice(values)
+            for name, values in table.items()
+            if name in self.names and rng.random() >= _REAL_SHARE
+        }
+
+
+def choose_limits(rng: Random) -> SmallLimits:
+    """Choose the limits that a schedule shrinks: sometimes none, sometimes most."""
+    share = rng.choice((0.0, 0.25, 0.5, 0.5, 0.8))
+    shared = {
+        name: rng.choice(values)
+        for name, values in SHARED.items()
+        if rng.random() < share
+    }
+    names = [name for name in (*LOCAL, *RAFT) if rng.random() < share]
+    needed = [other for name in names for other in _NEEDS.get(name, ())]
+    return SmallLimits(SharedTuning(**shared), tuple(dict.fromkeys(names + needed)))
