@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field, frozen
 
+from hraftd.client.errors import Unavailable
 from hraftd.simulator.whole.checks.promises import Promise
 
 if TYPE_CHECKING:
@@ -45,6 +46,8 @@ class Period:
     impaired: frozenset[str] = frozenset()
     #: Whether a fault makes something slow, rather than making it fail.
     is_slow: bool = False
+    #: The hosts of the members that users can certainly reach.
+    reachable: frozenset[str] = frozenset()
 
 
 @frozen
@@ -63,6 +66,84 @@ class Call:
     host: str | None = None
     #: Whether the call may take long in a healthy cluster, as waiting for a lock does.
     may_wait: bool = False
+
+
+@frozen
+class _Ended:
+    """A call, and the circumstances under which it ran."""
+
+    call: Call
+    time: float
+    #: The periods from ``SETTLING`` seconds before the call began.
+    periods: list[Period]
+    #: Whether a user's program was paused meanwhile.
+    was_paused: bool
+
+    def __str__(self) -> str:
+        call = self.call
+        outcome = "succeeded" if call.error is None else f"failed with {call.error!r}"
+        return f"{call.who}: {call.what} {outcome} after {self.seconds:.2f} s"
+
+    @property
+    def seconds(self) -> float:
+        return self.time - self.call.began
+
+    @property
+    def was_healthy(self) -> bool:
+        host = self.call.host
+        return all(one.is_healthy and host not in one.impaired for one in self.periods)
+
+    @property
+    def was_slow(self) -> bool:
+        return any(period.is_slow for period in self.periods)
+
+    @property
+    def was_calm(self) -> bool:
+        return self.was_healthy and not self.was_slow and len(self.periods) == 1
+
+
+def _outlasts_its_timeout(ended: _Ended) -> bool:
+    """Every call ends by its timeout, whatever the faults."""
+    call = ended.call
+    if call.timeout is None or call.may_wait or ended.was_paused:
+        return False
+    return ended.seconds > call.timeout + _TOLERANCE
+
+
+def _gives_up_early(ended: _Ended) -> bool:
+    """
+    With a healthy majority, no call fails before its timeout.
+
+    Even without one, a client keeps retrying for as long as it can reach a node.
+    """
+    call = ended.call
+    if call.timeout is None or ended.seconds >= call.timeout - _TOLERANCE:
+        return False
+    if ended.was_healthy:
+        return call.error is not None
+    reachable = frozenset.intersection(*(one.reachable for one in ended.periods))
+    return bool(reachable) and isinstance(call.error, Unavailable)
+
+
+def _fails_in_a_calm_cluster(ended: _Ended) -> bool:
+    """With a healthy majority and no change in the faults, every call succeeds."""
+    return ended.was_calm and ended.call.error is not None
+
+
+def _hangs(ended: _Ended) -> bool:
+    """With a healthy majority, no call waits long while the faults stay the same."""
+    call = ended.call
+    is_merely_slow = ended.was_slow and call.error is None
+    if not ended.was_healthy or call.may_wait or is_merely_slow:
+        return False
+    changes = [one.began for one in ended.periods if one.began > call.began]
+    moments = call.began, *changes, ended.time
+    return any(end - start > _LONGEST_WAIT for start, end in pairwise(moments))
+
+
+def _is_delayed(ended: _Ended) -> bool:
+    """Return whether a call has waited for a bad node, which may happen rarely."""
+    return ended.was_calm and not ended.call.may_wait and ended.seconds > _DELAY
 
 
 @define(eq=False)
@@ -103,29 +184,23 @@ class Availability:
 
     def judge(self, call: Call) -> bool:
         """Check a call that has just ended; return whether it had to succeed."""
-        took = self._world.now - call.began
-        outcome = "succeeded" if call.error is None else f"failed with {call.error!r}"
-        details = f"{call.who}: {call.what} {outcome} after {took:.2f} s"
-        is_late = call.timeout is not None and took > call.timeout + _TOLERANCE
-        if is_late and not call.may_wait and call.began > self.user_paused_until:
-            self._verdict.fail(Promise.CLEAN, f"{details}, long after its timeout")
-        gave_up = call.timeout is not None and took < call.timeout - _TOLERANCE
-        if gave_up and str(call.error).startswith("timed out"):
-            self._verdict.fail(Promise.AVAILABLE, f"{details}, before its timeout")
-        periods = self._periods_since(call.began - SETTLING)
-        if not all(one.is_healthy and call.host not in one.impaired for one in periods):
-            return False
-        is_slow = any(period.is_slow for period in periods)
-        is_calm = len(periods) == 1 and not is_slow
-        has_hung = not call.may_wait and self._longest_wait(call) > _LONGEST_WAIT
-        if call.error is not None:
-            if is_calm or gave_up or has_hung:
-                self._verdict.fail(Promise.AVAILABLE, details)
-        elif has_hung and not is_slow:
-            self._verdict.fail(Promise.AVAILABLE, details)
-        elif is_calm and took > _DELAY and not call.may_wait:
-            self._record_delay(call, details)
-        return True
+        ended = _Ended(
+            call,
+            self._world.now,
+            self._periods_since(call.began - SETTLING),
+            was_paused=call.began <= self.user_paused_until,
+        )
+        for promise, is_broken, remark in (
+            (Promise.CLEAN, _outlasts_its_timeout, ", long after its timeout"),
+            (Promise.AVAILABLE, _gives_up_early, ", before its timeout"),
+            (Promise.AVAILABLE, _fails_in_a_calm_cluster, ""),
+            (Promise.AVAILABLE, _hangs, ""),
+        ):
+            if is_broken(ended):
+                self._verdict.fail(promise, f"{ended}{remark}")
+        if _is_delayed(ended):
+            self._record_delay(call, str(ended))
+        return ended.was_healthy
 
     def _record_delay(self, call: Call, details: str) -> None:
         ends = self._delays.setdefault(call.who.partition(".")[0], [])
@@ -133,9 +208,3 @@ class Availability:
             ends.append(self._world.now)
         if len(ends) > _DELAYS:
             self._verdict.fail(Promise.ONE_DELAY, f"{details}, like earlier calls")
-
-    def _longest_wait(self, call: Call) -> float:
-        """Return the longest time that a call has spent within one period."""
-        changes = [one.began for one in self._periods if one.began > call.began]
-        moments = [call.began, *changes, self._world.now]
-        return max(b - a for a, b in pairwise(moments))
