@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from enum import Enum
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from attrs import define, evolve, field, frozen
@@ -17,7 +18,9 @@ from hraftd.node.node import Node
 from hraftd.node.system import System
 from hraftd.raft.configuration import Server
 from hraftd.simulator.whole.checks.promises import Promise
-from hraftd.simulator.whole.checks.timeline import LOCKS, Cause, State, Step
+from hraftd.simulator.whole.checks.snapshots import CheckedRestoration, checked_snapshot
+from hraftd.simulator.whole.checks.states import State
+from hraftd.simulator.whole.checks.timeline import LOCKS, Cause, Step, cause_of
 from hraftd.simulator.whole.probes import Probes
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
@@ -126,8 +129,10 @@ class Machine:
     #: The seconds by which its time of day is wrong.
     clock_error: float = 0.0
     running: RunningNode | None = None
-    #: The node's term when it last applied a command, and the state that it reached.
-    applied: tuple[int, Step] | None = field(default=None, repr=False)
+    #: The last step of that timeline that the node has applied, if any.
+    applied: Step | None = field(default=None, repr=False)
+    #: The last log entry of that timeline that it has applied and reported as saved.
+    saved: int = 0
     #: Earlier runs. If they were collected, their coroutines would run once more.
     _ended: list[RunningNode] = field(factory=list, repr=False)
 
@@ -166,6 +171,10 @@ class Machine:
         running, self.running = self.running, None
         if running is not None:
             self.cluster.transcript.say(self.id, "exits")
+            if self.applied is not None and running.node.running:
+                server = running.node.server
+                saved = min(server.last_applied, server.consensus.stable_index)
+                self.saved = max(self.saved, saved)
             running.program.kill(silently=silently)
             running.storage.crash()
             self._ended.append(running)
@@ -179,12 +188,27 @@ class Machine:
         """Shut the node down and delete its data, so that it has to join again."""
         self.shut_down()
         shutil.rmtree(self.data_dir, ignore_errors=True)
-        self.timeline, self.applied = self.cluster.history.timeline, None
+        self.move_to(self.cluster.history.timeline)
         self.joins, self.expects, self.is_nonvoter = True, 0, False
 
     def tuning(self) -> Tuning:
         """Choose the internal limits for one run of a program on this machine."""
         return self.cluster.options.limits.tuning(self.cluster.rng)
+
+    def move_to(self, timeline: Timeline) -> None:
+        """Record that the node's data was erased or recovered."""
+        self.timeline, self.applied, self.saved = timeline, None, 0
+
+    def check_state(self) -> None:
+        """Check the state that the node has loaded against the timeline."""
+        if self.applied is None or not self.running or not self.running.node.running:
+            return
+        node = self.running.node
+        index = node.server.last_applied
+        expected = self.timeline.at_entry(index).state
+        if difference := State.of(node.requests.store).difference(expected):
+            details = f"at entry {index}, {self.id} has {difference}"
+            self.cluster.verdict.fail(Promise.REPLICAS, details)
 
     def settings(self) -> Settings:
         member, shared = self.as_member, self.cluster.options
@@ -254,6 +278,7 @@ class RunningNode:
                 self.fail(f"cannot start: {error}")
                 return
             self._probes.attach_to_node(self.node, self.storage)
+            self._machine.check_state()
             self.node.server.on_change(self._server_changed)
             self._cluster.announce(Moment.START, self._machine)
 
@@ -307,20 +332,22 @@ class _ObservedStore(KeyValueStore):
         return None if steps is None else observed(steps)
 
     def restore(self) -> Restoration:
-        self._machine.cluster.announce(Moment.SNAPSHOT, self._machine)
-        return super().restore()
+        machine, cluster = self._machine, self._machine.cluster
+        cluster.announce(Moment.SNAPSHOT, machine)
+        on_finish = partial(cluster.network.world.after, 0, None, machine.check_state)
+        return CheckedRestoration(super().restore(), self, self._fail, on_finish)
+
+    def snapshot(self) -> Generator[bytes, None, None]:
+        return checked_snapshot(super().snapshot(), self, self._fail)
+
+    def _fail(self, details: str) -> None:
+        machine = self._machine
+        machine.cluster.verdict.fail(Promise.REPLICAS, f"{machine.id} {details}")
 
     def _observer(self, index: int, command: bytes) -> Callable[[], None]:
         """Return a function to call once the command has been applied."""
-        epoch, expired = self.history.epoch, self.expired
-
-        def observe() -> None:
-            cause = Cause.EXPIRY if self.expired != expired else Cause.WRITE
-            if self.history.epoch != epoch:
-                cause = Cause.RESTORE
-            self._record(index, cause, is_upload=kind_of(command) is BackupChunk)
-
-        return observe
+        cause, is_upload = cause_of(self), kind_of(command) is BackupChunk
+        return lambda: self._record(index, cause(), is_upload=is_upload)
 
     def _record(self, log_index: int, cause: Cause, *, is_upload: bool) -> None:
         machine = self._machine
@@ -328,15 +355,12 @@ class _ObservedStore(KeyValueStore):
         index, now = self.client_index(log_index), cluster.network.world.now
         step, latest = Step(index, now, cause, State.of(self)), timeline.latest
         known = timeline.add(log_index, step)
-        if machine.running is not None:
-            machine.applied = machine.running.node.server.consensus.current_term, known
-        if (known.index, known.state) != (step.index, step.state):
-            keys = step.state.changed_since(known.state)
-            cluster.verdict.fail(
-                Promise.REPLICAS,
-                f"after entry {log_index}, {machine.id} differs from the others in "
-                f"{', '.join(keys) or 'its index or its TTLs'}",
-            )
+        machine.applied = known
+        if index != known.index:
+            self._fail(f"gives entry {log_index} the index {index}, not {known.index}")
+        if step.state != known.state:
+            difference = step.state.difference(known.state)
+            self._fail(f"differs from the others after entry {log_index}: {difference}")
         if known is not step or timeline is not cluster.history.timeline:
             return
         if index <= latest.index:

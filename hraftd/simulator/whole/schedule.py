@@ -23,8 +23,10 @@ from zope.interface import implementer
 
 from hraftd.client.errors import HraftdError
 from hraftd.simulator.failures import command_line, explain
+from hraftd.simulator.whole.checks.availability import SETTLING
 from hraftd.simulator.whole.checks.promises import Promise, Verdict
-from hraftd.simulator.whole.checks.timeline import State
+from hraftd.simulator.whole.checks.states import State
+from hraftd.simulator.whole.checks.transitions import overdue_key
 from hraftd.simulator.whole.checks.watches import CURRENT_SECONDS
 from hraftd.simulator.whole.checks.writes import check_writes
 from hraftd.simulator.whole.cluster import Cluster
@@ -67,6 +69,9 @@ _TIMEOUT = 60.0
 
 #: Seconds between two checks that watches and mirrors are current.
 _READERS_INTERVAL = 0.5
+
+#: Seconds that a check for late expiry looks back.
+_EXPIRY_WINDOW = 1.5
 
 #: Seconds of virtual time between two runs of the garbage collector.
 _COLLECTION_INTERVAL = 30.0
@@ -245,6 +250,7 @@ class WholeSchedule:
         faults = Faults(cluster, self._rng("faults"), plan.faults)
         faults.start()
         self._check_readers()
+        self._check_expiry()
         self._advance(self.seconds)
         self.transcript.say("*", "all faults end")
         faults.heal()
@@ -312,6 +318,15 @@ class WholeSchedule:
                 self._verdict.fail(Promise.CURRENT, f"after five seconds, {details}")
         self.world.after(_READERS_INTERVAL, None, self._check_readers)
 
+    def _check_expiry(self) -> None:
+        """Check regularly that keys expire on time while the cluster is settled."""
+        cluster, now = self.cluster, self.world.now
+        if cluster.availability.has_been_calm(SETTLING + _EXPIRY_WINDOW):
+            since = now - _EXPIRY_WINDOW
+            if details := overdue_key(cluster.history.timeline, since, now):
+                self._verdict.fail(Promise.EXPIRY, details)
+        self.world.after(_EXPIRY_WINDOW / 6, None, self._check_expiry)
+
     async def _write_once_more(self, user: User) -> None:
         start = user.history.start()
         try:
@@ -332,8 +347,8 @@ class WholeSchedule:
             if member.running is None:
                 return f"{member.id} is not running"
             state = State.of(member.running.node.requests.store)
-            if keys := state.changed_since(latest):
-                return f"{member.id} differs from the others in {', '.join(keys)}"
+            if difference := state.difference(latest):
+                return f"{member.id} differs from the others: {difference}"
         return None
 
     def _stop(self, users: Sequence[User]) -> None:

@@ -4,4 +4,9 @@ The manual's promises, and the checks of what users saw against them.
 :mod:`.promises` lists them. A :mod:`.timeline` holds every state of a cluster, and
 the :mod:`.history` holds every request that users have made. :mod:`.writes` and
 :mod:`.watches` compare the two, and :mod:`.availability` judges how long calls took.
+
+A check takes its expectations from users' requests and from plain models, never from
+the code that it judges. The :mod:`.states` are observed, so each must be explained: by
+a request, by the rules in :mod:`.transitions`, or by the models in :mod:`.restores` and
+:mod:`.recoveries`. :mod:`.snapshots` checks what nodes write and load.
 """

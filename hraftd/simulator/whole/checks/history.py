@@ -22,6 +22,7 @@ from hraftd.raft.invariants import InvariantViolated
 from hraftd.server.refusals import Refusal, invalid
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import TRACKED, Cause, Timeline
+from hraftd.simulator.whole.checks.transitions import check_transition
 from hraftd.testbed.checks.linearizability import Listed, Operation, Read, check_order
 from hraftd.testbed.checks.model import Model
 
@@ -30,7 +31,8 @@ if TYPE_CHECKING:
 
     from hraftd.kv.commands import DeletePrefix, Write
     from hraftd.simulator.whole.checks.promises import Verdict
-    from hraftd.simulator.whole.checks.timeline import State, Step
+    from hraftd.simulator.whole.checks.states import State
+    from hraftd.simulator.whole.checks.timeline import Step
     from hraftd.testbed.clock import World
 
 #: Lua programs, such as APISIX, keep only 14 digits of an index.
@@ -140,6 +142,7 @@ class History:
     def record_step(self, step: Step) -> None:
         """Check a new step of the current timeline."""
         if step.cause is not Cause.RESTORE:
+            check_transition(self.timeline.steps[-2].state, step, self._verdict)
             return
         self.undone_at = step.time
         keys = step.state.keys.items()

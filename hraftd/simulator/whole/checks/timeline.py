@@ -12,18 +12,15 @@ from bisect import bisect_right
 from enum import Enum, auto
 from itertools import pairwise
 from operator import attrgetter
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from hraftd.etcd.layout import KEYS as ETCD_KEYS
-from hraftd.etcd.layout import KeyValue
-from hraftd.kv.commands import FIRST_VERSION
-from hraftd.kv.records import Versioned, versioned
+from hraftd.simulator.whole.checks.states import ETCD_KEYS, State
 from hraftd.testbed.checks.model import Model
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from hraftd.kv.store import KeyValueStore
 
@@ -37,44 +34,24 @@ TRACKED = OWN, ETCD
 LOCKS = "lock/"
 
 
-@frozen
-class State:
-    """The keys of a store. An etcd key has the value that etcd's clients see."""
-
-    keys: dict[str, Versioned]
-    #: The cluster's clock and the expiry time of each key, in milliseconds.
-    clock: int
-    deadlines: dict[str, int]
-    #: The wire version that the cluster has recorded as required.
-    version: int = FIRST_VERSION
-
-    @classmethod
-    def of(cls, store: KeyValueStore) -> Self:
-        keys = {key: versioned(record) for key, record in store.records("", "")}
-        for key, found in keys.items():
-            if key.startswith(ETCD_KEYS):
-                decoded = KeyValue.read(key, (found.index, found.value.encode()))
-                keys[key] = Versioned(decoded.value.decode(), found.index)
-        expiring = [key for key in keys if store.permanent_record(key) is None]
-        deadlines = {key: store.clock + store.left(key) for key in expiring}
-        return cls(keys, store.clock, deadlines, store.version)
-
-    def values(self, prefix: str | tuple[str, ...]) -> dict[str, str]:
-        keys = self.keys.items()
-        return {key: found.value for key, found in keys if key.startswith(prefix)}
-
-    def changed_since(self, before: State) -> list[str]:
-        """Return the keys that were set or removed, in order."""
-        keys = self.keys.keys() | before.keys.keys()
-        return sorted(key for key in keys if self.keys.get(key) != before.keys.get(key))
-
-
 class Cause(Enum):
     """Why the state changed."""
 
     WRITE = auto()
     EXPIRY = auto()
     RESTORE = auto()
+
+
+def cause_of(store: KeyValueStore) -> Callable[[], Cause]:
+    """Return a function that says why a store has changed since this call."""
+    epoch, expired = store.history.epoch, store.expired
+
+    def cause() -> Cause:
+        if store.history.epoch != epoch:
+            return Cause.RESTORE
+        return Cause.EXPIRY if store.expired != expired else Cause.WRITE
+
+    return cause
 
 
 @frozen
@@ -114,6 +91,12 @@ class Timeline:
         if known is step:
             self.steps.append(step)
         return known
+
+    def at_entry(self, log_index: int) -> Step:
+        """Return the last step up to an index of the log."""
+        known = self._by_log_index
+        last = max((each for each in known if each <= log_index), default=None)
+        return self.steps[0] if last is None else known[last]
 
     def at(self, index: int) -> Step:
         """Return the last step up to an index."""

@@ -18,7 +18,8 @@ from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.simulator.whole.checks.promises import Promise
-from hraftd.simulator.whole.checks.timeline import TRACKED, Cause, State
+from hraftd.simulator.whole.checks.states import State
+from hraftd.simulator.whole.checks.timeline import TRACKED, Cause
 from hraftd.testbed.checks.histories import check_independent
 from hraftd.testbed.checks.linearizability import Listed
 from hraftd.testbed.checks.model import Model
@@ -43,9 +44,7 @@ def _changes(before: State, after: State) -> _Changes:
     """Return how the tracked keys differ between two states."""
 
     def entry(state: State, key: str) -> tuple[Versioned | None, int | None]:
-        deadline = state.deadlines.get(key)
-        # A store reports no time left for a key that is overdue.
-        return state.keys.get(key), deadline and max(deadline, after.clock)
+        return state.keys.get(key), state.deadlines.get(key)
 
     return {
         key: entry(after, key)
@@ -214,7 +213,9 @@ class _Replay:
 
     def _check_expiry(self, before: State, step: Step) -> None:
         for key in _changes(before, step.state):
-            if key not in before.deadlines:
+            if key in step.state.keys:
+                self._verdict.fail(Promise.WRITES, f"an expiry has changed {key}")
+            elif key not in before.deadlines and before.lease_of(key) is None:
                 self._verdict.fail(Promise.EXPIRY, f"{key} expired, but had no TTL")
             early = self._lives_until.get(key, 0.0) - step.time
             if early > _ROUNDING:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from io import BytesIO
 from typing import TYPE_CHECKING
 
-from attrs import define, field
+from attrs import define, field, frozen
 
 from hraftd.client.errors import Failed, HraftdError, Refused
-from hraftd.gateway.backup_file import BackupReader
 from hraftd.simulator.whole.checks.promises import Promise
-from hraftd.simulator.whole.checks.timeline import TRACKED, Cause
+from hraftd.simulator.whole.checks.restores import restore_mistake
+from hraftd.simulator.whole.checks.states import read_backup
+from hraftd.simulator.whole.checks.timeline import Cause
 from hraftd.simulator.whole.machines import Moment
 from hraftd.simulator.whole.operations.clocks import Clocks
 
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hraftd.client.backup import Restored
+    from hraftd.simulator.whole.checks.history import Start
+    from hraftd.simulator.whole.checks.states import State
     from hraftd.simulator.whole.machines import Machine
     from hraftd.simulator.whole.users.user import User
 
@@ -26,17 +29,24 @@ if TYPE_CHECKING:
 _TIMEOUTS = 6.0, 40.0
 
 
+@frozen(eq=False)
+class _Upload:
+    """A restore that was begun, and the state that its backup must hold."""
+
+    contents: State
+    began: float
+
+
 @define(eq=False)
 class Backups:
     _user: User
     clocks: Clocks = field(init=False)
-    #: The latest backup, and the contents that the cluster had while it was taken.
+    #: The latest backup, its index, and the state that the cluster had at that index.
     _file: bytes | None = None
-    _contents: list[dict[str, str]] = field(factory=list)
-    #: The last index in that backup.
     _index: int = 0
-    #: The possible contents for each restore that may still take effect.
-    _pending: list[list[dict[str, str]]] = field(factory=list)
+    _contents: State = field(init=False)
+    #: The restores that may still take effect.
+    _pending: list[_Upload] = field(factory=list)
 
     def __attrs_post_init__(self) -> None:
         self.clocks = Clocks(self._user)
@@ -58,13 +68,20 @@ class Backups:
         except HraftdError as error:
             user.say("ops", f"the backup fails: {error}")
             return False
-        steps = start.timeline.since(start.time)
-        self._file, reader = file.getvalue(), BackupReader()
-        reader.feed(self._file)
-        assert reader.header is not None
-        self._index = reader.header.index
-        self._contents = [step.state.values(TRACKED) for step in steps]
+        self._keep(file.getvalue(), start)
         return True
+
+    def _keep(self, file: bytes, start: Start) -> None:
+        """Check that a new backup is current, and holds the state at its index."""
+        verdict = self._user.verdict
+        self._file, (self._index, found) = file, read_backup(file)
+        self._contents = start.timeline.at(self._index).state
+        if self._index < (least := start.timeline.since(start.time)[0].index):
+            details = f"a backup ends at {self._index}, but was begun after {least}"
+            verdict.fail(Promise.BACKUPS, details)
+        if difference := found.difference(self._contents):
+            details = f"the backup at {self._index} has {difference}"
+            verdict.fail(Promise.BACKUPS, details)
 
     def _is_worth_saving(self) -> bool:
         """Until its first call, a replicated class is not a part of the data."""
@@ -99,7 +116,7 @@ class Backups:
             await self._user.sleep(0.3)
 
     async def _attempt(self, bump_index: int) -> Restored | None:
-        user, contents = self._user, list(self._contents)
+        user, upload = self._user, _Upload(self._contents, self._user.now)
         assert self._file is not None
         file, gap = BytesIO(self._file), user.rng.choice((0.0, 0.0, 0.2))
 
@@ -107,7 +124,7 @@ class Backups:
             chunk = file.read(len(file.getbuffer()) // 3 + 1)
             return user.sleep(gap).addCallback(lambda _: chunk)
 
-        self._pending.append(contents)
+        self._pending.append(upload)
         timeline, began = user.history.timeline, user.now
         try:
             restored = await user.client.restore(
@@ -116,7 +133,7 @@ class Backups:
         except HraftdError as error:
             user.say("ops", f"the restore fails: {error!r}")
             if isinstance(error, Failed):
-                self._record_failure(contents, error)
+                self._record_failure(upload, error)
             return None
         self.clocks.was_warned |= bool(restored.warnings)
         # If the last chunk was repeated, the index is that of the repetition.
@@ -129,8 +146,8 @@ class Backups:
             user.verdict.fail(Promise.BACKUPS, f"{restored}, but that entry is {found}")
         return restored
 
-    def _record_failure(self, contents: list[dict[str, str]], error: Failed) -> None:
-        remaining = [each for each in self._pending if each is not contents]
+    def _record_failure(self, upload: _Upload, error: Failed) -> None:
+        remaining = [each for each in self._pending if each is not upload]
         if len(remaining) == len(self._pending):
             details = f"a restore took effect, but failed with {error!r}"
             self._user.verdict.fail(Promise.FAILED_WRITES, details)
@@ -142,10 +159,12 @@ class Backups:
     def _check_restore(self, moment: Moment, machine: Machine) -> None:
         if moment is not Moment.RESTORE:
             return
-        restored = machine.timeline.latest.state.values(TRACKED)
-        for number, contents in enumerate(self._pending):
-            if restored in contents:
-                del self._pending[number]
+        mistake = "no backup was sent"
+        for upload in self._pending:
+            steps = machine.timeline.since(upload.began)
+            if (found := restore_mistake(upload.contents, steps)) is None:
+                self._pending.remove(upload)
                 return
-        details = f"no backup that was sent holds {restored!r:.300}"
+            mistake = f"it has {found}"
+        details = f"the cluster was restored, but {mistake}"
         self._user.verdict.fail(Promise.BACKUPS, details)

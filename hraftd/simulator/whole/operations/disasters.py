@@ -6,10 +6,11 @@ import shutil
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from attrs import evolve
+
 from hraftd.client.errors import HraftdError
 from hraftd.node.recovery import stopped_node
-from hraftd.simulator.whole.checks.promises import Promise
-from hraftd.simulator.whole.checks.timeline import State
+from hraftd.simulator.whole.checks.recoveries import recovered_state, saved_state
 from hraftd.simulator.whole.operations.advice import AdviceFollower
 from hraftd.simulator.whole.operations.inspection import (
     check_former_member,
@@ -18,8 +19,6 @@ from hraftd.simulator.whole.operations.inspection import (
 from hraftd.simulator.whole.operations.slips import Recovery, Slips
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from hraftd.server.cluster_ids import Position
     from hraftd.simulator.whole.machines import Machine
     from hraftd.simulator.whole.operations.backups import Backups
@@ -31,8 +30,8 @@ class Disasters:
     def __init__(self, user: User, upkeep: Upkeep, backups: Backups) -> None:
         self._user, self._cluster, self._rng = user, user.cluster, user.rng
         self._upkeep, self._backups = upkeep, backups
-        #: The id of a node, and a copy of its data directory.
-        self._copy: tuple[str, Path] | None = None
+        #: A stopped machine as it once was, with a copy of its data directory.
+        self._copy: Machine | None = None
 
     async def _lose_all_members(self) -> list[Machine]:
         """Kill the members one after another, so that their logs differ."""
@@ -64,13 +63,7 @@ class Disasters:
             count = min(self._rng.choice((1, 1, 2, 3)), len(members))
             survivors = self._rng.sample(members, count)
             survivors.sort(key=_position, reverse=True)
-            saved = _saved_state(survivors[0])
-            state = self._run_recovery(survivors)
-            for key, found in saved.keys.items() if saved else ():
-                kept = state.keys.get(key)
-                if kept is not None and kept.index < found.index:
-                    details = f"the recovery took {key} back from {found} to {kept}"
-                    self._user.verdict.fail(Promise.BACKUPS, details)
+            self._run_recovery(survivors)
             await self._rebuild(survivors, members)
         return True
 
@@ -132,34 +125,35 @@ class Disasters:
             with self._upkeep.working_on(machine):
                 await self._upkeep.stop(machine)
                 copy = shutil.copytree(machine.data_dir, cluster.directory / "copy")
-                self._copy = machine.id, copy
+                self._copy = evolve(machine, data_dir=copy)
                 machine.start()
                 await self._upkeep.until_whole()
             return False
         with self._upkeep.working_on(None):
             members = await self._lose_all_members()
-            node_id, copy = self._copy
-            machine = cluster.new_machine(node_id)
-            shutil.copytree(copy, machine.data_dir)
+            old = self._copy
+            machine = cluster.new_machine(old.id)
+            shutil.copytree(old.data_dir, machine.data_dir)
+            machine.timeline, machine.saved = old.timeline, old.saved
             self._run_recovery([machine])
             await self._rebuild([machine], members)
         return True
 
-    def _run_recovery(self, survivors: list[Machine]) -> State:
-        """Do what ``hraftd recover`` does on each machine; return the new state."""
+    def _run_recovery(self, survivors: list[Machine]) -> None:
+        """Do what ``hraftd recover`` does on each machine."""
         cluster, states = self._cluster, []
         members = [machine.as_member for machine in survivors]
         for machine in survivors:
+            saved = saved_state(machine)
             with stopped_node(machine.data_dir, machine.tuning()) as node:
                 now, bump = self._backups.clocks.prepare_recovery(
                     machine, node, members
                 )
                 node.replace_members(members, now, self._rng, bump)
-                states.append(State.of(node.store))
+            states.append(recovered_state(machine, saved))
         cluster.history.begin_timeline(states[0])
         for machine in survivors:
-            machine.timeline, machine.applied = cluster.history.timeline, None
-        return states[0]
+            machine.move_to(cluster.history.timeline)
 
     async def _rebuild(self, survivors: list[Machine], former: list[Machine]) -> None:
         """Start a recovered cluster, and let the former members join it."""
@@ -195,16 +189,6 @@ class Disasters:
                 self._user.history.record_new_index("the first write", index, start)
                 return
             await self._user.sleep(0.3)
-
-
-def _saved_state(machine: Machine) -> State | None:
-    """Return the last state of a stopped node, if its disk has all entries for it."""
-    if machine.applied is None:
-        return None
-    term, step = machine.applied
-    with stopped_node(machine.data_dir, machine.tuning()) as node:
-        is_saved = node.last_term == term and node.client_index >= step.index
-    return step.state if is_saved else None
 
 
 def _position(machine: Machine) -> Position:

@@ -15,7 +15,9 @@ from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.simulator.whole.checks.promises import Promise
-from hraftd.simulator.whole.checks.timeline import OWN, State, Timeline
+from hraftd.simulator.whole.checks.recoveries import recovered_state, saved_state
+from hraftd.simulator.whole.checks.states import State
+from hraftd.simulator.whole.checks.timeline import OWN, Timeline
 from hraftd.simulator.whole.machines import ALL_MEMBERS, Moment
 
 if TYPE_CHECKING:
@@ -87,6 +89,7 @@ class Recovery:
         machine.shut_down()
         self._user.say("ops", f"recovers {machine.id} with {[one.id for one in file]}")
         members, now = [one.as_member for one in file], self._user.now
+        saved = saved_state(machine)
         try:
             with stopped_node(machine.data_dir, machine.tuning()) as node:
                 if not despite_leader:
@@ -95,10 +98,10 @@ class Recovery:
                 if self._clocks.was_warned and machine is file[0]:
                     bump = self._clocks.sufficient_bump(node.client_index)
                 node.replace_members(members, machine.time_of_day(), self._rng, bump)
-                state = State.of(node.store)
         except CannotRecover as error:
             return str(error)
-        self.files[machine], machine.applied = file, None
+        state, self.files[machine] = recovered_state(machine, saved), file
+        machine.move_to(machine.timeline)
         if machine is self.source:
             self._wanted = self._wanted or state
         if machine is file[0]:

@@ -1,0 +1,83 @@
+"""A model of what the restore of a backup does to a cluster's state."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import evolve
+
+from hraftd.kv.records import Versioned
+from hraftd.simulator.whole.checks.states import LEASES, State
+
+if TYPE_CHECKING:
+    from hraftd.simulator.whole.checks.timeline import Step
+
+#: Keys in which the etcd API keeps its books, and which a restore may rewrite.
+_BOOKKEEPING = "etcd/paused", "etcd/created"
+
+
+def restore_mistake(backup: State, steps: list[Step]) -> str | None:
+    """
+    Describe why the last step is not a restore of a backup; ``None`` if it is one.
+
+    :param steps: those since the upload began. One of them carried the first chunk,
+        which fixes the index and the clock that the restored keys refer to.
+    """
+    *_, before, last = (step.state for step in steps)
+    found = _without_bookkeeping(last)
+    epoch = 0 if last.journal is None else last.journal.epoch
+    index = max((found.keys[key].index for key in _unleased(found)), default=epoch)
+    first, *others = (
+        found.difference(_restored(backup, before, last, index, clock))
+        for clock in sorted({step.state.clock for step in steps})
+    )
+    return first if all(others) else None
+
+
+def _is_leased(state: State, key: str) -> bool:
+    return key.startswith(LEASES) or state.lease_of(key) is not None
+
+
+def _unleased(state: State) -> list[str]:
+    keys = (key for key in state.keys if key not in _BOOKKEEPING)
+    return [key for key in keys if not _is_leased(state, key)]
+
+
+def _without_bookkeeping(state: State) -> State:
+    keys = {key: state.keys[key] for key in state.keys if key not in _BOOKKEEPING}
+    return evolve(state, keys=keys)
+
+
+def _restored(backup: State, live: State, last: State, index: int, clock: int) -> State:
+    """
+    Return the backup's data with new indexes and deadlines, and the live leases.
+
+    :param last: the observed result, which supplies the name and time of the restore.
+    """
+    keys, deadlines, metadata = {}, {}, {}
+    for key in _unleased(backup):
+        old = backup.keys[key]
+        keys[key] = Versioned(old.value, index)
+        if key in backup.deadlines:
+            deadlines[key] = max(clock + backup.deadlines[key] - backup.clock, 0)
+        if etcd := backup.metadata.get(key):
+            is_new = etcd.create_revision == old.index
+            metadata[key] = etcd._replace(create_revision=index) if is_new else etcd
+    for key in live.keys:
+        if _is_leased(live, key):
+            keys[key] = live.keys[key]
+            deadlines.pop(key, None)
+            if key in live.deadlines:
+                deadlines[key] = live.deadlines[key]
+            if key in live.metadata:
+                metadata[key] = live.metadata[key]
+    return State(
+        keys,
+        max(live.clock, last.clock),
+        deadlines,
+        live.version,
+        metadata,
+        backup.idempotency_keys,
+        backup.journal and backup.journal._replace(epoch=index),
+        last.restores,
+    )
