@@ -26,6 +26,18 @@ def _bug(
     )
 
 
+def _unsynced(name: str, module: str, line: str, when: str, only: str) -> Mutant:
+    """Return a bug that turns off SQLite's syncs for one line of a method."""
+    owner = "self._database" if module == "node.recovery" else "self"
+    pragma = f"{owner}._file.connection.execute('PRAGMA synchronous = %s' % "
+    wrong = f"{pragma}(0 if {when} else 2)); {line}"
+    if module != "node.recovery":
+        wrong += f"; {pragma}2)"
+    return _bug(f"{name} is not synced", module, line, wrong, only)
+
+
+_SAVE = "self._file.execute(chain(statements, rows, others))"
+
 WHOLE_MUTANTS = (
     # Bugs that hraftd 0.4.0 had, or that later features could have.
     _bug(
@@ -296,5 +308,49 @@ WHOLE_MUTANTS = (
         "self._record_renewal(began)\n                    self._on_renewal()",
         "self._record_renewal(self._seconds())\n                    self._on_renewal()",
         only="lock holders",
+    ),
+    # Missing syncs.
+    _bug(
+        "SQLite syncs only at checkpoints",
+        "storage.database_file",
+        "PRAGMA synchronous = FULL",
+        "PRAGMA synchronous = NORMAL",
+        only="power cuts",
+    ),
+    _unsynced("the log", "storage.database", _SAVE, "not others", "power cuts"),
+    _unsynced(
+        "a vote",
+        "storage.database",
+        _SAVE,
+        "hard_state and hard_state.voted_for and not entries",
+        "power cuts",
+    ),
+    _unsynced(
+        "a compaction",
+        "storage.database",
+        "self._discard_batch([snapshot_tables.update_snapshot(stored)])",
+        "True",
+        "power cuts",
+    ),
+    _unsynced(
+        "the checkpoint at startup",
+        "storage.database",
+        "self._file.empty_wal(connection)",
+        "True",
+        "power cuts",
+    ),
+    _unsynced(
+        "a recovery",
+        "node.recovery",
+        "self._database.write(hard_state, [], str(cluster), snapshot=snapshot)",
+        "True",
+        "recover",
+    ),
+    _bug(
+        "no directory is synced",
+        "storage.database_file",
+        "        os.fsync(descriptor)",
+        "        pass",
+        only="power cuts",
     ),
 )

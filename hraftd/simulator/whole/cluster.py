@@ -11,8 +11,10 @@ from hraftd.kv.commands import FIRST_VERSION
 from hraftd.simulator.whole.checks.availability import Availability, Period
 from hraftd.simulator.whole.checks.history import History
 from hraftd.simulator.whole.machines import ALL_MEMBERS, HTTP_PORT, Machine, Moment
+from hraftd.simulator.whole.system.volume import Volume
 
 if TYPE_CHECKING:
+    import os
     from collections.abc import Callable, Iterable
     from pathlib import Path
     from random import Random
@@ -105,10 +107,18 @@ class Cluster:
     def new_machine(self, node_id: str | None = None) -> Machine:
         """Return a machine without data, which is not a member yet."""
         name = f"s{self._next('machine')}"
-        data_dir, timeline = self.directory / name, self.history.timeline
-        machine = Machine(self, node_id or name, self.new_host(), data_dir, timeline)
+        volume, timeline = Volume(self.directory / name), self.history.timeline
+        machine = Machine(self, node_id or name, self.new_host(), volume, timeline)
         self.machines.append(machine)
         return machine
+
+    def sync(self, status: os.stat_result, written: range) -> None:
+        """Pass a sync to the machine that has the file, if any."""
+        for after_scan in (False, True):
+            for machine in self.machines:
+                if machine.volume.knows(status, after_scan=after_scan):
+                    machine.sync(status, written)
+                    return
 
     @property
     def endpoints(self) -> list[str]:

@@ -15,10 +15,11 @@ from attrs import define, field, frozen
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.cluster import Trouble
 from hraftd.simulator.whole.machines import Moment
+from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.system.disk import FAST
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Sequence
     from random import Random
 
     from hraftd.simulator.whole.cluster import Cluster
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 #: Each kind is the name of a method of :class:`Faults`, with spaces for underscores.
 KINDS = (
-    *("kill", "stop", "power cut", "lost disk", "pause", "paused user"),
+    *("kill", "stop", "power cut", "blackout", "lost disk", "pause", "paused user"),
     *("partition", "firewall", "reset", "slow link", "slow disk", "slow cpu"),
 )
 
@@ -36,6 +37,10 @@ STOP_SECONDS = 2.0
 
 #: The probability that an event triggers a fault, for those that are not rare.
 _CHANCES = {Moment.WRITE: 0.01, Moment.LOCK: 0.1, Moment.RENEWAL: 0.5}
+_CHANCES |= {Moment.VOTE: 0.3, Moment.LOG_SYNC: 0.005, Moment.OTHER_SYNC: 0.05}
+
+#: The faults that can strike in the middle of the disk's work.
+_POWER_CUTS = "power cut", "blackout"
 
 #: Ends a fault.
 _Repair: TypeAlias = "Callable[[], object]"
@@ -97,19 +102,28 @@ class Faults:
     def _after_event(self, moment: Moment, machine: Machine) -> None:
         rng = self._rng
         if moment in self._plan.triggers and rng.random() < _CHANCES.get(moment, 0.6):
+            if moment.is_sync:
+                self._strike_during_sync(machine)
+                return
             if rng.random() < 0.4:
                 machine = rng.choice(self._cluster.members)
             delay = rng.choice((0.0, 0.002, 0.02)) * rng.random()
             self._cluster.world.after(delay, None, self._strike, machine)
 
-    def _strike(self, machine: Machine) -> None:
+    def _strike_during_sync(self, machine: Machine) -> None:
+        if kinds := [kind for kind in self._plan.kinds if kind in _POWER_CUTS]:
+            self._strike(machine, kinds)
+            if machine.volume.is_frozen:
+                Situation.CUT_DURING_SYNC.count(self._cluster.transcript, machine.id)
+
+    def _strike(self, machine: Machine, kinds: Sequence[str] = ()) -> None:
         cluster, rng, running = self._cluster, self._rng, machine.running
         is_struck = any(trouble.machine is machine for trouble in self._active)
         if not self._remaining or running is None or is_struck:
             return
         if not cluster.can_spare_a_member and rng.random() > self._plan.outage_chance:
             return
-        kind, trouble = rng.choice(self._plan.kinds), Trouble(machine)
+        kind, trouble = rng.choice(kinds or self._plan.kinds), Trouble(machine)
         role = " (the leader)" if running.leads else ""
         repair = getattr(self, f"_{kind.replace(' ', '_')}")(machine, running, trouble)
         if repair is None:
@@ -147,7 +161,7 @@ class Faults:
 
     def _power_cut(self, machine: Machine, *_: object) -> _Repair:
         cluster = self._cluster
-        machine.kill(silently=True)
+        machine.cut_power()
         hosts = [each.host for each in cluster.machines]
         hosts += [client.host for client in cluster.clients]
         unblock = self._block((host, machine.host) for host in hosts)
@@ -157,6 +171,19 @@ class Faults:
             machine.restart()
 
         return power_on
+
+    def _blackout(self, machine: Machine, _: object, trouble: Trouble) -> _Repair:
+        """Cut the power of a majority or of all members, whether they run or not."""
+        cluster, rng = self._cluster, self._rng
+        others = [each for each in cluster.members if each is not machine]
+        count = rng.choice((len(others), (len(others) + 1) // 2))
+        repairs = [
+            self._power_cut(one) for one in (machine, *rng.sample(others, count))
+        ]
+        trouble.machine = None
+        # Little can be checked while it lasts.
+        cluster.world.after(rng.choice((0.1, 0.5, 1.5)), None, self._end, trouble)
+        return lambda: [power_on() for power_on in repairs]
 
     def _lost_disk(self, machine: Machine, *_: object) -> _Repair | None:
         cluster = self._cluster

@@ -20,25 +20,31 @@ from hraftd.raft.configuration import Server
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.snapshots import CheckedRestoration, checked_snapshot
 from hraftd.simulator.whole.checks.states import State
+from hraftd.simulator.whole.checks.storage import SavedData
 from hraftd.simulator.whole.checks.timeline import LOCKS, Cause, Step, cause_of
-from hraftd.simulator.whole.probes import Probes
+from hraftd.simulator.whole.probes import Probes, after, alongside
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
 
 if TYPE_CHECKING:
+    import os
     from collections.abc import Callable, Generator
     from pathlib import Path
     from random import Random
 
+    from twisted.internet.defer import Deferred
+
     from hraftd.common.tuning import Tuning
-    from hraftd.interfaces import Restoration
+    from hraftd.interfaces import PersistentState, Restoration
     from hraftd.node.settings import Settings
+    from hraftd.raft.messages import HardState
     from hraftd.simulator.whole.checks.history import History
     from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.checks.timeline import Timeline
     from hraftd.simulator.whole.small_limits import SmallLimits
     from hraftd.simulator.whole.system.network import Network
     from hraftd.simulator.whole.system.program import Program
+    from hraftd.simulator.whole.system.volume import Volume
     from hraftd.testbed.trace import Transcript
 
 HTTP_PORT, RAFT_PORT = 11000, 12000
@@ -63,10 +69,19 @@ class Moment(Enum):
     UPLOAD = "applied a chunk of a backup"
     RESTORE = "restored a backup"
     SNAPSHOT = "began to load a snapshot"
+    VOTE = "saved its vote"
+    COMPACTION = "saved a snapshot"
+    #: These two are announced in the middle of the disk's work.
+    LOG_SYNC = "is about to sync its write-ahead log"
+    OTHER_SYNC = "is about to sync another file or a directory"
 
     @property
     def is_frequent(self) -> bool:
-        return self in (Moment.WRITE, Moment.LOCK, Moment.RENEWAL)
+        return self.is_sync or self in (Moment.WRITE, Moment.LOCK, Moment.RENEWAL)
+
+    @property
+    def is_sync(self) -> bool:
+        return self in (Moment.LOG_SYNC, Moment.OTHER_SYNC)
 
 
 @frozen
@@ -110,7 +125,7 @@ class Machine:
     cluster: Surroundings
     id: str
     host: str
-    data_dir: Path
+    volume: Volume
     #: The timeline of the cluster that the node's data belongs to.
     timeline: Timeline
     #: Whether the node starts with ``--join``, and its ``--expect`` or 0.
@@ -135,6 +150,17 @@ class Machine:
     saved: int = 0
     #: Earlier runs. If they were collected, their coroutines would run once more.
     _ended: list[RunningNode] = field(factory=list, repr=False)
+
+    durable: SavedData = field(init=False, repr=False)
+
+    @durable.default
+    def _durable(self) -> SavedData:
+        fail = self.cluster.verdict.fail
+        return SavedData(lambda what: fail(Promise.DURABLE, f"{self.id} {what}"))
+
+    @property
+    def data_dir(self) -> Path:
+        return self.volume.root / "data"
 
     @property
     def address(self) -> str:
@@ -166,8 +192,8 @@ class Machine:
         if self.running is not None:
             self.running.stop()
 
-    def kill(self, *, silently: bool = False) -> None:
-        """End the node's process at once; ``silently`` as in a power cut."""
+    def kill(self) -> None:
+        """End the node's process at once."""
         running, self.running = self.running, None
         if running is not None:
             self.cluster.transcript.say(self.id, "exits")
@@ -175,9 +201,38 @@ class Machine:
                 server = running.node.server
                 saved = min(server.last_applied, server.consensus.stable_index)
                 self.saved = max(self.saved, saved)
-            running.program.kill(silently=silently)
-            running.storage.crash()
+            running.program.kill(silently=self.volume.is_frozen)
+            with self.volume.releasing_files():
+                running.storage.crash()
             self._ended.append(running)
+
+    def cut_power(self) -> None:
+        """Stop the machine, even in the middle of a sync, and lose unsynced data."""
+        self.volume.cut_power(self.cluster.rng)
+        if (running := self.running) is None:
+            with self.volume.releasing_files():
+                return
+        running.program.process.is_alive = False
+        # SQLite cannot be closed while it is calling us.
+        self.cluster.network.world.after(0, None, self._end_run, running)
+
+    def _end_run(self, running: RunningNode) -> None:
+        if self.running is running:
+            self.kill()
+
+    def sync(self, status: os.stat_result, written: range) -> None:
+        """Carry out a program's sync of a file or a directory."""
+        if self.volume.is_frozen:
+            return
+        if self.running is None:
+            # The operator has opened the database, and may change it.
+            self.durable.forget()
+        else:
+            is_log = self.volume.name_of(status).endswith("-wal")
+            self.cluster.announce(
+                Moment.LOG_SYNC if is_log else Moment.OTHER_SYNC, self
+            )
+        self.volume.sync(status, written)
 
     def shut_down(self) -> None:
         """Kill the node, and keep it from restarting."""
@@ -188,6 +243,8 @@ class Machine:
         """Shut the node down and delete its data, so that it has to join again."""
         self.shut_down()
         shutil.rmtree(self.data_dir, ignore_errors=True)
+        self.volume.sync_all()
+        self.durable.forget()
         self.move_to(self.cluster.history.timeline)
         self.joins, self.expects, self.is_nonvoter = True, 0, False
 
@@ -268,7 +325,32 @@ class RunningNode:
         self, data_dir: Path, name: str, _: object, tuning: Tuning
     ) -> SimulatedStorage:
         self.storage = SimulatedStorage(data_dir, name, self.reactor, tuning)
-        return self.storage
+        storage, saved = self.storage, self._machine.durable
+        after(storage, "load", self._loaded)
+        alongside(storage, "save", saved.saving)
+        alongside(storage, "save", self._saving)
+        alongside(storage, "compact", saved.compacting)
+        after(storage, "compact", partial(self._announce_after, Moment.COMPACTION))
+        alongside(storage, "note_committed", saved.noting_commit)
+        alongside(storage, "read_entries", saved.reading)
+        return storage
+
+    def _loaded(self, state: PersistentState) -> PersistentState:
+        self._machine.durable.loaded(state)
+        return state
+
+    def _saving(
+        self, done: Deferred[None], hard_state: HardState | None, *_: Any, **__: Any
+    ) -> None:
+        if hard_state is not None and hard_state.voted_for is not None:
+            self._announce_after(Moment.VOTE, done)
+
+    def _announce_after(self, moment: Moment, done: Deferred[Any]) -> Deferred[Any]:
+        def announce(result: object) -> object:
+            self._cluster.announce(moment, self._machine)
+            return result
+
+        return done.addCallback(announce)
 
     def start(self) -> None:
         with self.program.running():

@@ -163,6 +163,21 @@ def _outages(plan: Plan, rng: Random) -> Plan:
     )
 
 
+def _power_cuts(plan: Plan, rng: Random) -> Plan:
+    """Cut the power during syncs, and just after votes and acknowledgements."""
+    syncs = Moment.LOG_SYNC, Moment.OTHER_SYNC
+    likely = Moment.VOTE, Moment.WRITE, Moment.COMPACTION, *syncs
+    faults = FaultPlan(
+        ("power cut", "blackout", *_some(rng, ("kill", "stop", "slow disk"), 0.4)),
+        rate=0.4,
+        triggers=_some(rng, likely, 0.7) + plan.faults.triggers,
+        durations=(0.1, 0.5, 1.0),
+        outage_chance=1.0,
+    )
+    actions = _some(rng, ("take snapshot", "transfer", "add"), 0.6)
+    return evolve(plan, faults=faults, actions=actions, user_pause=0.5)
+
+
 def _lock_holders(plan: Plan, rng: Random) -> Plan:
     """Delay the responses that a lock's holder is waiting for."""
     kinds = "paused user", *_some(rng, ("firewall", "pause", "kill"), 0.3)
@@ -196,6 +211,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "one bad node": (_one_bad_node, 5),
     "disasters": (_disasters, 4),
     "lagging nodes": (_lagging_nodes, 2),
+    "power cuts": (_power_cuts, 2),
     "outages": (_outages, 1),
     "interrupted restores": (_interrupted_restores, 1),
     "lock holders": (_lock_holders, 1),

@@ -42,6 +42,18 @@ def after(target: object, method: str, probe: Callable[[Any], object]) -> None:
     setattr(target, method, lambda *given, **named: probe(original(*given, **named)))
 
 
+def alongside(target: object, method: str, probe: Callable[..., object]) -> None:
+    """Call ``probe`` with the result and the arguments of each call of a method."""
+    original = getattr(target, method)
+
+    def probed(*arguments: Any, **options: Any) -> Any:
+        result = original(*arguments, **options)
+        probe(result, *arguments, **options)
+        return result
+
+    setattr(target, method, probed)
+
+
 class Probes:
     """The probes of one run of a node."""
 

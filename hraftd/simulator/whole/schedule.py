@@ -36,6 +36,7 @@ from hraftd.simulator.whole.operations.operator import Operator
 from hraftd.simulator.whole.plan import choose_plan
 from hraftd.simulator.whole.small_limits import choose_limits
 from hraftd.simulator.whole.system.network import Network
+from hraftd.simulator.whole.system.syncs import intercepting
 from hraftd.simulator.whole.users.etcd import (
     poll_etcd,
     read_past,
@@ -132,7 +133,8 @@ class WholeSchedule:
         globalLogPublisher.addObserver(self)
         with TemporaryDirectory(prefix="hraftd-", dir=parent) as self._directory:
             try:
-                self._run()
+                with intercepting(lambda *synced: self.cluster.sync(*synced)):
+                    self._run()
             except _Broken:
                 pass
             except Exception as error:
@@ -143,6 +145,7 @@ class WholeSchedule:
                 broken, time = self._verdict.broken, self._verdict.time
                 for machine in self.cluster.machines:
                     machine.shut_down()
+                    machine.volume.close()
                 if was_collecting:
                     gc.enable()
         if broken is not None:

@@ -31,6 +31,9 @@ class Situation(Enum):
     TRUNCATION = "a truncation of the stored log"
     TRUNCATION_INSIDE_ROW = "a truncation inside a stored row"
 
+    # Disks.
+    CUT_DURING_SYNC = "a power cut during a sync"
+
     # Leaders.
     READ_AT_DEPOSED_LEADER = "a read at a deposed leader"
 

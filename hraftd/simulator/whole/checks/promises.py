@@ -23,6 +23,7 @@ class Promise(Enum):
     INDEXES = "indexes never fall or repeat"
     EXPIRY = "keys and leases expire, but never early"
     BACKUPS = "a restore or a recovery brings back the data"
+    DURABLE = "a node keeps what it has saved"
     REPLICAS = "replicas agree"
     LOCKS = "a lock has one holder"
     WATCHES = "watches and mirrors miss and repeat nothing"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from attrs import evolve
@@ -17,6 +17,7 @@ from hraftd.simulator.whole.operations.inspection import (
     until_clusters_are_reported,
 )
 from hraftd.simulator.whole.operations.slips import Recovery, Slips
+from hraftd.simulator.whole.system.volume import Volume
 
 if TYPE_CHECKING:
     from hraftd.server.cluster_ids import Position
@@ -124,8 +125,9 @@ class Disasters:
             machine = self._rng.choice(cluster.members)
             with self._upkeep.working_on(machine):
                 await self._upkeep.stop(machine)
-                copy = shutil.copytree(machine.data_dir, cluster.directory / "copy")
-                self._copy = evolve(machine, data_dir=copy)
+                with closing(Volume(cluster.directory / "copy")) as volume:
+                    self._copy = evolve(machine, volume=volume)
+                shutil.copytree(machine.data_dir, self._copy.data_dir)
                 machine.start()
                 await self._upkeep.until_whole()
             return False
@@ -135,6 +137,7 @@ class Disasters:
             machine = cluster.new_machine(old.id)
             shutil.copytree(old.data_dir, machine.data_dir)
             machine.timeline, machine.saved = old.timeline, old.saved
+            machine.volume.sync_all()
             self._run_recovery([machine])
             await self._rebuild([machine], members)
         return True
@@ -150,6 +153,8 @@ class Disasters:
                     machine, node, members
                 )
                 node.replace_members(members, now, self._rng, bump)
+            if self._rng.random() < 0.3:
+                machine.cut_power()
             states.append(recovered_state(machine, saved))
         cluster.history.begin_timeline(states[0])
         for machine in survivors:

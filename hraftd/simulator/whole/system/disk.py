@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections import deque
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -34,7 +33,6 @@ class SimulatedStorage(SqliteStorage):
         reactor: SimulatedReactor,
         tuning: Tuning = DEFAULT_TUNING,
     ) -> None:
-        self._data_dir = data_dir
         self.disk = Disk(reactor)
         super().__init__(data_dir, node_id, reactor, self.disk.attach, tuning=tuning)
 
@@ -43,12 +41,9 @@ class SimulatedStorage(SqliteStorage):
         return succeed(None)
 
     def crash(self) -> None:
-        """Release the files, and leave them exactly as they are at this moment."""
-        image = shutil.copytree(self._data_dir, self._data_dir.with_suffix(".image"))
+        """Release the files at once."""
         self.close()
         self.disk.run_last_job()
-        shutil.rmtree(self._data_dir)
-        image.rename(self._data_dir)
 
 
 class Disk:
