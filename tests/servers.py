@@ -263,12 +263,8 @@ class _Machine(Machine):
         make = self.cluster.make_store
         if make is not None:
             return make()
-        return MonitoredStore(
-            self.server_id,
-            self.cluster.monitor,
-            self.cluster.chunk_bytes,
-            DEFAULT_TUNING.many_keys,
-        )
+        tuning = evolve(self.cluster.tuning, chunk_bytes=self.cluster.chunk_bytes)
+        return MonitoredStore(self.server_id, self.cluster.monitor, tuning)
 
     def failed(self, failure: Failure) -> None:
         """Leave the server as it is, for the test to inspect."""

@@ -33,6 +33,12 @@ class SharedTuning:
     expired_at_once: int = 1000
     #: The number of entries without a new chunk after which a staged backup is dropped.
     stale_upload_entries: int = 100_000
+    #: How many sessions the ledger of a replicated class remembers.
+    sessions: int = 256
+    #: The keys of remote calls are forgotten a segment at a time. These are the size of
+    #: a segment, and the number of segments.
+    segment_keys: int = 256
+    segments: int = 512
 
 
 @frozen(kw_only=True)
@@ -108,6 +114,39 @@ class Tuning:
     discarded_rows: int = 8192
     discarded_bytes: int = 16 << 20
     discarded_snapshot_bytes: int = 2 << 20
+
+    # The HTTP server.
+
+    #: A larger body is parsed in steps, and its pairs in parts of twice this size.
+    large_body_bytes: int = 32 << 10
+    #: A response up to this size is small. A larger one needs room in the output
+    #: budget, and is sent in pieces of this size, so that progress is visible and TLS
+    #: never holds a second copy of a whole response.
+    small_response_bytes: int = 64 << 10
+    #: The limit for all unsent output of a node.
+    output_bytes: int = 256 << 20
+    #: How many responses the fast path caches.
+    cached_responses: int = 1024
+    #: The limits for one watcher per turn: the bytes sent, unless a single change is
+    #: larger, and the number of changes compared with its prefix.
+    watch_turn_bytes: int = 32 << 10
+    watch_turn_changes: int = 512
+    #: The bytes of events in one fragment of an etcd watch, unless a single event is
+    #: larger. This is etcd's default limit for requests. hraftd's own is more than gRPC
+    #: clients accept by default.
+    fragment_bytes: int = 1536 << 10
+
+    # Replicated classes.
+
+    #: The most calls in one batch.
+    batch_calls: int = 1000
+    #: About how many items of lists and dicts a part of a checkpoint holds.
+    part_items: int = 1000
+    #: The most bytes in a chunk of a checkpoint, which should fit into one chunk of a
+    #: snapshot.
+    checkpoint_chunk_bytes: int = 128 << 10
+    #: The total size of the outcomes of remote calls that a member keeps.
+    outcome_bytes: int = 32 << 20
 
 
 DEFAULT_TUNING = Tuning()

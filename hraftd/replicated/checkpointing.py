@@ -169,16 +169,17 @@ class Checkpointer(Generic[_State]):
             recipes=recipes,
         )
         first = encode_header(header, is_zoned=zoned)
-        chunks[:0] = [*to_chunks(first), *chain(*segments)]
+        chunk_bytes = self._store.tuning.checkpoint_chunk_bytes
+        chunks[:0] = [*to_chunks(first, chunk_bytes), *chain(*segments)]
         return Checkpoint(header, report, chunks)
 
     def _encode_object(
         self, state: _State
     ) -> Generator[None, None, tuple[list[bytes], dict[int, list[Recipe]], bool]]:
         """Return the chunks, the recipes by block, and whether any part is zoned."""
-        codec = self._application.checkpoints
+        codec, tuning = self._application.checkpoints, self._store.tuning
         parts = []
-        for part in codec.split(state):
+        for part in codec.split(state, tuning.part_items):
             parts.append(part)
             yield
         # Earlier releases cannot load zoned parts, so there is no need to inline any.
@@ -194,7 +195,7 @@ class Checkpointer(Generic[_State]):
             if inlined:
                 recipes[number] = inlined
             yield
-            for chunk in to_chunks(encode(part)):
+            for chunk in to_chunks(encode(part), tuning.checkpoint_chunk_bytes):
                 chunks.append(chunk)
                 yield
         return chunks, recipes, zoned
@@ -217,7 +218,7 @@ class Checkpointer(Generic[_State]):
     def empty(self) -> Contents[_State]:
         """Return the contents of a cluster that has not applied any call."""
         state = self._application.checkpoints.new()
-        return Contents(state, Ledger(), RemoteCalls(self._seconds))
+        return Contents(state, Ledger(), RemoteCalls(self._seconds, self._store.tuning))
 
     def load(self, chunks: list[bytes]) -> Generator[None, None, Contents[_State]]:
         """
@@ -234,7 +235,7 @@ class Checkpointer(Generic[_State]):
         codec, blocks = self._application.checkpoints, from_chunks(chunks)
         header = decode_header(next(blocks))
         self._application.check_supports(header.ledger.used)
-        remote_calls = RemoteCalls(self._seconds)
+        remote_calls = RemoteCalls(self._seconds, self._store.tuning)
         for block in islice(blocks, header.segments):
             remote_calls.load(block)
             yield

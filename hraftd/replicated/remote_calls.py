@@ -31,12 +31,8 @@ from hraftd.replicated.checkpoints import to_chunks
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-#: Keys are forgotten a *segment* at a time. Both numbers are part of the format.
-SEGMENT_KEYS = 256
-MAX_SEGMENTS = 512
+    from hraftd.common.tuning import Tuning
 
-#: The total size of the outcomes that a member keeps.
-MAX_OUTCOME_BYTES = 32 << 20
 
 #: Larger outcomes are discarded first, so that a few cannot displace all the others.
 _LARGE_BYTES = 64 << 10
@@ -72,9 +68,13 @@ class _Segment:
 class RemoteCalls:
     """The most recent remote calls that a replica has applied."""
 
-    def __init__(self, seconds: Callable[[], float]) -> None:
+    def __init__(self, seconds: Callable[[], float], tuning: Tuning) -> None:
         """:param seconds: a monotonic clock."""
         self._seconds = seconds
+        self._segment_keys = tuning.shared.segment_keys
+        self._max_segments = tuning.shared.segments
+        self._max_outcome_bytes = tuning.outcome_bytes
+        self._chunk_bytes = tuning.checkpoint_chunk_bytes
         #: A time by which all forgotten calls had run.
         self._forgotten_ran_by = -inf
         self._segments: deque[_Segment] = deque()
@@ -106,9 +106,9 @@ class RemoteCalls:
     def record(self, tag: bytes, outcome: bytes) -> None:
         """Record a call whose key is new."""
         segments = self._segments
-        if not segments or len(segments[-1].records) == SEGMENT_KEYS:
+        if not segments or len(segments[-1].records) == self._segment_keys:
             segments.append(_Segment())
-        if len(segments) > MAX_SEGMENTS:
+        if len(segments) > self._max_segments:
             oldest = segments.popleft()
             self._forgotten_ran_by = oldest.ran_by
             self._outcome_bytes -= oldest.outcome_bytes
@@ -119,9 +119,9 @@ class RemoteCalls:
         segment.ran_by = self._seconds()
         segment.records[key] = tag[_KEY_BYTES:] + outcome
         self._resize(segment, len(outcome))
-        if self._outcome_bytes > MAX_OUTCOME_BYTES:
+        if self._outcome_bytes > self._max_outcome_bytes:
             self._discard_oldest_outcomes(larger_than=_LARGE_BYTES)
-        if self._outcome_bytes > MAX_OUTCOME_BYTES:
+        if self._outcome_bytes > self._max_outcome_bytes:
             self._discard_oldest_outcomes(larger_than=0)
 
     def _resize(self, segment: _Segment, added: int) -> None:
@@ -138,14 +138,16 @@ class RemoteCalls:
                     continue
                 segment.records[key] = record[:_DIGEST_BYTES]
                 self._resize(segment, _DIGEST_BYTES - len(record))
-                if self._outcome_bytes <= MAX_OUTCOME_BYTES:
+                if self._outcome_bytes <= self._max_outcome_bytes:
                     return
 
     def encode(self) -> Iterator[list[bytes]]:
         """Yield the chunks of each segment. Nothing may be recorded meanwhile."""
         for segment in self._segments:
             if segment.chunks is None:
-                segment.chunks = [*to_chunks(encode(segment.records))]
+                segment.chunks = [
+                    *to_chunks(encode(segment.records), self._chunk_bytes)
+                ]
             yield segment.chunks
 
     def load(self, encoded: bytes) -> None:
@@ -172,5 +174,5 @@ class RemoteCalls:
             self._forgotten_ran_by = now - ages[0]
             for segment, age in zip(self._segments, ages[1:], strict=True):
                 segment.ran_by = now - age
-        elif len(self._segments) == MAX_SEGMENTS:
+        elif len(self._segments) == self._max_segments:
             self._forgotten_ran_by = now

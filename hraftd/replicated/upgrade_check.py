@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, TypeVar
 from attrs import frozen
 
 from hraftd.common.paths import is_dir
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.gateway.backup_file import BackupReader
 from hraftd.interfaces import StorageError
 from hraftd.kv.store import KeyValueStore
@@ -161,7 +162,10 @@ def _predates_inventories(journal: Journal) -> bool:
             return True
         ledger = header.ledger
     for position, batch in enumerate(map(decode_batch, journal.entries), journal.start):
-        if ledger.admit(batch, position + 1) and batch.calls:
+        if (
+            ledger.admit(batch, position + 1, DEFAULT_TUNING.shared.sessions)
+            and batch.calls
+        ):
             manifest = manifest_in(ledger.offers.get(batch.member, frozenset()))
             if manifest is None or not manifest.version.types:
                 return True

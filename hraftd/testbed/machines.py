@@ -72,7 +72,7 @@ class SimulatedCluster:
     #: What leaders assume about clock drift, and the actual maximum drift between two
     #: machines.
     leases: LeasePolicy = field(factory=LeasePolicy)
-    #: The internal limits of the servers.
+    #: The other internal limits of the servers and their stores.
     tuning: Tuning = DEFAULT_TUNING
     drift: float = 0.0
     #: The election timeouts, in ticks, that a server chooses from each time it starts.
@@ -282,9 +282,11 @@ class Machine:
         """Return an empty state machine for the next start of the server."""
         # Some servers apply every command in steps, and the others apply none in steps.
         many_keys = 1 if self.server_id[-1] in "13579" else DEFAULT_TUNING.many_keys
-        return MonitoredStore(
-            self.server_id, self.cluster.monitor, self.cluster.chunk_bytes, many_keys
+        cluster = self.cluster
+        tuning = evolve(
+            cluster.tuning, chunk_bytes=cluster.chunk_bytes, many_keys=many_keys
         )
+        return MonitoredStore(self.server_id, cluster.monitor, tuning)
 
     def failed(self, failure: Failure) -> None:
         """Exit after the current event, as a real node does when its disk fails."""

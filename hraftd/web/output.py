@@ -22,6 +22,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from hraftd.common.keepalive import limit_kernel_queue
 from hraftd.common.reactor_patches import unsent_bytes, write_directly
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.security.fairness import TimeSlicer
 
 if TYPE_CHECKING:
@@ -29,12 +30,6 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-#: The limit for all unsent output of a node, in bytes.
-OUTPUT_BYTES = 256 * 1024 * 1024
-
-#: A response up to this size is small. Larger ones are sent in pieces of this size, so
-#: that progress is visible and TLS never holds a second copy of a whole response.
-SMALL_BYTES = 64 * 1024
 
 #: A connection has stalled if it has made no progress for this many ticks. Counting
 #: ticks instead of seconds keeps a busy node from blaming clients for its own delays.
@@ -50,13 +45,15 @@ class OutputBudget:
     """
     Shares a limited amount of memory among the outputs of a node's connections.
 
+    :ivar small_bytes: the size up to which a response needs no reservation.
     :ivar used: the bytes that are unsent or reserved.
     :ivar dropped: how many connections were closed to stay within the limit.
     """
 
-    def __init__(self, clock: IReactorTime, limit: int = OUTPUT_BYTES) -> None:
+    def __init__(self, clock: IReactorTime, tuning: Tuning = DEFAULT_TUNING) -> None:
         self._clock = clock
-        self.limit = limit
+        self.limit = tuning.output_bytes
+        self.small_bytes = tuning.small_response_bytes
         self.used = self.dropped = 0
         #: The part of ``used`` that is reserved for responses that are being built.
         self._reserved = 0
@@ -202,6 +199,7 @@ class Output:
 
     def __init__(self, budget: OutputBudget, protocol: Any) -> None:
         self._budget = budget
+        self._small_bytes = budget.small_bytes
         #: Its transport is looked up for each write, because TLS may remove itself.
         self._protocol = protocol
         #: Whether the transport accepts no more. The queue is empty unless this is set.
@@ -249,7 +247,7 @@ class Output:
         Call :meth:`release` just before writing the response. The wait is cancelled if
         the connection ends.
         """
-        if size <= SMALL_BYTES or self._is_closed:
+        if size <= self._small_bytes or self._is_closed:
             return succeed(None)
         self._wait = self._budget.reserve(self, size)
         return self._wait
@@ -266,27 +264,27 @@ class Output:
 
     def send(self, data: bytes) -> None:
         """Write data, straight to the socket if possible."""
-        if self._queue or self._is_closed or len(data) > SMALL_BYTES:
+        if self._queue or self._is_closed or len(data) > self._small_bytes:
             self._enqueue(data)
         else:
             write_directly(self._protocol.transport, data)
 
     def write(self, data: bytes) -> None:
         """Write data, which may be sent together with what is written next."""
-        if self._queue or self._is_closed or len(data) > SMALL_BYTES:
+        if self._queue or self._is_closed or len(data) > self._small_bytes:
             self._enqueue(data)
         else:
             self._protocol.transport.write(data)
 
     def _enqueue(self, data: bytes) -> None:
-        if len(data) > SMALL_BYTES and not self._is_closed:
-            limit_kernel_queue(self._protocol.transport, SMALL_BYTES)
+        if len(data) > self._small_bytes and not self._is_closed:
+            limit_kernel_queue(self._protocol.transport, self._small_bytes)
             self._budget.make_room(self, len(data))
         if self._is_closed:
             return
         # Copies, unlike views, free their memory one by one as they are sent.
-        starts = range(0, len(data), SMALL_BYTES)
-        self._queue.extend(data[start : start + SMALL_BYTES] for start in starts)
+        starts = range(0, len(data), self._small_bytes)
+        self._queue.extend(data[start : start + self._small_bytes] for start in starts)
         self._queued += len(data)
         self._budget.add(len(data))
         self._flush()

@@ -14,7 +14,8 @@ import attrs
 import msgspec
 import pytest
 
-from hraftd.replicated import Remote, Unavailable, checkpoints, command, query
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
+from hraftd.replicated import Remote, Unavailable, command, query
 from hraftd.replicated.batches import TIME_ZONES
 from hraftd.replicated.calls import CallSender
 from hraftd.replicated.classes import Application
@@ -165,7 +166,7 @@ def as_argument(hint, value):
 
 
 def reloaded(state, cls=None):
-    parts = Application(type(state)).checkpoints.split(state)
+    parts = Application(type(state)).checkpoints.split(state, part_items=3)
     return reduce(Application(cls or type(state)).checkpoints.merge, parts, None)
 
 
@@ -177,8 +178,7 @@ def formats(cluster, name):
 
 
 @pytest.mark.parametrize("batch", range(3))
-def test_generated_values_come_back_as_arguments_and_from_parts(batch, monkeypatch):
-    monkeypatch.setattr(checkpoints, "PART_ITEMS", 3)
+def test_generated_values_come_back_as_arguments_and_from_parts(batch):
     for seed in range(30):
         hint, make = Types(Random(f"{SEED} {batch} {seed}")).new()
         values = [make() for _ in range(4)]
@@ -202,11 +202,10 @@ def test_generated_values_come_back_from_a_remote_call(batch):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_generated_values_are_the_same_on_all_members(seed, monkeypatch):
-    monkeypatch.setattr(checkpoints, "PART_ITEMS", 3)
+def test_generated_values_are_the_same_on_all_members(seed):
     hint, make = Types(Random(f"{SEED} members {seed}")).new()
     cls, values = keeper(hint), [make() for _ in range(6)]
-    cluster = VirtualCluster(cls)
+    cluster = VirtualCluster(cls, tuning=Tuning(part_items=3))
     for value in values[:3]:
         cluster.call("a", "keep", value)
     cluster.until_checkpoint()
@@ -262,9 +261,9 @@ def test_extension_of_the_user_is_not_taken_for_a_datetime():
 
 def test_large_container_behind_a_new_type_is_stored_in_small_parts():
     cls = keeper(NewType("Dates", list[datetime]))
-    values = [LATE] * 2 * checkpoints.PART_ITEMS
+    values = [LATE] * 2 * DEFAULT_TUNING.part_items
     parts = Application(cls).checkpoints.split(cls([values]))
-    assert max(len(data) for _, data in parts) < 20 * checkpoints.PART_ITEMS
+    assert max(len(data) for _, data in parts) < 20 * DEFAULT_TUNING.part_items
     cluster = VirtualCluster(cls, "a")
     cluster.call("a", "keep", values)
     cluster.stop("a")

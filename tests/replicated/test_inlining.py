@@ -9,8 +9,8 @@ from collections import Counter
 import pytest
 
 from hraftd.common.steps import run_to_completion
+from hraftd.common.tuning import Tuning
 from hraftd.kv.store import KeyValueStore
-from hraftd.replicated import checkpoints
 from hraftd.replicated.checkpointing import Checkpointer, Contents
 from hraftd.replicated.checkpoints import CheckpointCodec
 from hraftd.replicated.classes import Application
@@ -26,15 +26,12 @@ PART_ITEMS = 3
 MAX_PART_BYTES = 400
 
 
-@pytest.fixture(autouse=True)
-def _small_parts(monkeypatch):
-    monkeypatch.setattr(checkpoints, "PART_ITEMS", PART_ITEMS)
-
-
 def checkpointer_for(cls):
     application = Application(cls)
     alone = Versions(application, "a", list)
-    return Checkpointer(application, KeyValueStore(), alone, float)
+    return Checkpointer(
+        application, KeyValueStore(Tuning(part_items=PART_ITEMS)), alone, float
+    )
 
 
 def encoded(state):
@@ -59,7 +56,9 @@ def test_object_is_restored_from_the_small_parts_that_it_was_split_into(
     monkeypatch.setattr(CheckpointCodec, "merge", record)
     loaded = run_to_completion(checkpointer_for(type(state)).load(encoded(state)))
     assert repr(loaded.state) == repr(state)
-    assert sorted(merged) == sorted(Application(type(state)).checkpoints.split(state))
+    assert sorted(merged) == sorted(
+        Application(type(state)).checkpoints.split(state, PART_ITEMS)
+    )
     assert max(len(data) for _, data in merged) <= MAX_PART_BYTES
 
 

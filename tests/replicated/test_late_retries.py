@@ -13,7 +13,8 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Site
 
 from hraftd.client.failover import retry
-from hraftd.replicated import OutcomeUnknown, Remote, TwistedRemote, remote_calls
+from hraftd.common.tuning import SharedTuning, Tuning
+from hraftd.replicated import OutcomeUnknown, Remote, TwistedRemote
 from hraftd.replicated.callee import MemberCallee
 from hraftd.replicated.queries import RemoteInterface
 from hraftd.server.refusals import Refusal
@@ -29,13 +30,14 @@ __all__ = ["processes"]
 
 #: With this many calls, the small table has forgotten all earlier ones.
 TABLE_KEYS = 6
+SMALL_TABLE = Tuning(shared=SharedTuning(segment_keys=2, segments=TABLE_KEYS // 2))
 
 
 class Callers:
     """Makes remote calls to a cluster in virtual time."""
 
-    def __init__(self, names="abc"):
-        self.cluster = VirtualCluster(Tally, names, trailing=0)
+    def __init__(self, names="abc", tuning=SMALL_TABLE):
+        self.cluster = VirtualCluster(Tally, names, trailing=0, tuning=tuning)
         #: When each call was first attempted.
         self.began = {}
 
@@ -73,14 +75,8 @@ class Callers:
         self.began[name] = self.cluster.now
 
 
-@pytest.fixture
-def small_table(monkeypatch):
-    monkeypatch.setattr(remote_calls, "SEGMENT_KEYS", 2)
-    monkeypatch.setattr(remote_calls, "MAX_SEGMENTS", TABLE_KEYS // 2)
-
-
 @pytest.mark.parametrize("seed", range(SEED, SEED + 5))
-def test_no_command_runs_twice_in_a_random_history(small_table, seed):
+def test_no_command_runs_twice_in_a_random_history(seed):
     random, callers = Random(seed), Callers()
     cluster, attempts = callers.cluster, []
     for step in range(120):
@@ -109,7 +105,7 @@ def test_no_command_runs_twice_in_a_random_history(small_table, seed):
     assert seen.keys() >= {1, "call_forgotten"}
 
 
-def test_restarted_member_knows_how_old_its_forgotten_calls_are(small_table):
+def test_restarted_member_knows_how_old_its_forgotten_calls_are():
     callers = Callers("a")
     cluster = callers.cluster
     assert callers.ask("a", "forgotten") == 1
@@ -125,7 +121,7 @@ def test_restarted_member_knows_how_old_its_forgotten_calls_are(small_table):
     assert set(cluster.state("a").runs.values()) == {1}
 
 
-def test_member_that_lags_does_not_trust_its_own_table(small_table):
+def test_member_that_lags_does_not_trust_its_own_table():
     callers = Callers()
     cluster = callers.cluster
     cluster.lead("a")
@@ -141,9 +137,8 @@ def test_member_that_lags_does_not_trust_its_own_table(small_table):
     assert cluster.state("a").runs["early"] == 1
 
 
-def test_retry_is_final_if_only_the_result_is_forgotten(monkeypatch):
-    monkeypatch.setattr(remote_calls, "MAX_OUTCOME_BYTES", 0)
-    callers = Callers("a")
+def test_retry_is_final_if_only_the_result_is_forgotten():
+    callers = Callers("a", Tuning(outcome_bytes=0))
     assert [callers.ask("a", "x") for _ in range(2)] == [1, "call_forgotten"]
 
 

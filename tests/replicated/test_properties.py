@@ -13,11 +13,15 @@ from random import Random
 
 import pytest
 
-from hraftd.replicated import Failed, OutcomeUnknown, checkpoints
+from hraftd.common.tuning import Tuning
+from hraftd.replicated import Failed, OutcomeUnknown
 from hraftd.replicated.classes import Application
 from tests.replicated.generated import Version, edit, flatten, random_type
 from tests.replicated.virtual import VirtualCluster
 from tests.seeds import SEED, fresh_seed
+
+#: Small values are split like large ones.
+SMALL_PARTS = Tuning(part_items=3)
 
 
 def check_storage(seed):
@@ -25,7 +29,7 @@ def check_storage(seed):
     random = Random(f"{seed} storage")
     version = Version(random_type(random))
     mischief = random.choice([0, 0.003, 0.03])
-    cluster = VirtualCluster(version.cls, "a")
+    cluster = VirtualCluster(version.cls, "a", tuning=SMALL_PARTS)
     for _ in range(2):
         cluster.call("a", "plant", random.getrandbits(32), mischief)
     cluster.until_checkpoint()
@@ -46,7 +50,7 @@ def check_upgrade(seed):
     name, is_safe = edit(item, random)
     new = Version(item, has_default=name == "default")
     Application(new.cls)
-    cluster = VirtualCluster(old.cls, trailing=0)
+    cluster = VirtualCluster(old.cls, trailing=0, tuning=SMALL_PARTS)
 
     def put(member, version):
         note = {} if version is new and name == "default" else {"note": 1}
@@ -100,21 +104,14 @@ def default_leaves(version):
     return {leaf for spec in specs for leaf in flatten(version.default(spec)).values()}
 
 
-def check(rule, seed):
-    with pytest.MonkeyPatch.context() as patch:
-        # Small values are then split like large ones.
-        patch.setattr(checkpoints, "PART_ITEMS", 3)
-        return rule(seed)
-
-
 @pytest.mark.parametrize("seed", range(SEED, SEED + 30))
 def test_value_is_reported_or_survives_a_restart_exactly(seed):
-    check(check_storage, seed)
+    check_storage(seed)
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 15))
 def test_edit_never_stops_members_that_were_not_upgraded(seed):
-    check(check_upgrade, seed)
+    check_upgrade(seed)
 
 
 def main(count, first=None):
@@ -123,7 +120,7 @@ def main(count, first=None):
     for seed in range(first, first + count):
         for rule in check_storage, check_upgrade:
             try:
-                outcomes[check(rule, seed)] += 1
+                outcomes[rule(seed)] += 1
             except Exception as error:
                 outcomes["failed"] += 1
                 print(f"{rule.__name__}({seed}) failed: {error!r:.400}", flush=True)

@@ -2,16 +2,12 @@
 
 import pytest
 
+from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.replicated import remote_calls
 from hraftd.replicated.checkpoints import from_chunks
 from hraftd.replicated.remote_calls import KeyReused, RemoteCalls, tag_of
 
-
-@pytest.fixture(autouse=True)
-def small_limits(monkeypatch):
-    monkeypatch.setattr(remote_calls, "SEGMENT_KEYS", 4)
-    monkeypatch.setattr(remote_calls, "MAX_SEGMENTS", 3)
-    monkeypatch.setattr(remote_calls, "MAX_OUTCOME_BYTES", 100)
+SMALL = Tuning(shared=SharedTuning(segment_keys=4, segments=3), outcome_bytes=100)
 
 
 def tag(number):
@@ -19,7 +15,7 @@ def tag(number):
 
 
 def filled(count, outcome=b"x"):
-    calls = RemoteCalls(lambda: 0.0)
+    calls = RemoteCalls(lambda: 0.0, SMALL)
     for number in range(count):
         calls.record(tag(number), outcome)
     return calls
@@ -30,7 +26,7 @@ def outcomes(calls, count):
 
 
 def reloaded(calls):
-    loaded = RemoteCalls(lambda: 0.0)
+    loaded = RemoteCalls(lambda: 0.0, SMALL)
     for chunks in calls.encode():
         [segment] = from_chunks(chunks)
         loaded.load(segment)

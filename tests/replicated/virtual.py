@@ -2,6 +2,7 @@
 
 from itertools import count
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.raft.ready import Timing
 from hraftd.replicated.classes import Application
 from hraftd.replicated.service import ReplicatedService
@@ -21,7 +22,7 @@ class VirtualCluster:
     :ivar stopped: by member, why it has stopped by itself since its latest start.
     """
 
-    def __init__(self, cls, names="abc", trailing=10240):
+    def __init__(self, cls, names="abc", trailing=10240, tuning=DEFAULT_TUNING):
         self.stopped, self.services = {}, {}
         self._classes = dict.fromkeys(names, cls)
         self._sessions = count(1)
@@ -31,7 +32,7 @@ class VirtualCluster:
         world.happened = lambda process: self._monitor.poll(process.name)
         policy = SnapshotPolicy(trailing_entries=trailing)
         self._cluster = SimulatedCluster(
-            world, self._monitor, transcript, "0", Timing(), policy, 4096
+            world, self._monitor, transcript, "0", Timing(), policy, 4096, tuning=tuning
         )
         self._cluster.on_start = self._started
         self._cluster.found([*names])

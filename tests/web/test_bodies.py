@@ -125,13 +125,9 @@ def test_json_object_parser_accepts_an_empty_field_name() -> None:
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_invalid_body_is_also_refused_by_the_large_body_parser(
-    case: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for module in (bodies, documents):
-        monkeypatch.setattr(module, "LARGE_BYTES", 0)
+def test_invalid_body_is_also_refused_by_the_large_body_parser(case: str) -> None:
     with pytest.raises(Refusal) as refused:
-        pairs(REFUSED[case][0], LIMITS)
+        pairs(REFUSED[case][0], LIMITS, large_bytes=0)
     assert refused.value.status == 400
     assert "\n" not in refused.value.message
 
@@ -192,26 +188,19 @@ def test_small_and_large_body_parsers_agree(
     expected: dict[str, str], escape: bool
 ) -> None:
     body = json.dumps(expected, ensure_ascii=escape).encode()
-    with pytest.MonkeyPatch.context() as patch:
-        for large_bytes in (0, LARGE_BYTES):
-            for module in (bodies, documents):
-                patch.setattr(module, "LARGE_BYTES", large_bytes)
-            if "" in expected:
-                with pytest.raises(Refusal, match="the key is empty"):
-                    pairs(body, LIMITS)
-            else:
-                assert pairs(body, LIMITS) == tuple(expected.items())
+    for large_bytes in (0, LARGE_BYTES):
+        if "" in expected:
+            with pytest.raises(Refusal, match="the key is empty"):
+                pairs(body, LIMITS, large_bytes)
+        else:
+            assert pairs(body, LIMITS, large_bytes) == tuple(expected.items())
 
 
 @pytest.mark.parametrize("large_bytes", [0, LARGE_BYTES])
-def test_byte_order_mark_is_ignored(
-    large_bytes: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_byte_order_mark_is_ignored(large_bytes: int) -> None:
     """Notepad and PowerShell write one at the start of a file."""
-    for module in (bodies, documents):
-        monkeypatch.setattr(module, "LARGE_BYTES", large_bytes)
     mark = b"\xef\xbb\xbf"
-    assert pairs(mark + b'{"a": "1"}', LIMITS) == (("a", "1"),)
+    assert pairs(mark + b'{"a": "1"}', LIMITS, large_bytes) == (("a", "1"),)
     if large_bytes:
         assert successor(mark + b'{"id": "b"}') == "b"
         assert successor(mark) is None

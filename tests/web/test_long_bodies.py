@@ -13,9 +13,10 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.steps import PAUSE_SECONDS
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import Overloaded
 from hraftd.gateway.limits import Limits
-from hraftd.web.parsing import bodies, documents, long_bodies
+from hraftd.web.parsing import long_bodies
 from hraftd.web.parsing.bodies import pairs, pairs_in_steps
 from hraftd.web.parsing.long_bodies import LongBodies
 from hraftd.web.responses import Refusal
@@ -26,11 +27,12 @@ if TYPE_CHECKING:
 
 
 LIMITS = Limits(max_pairs=9, max_key_bytes=6)
+LARGE_BYTES = 4
 
 
 def outcome_of(body: bytes) -> tuple[object, int]:
     """Return the parsed pairs or the refusal, and the number of steps."""
-    steps = pairs_in_steps(body, LIMITS)
+    steps = pairs_in_steps(body, LIMITS, LARGE_BYTES)
     count = 0
     while True:
         try:
@@ -70,16 +72,12 @@ def test_parsing_in_steps_gives_the_same_result_as_parsing_at_once(
     )
     text = "{" + text + "}"
     body = (text[:at] + more + text[at:]).encode()
-    with pytest.MonkeyPatch.context() as patch:
-        for module in (bodies, documents):
-            patch.setattr(module, "LARGE_BYTES", 4)
-        patch.setattr(bodies, "_PART_BYTES", 8)
-        expected: object
-        try:
-            expected = pairs(body, LIMITS)
-        except Refusal as refusal:
-            expected = refusal.status, refusal.message
-        assert outcome_of(body)[0] == expected
+    expected: object
+    try:
+        expected = pairs(body, LIMITS, LARGE_BYTES)
+    except Refusal as refusal:
+        expected = refusal.status, refusal.message
+    assert outcome_of(body)[0] == expected
 
 
 def test_each_step_parses_only_a_small_part_of_the_body() -> None:
@@ -87,7 +85,7 @@ def test_each_step_parses_only_a_small_part_of_the_body() -> None:
     for value in ("x", 'a", "b": "', "\\", "é\n"):
         body = json.dumps({f"{number}": value for number in range(50_000)}).encode()
         steps = pairs_in_steps(body, most)
-        assert sum(1 for _ in steps) > len(body) / bodies._PART_BYTES / 2
+        assert sum(1 for _ in steps) > len(body) / DEFAULT_TUNING.large_body_bytes / 4
 
 
 class QueueTests(SynchronousTestCase):

@@ -23,6 +23,10 @@ SHARED: dict[str, tuple[int, ...]] = {
     "idempotency_chunk_keys": (1, 4),
     "idempotency_chunk_bytes": (200,),
     "expired_at_once": (2, 4),
+    "stale_upload_entries": (40, 100),
+    "sessions": (4, 6),
+    "segment_keys": (1, 3),
+    "segments": (2, 5),
 }
 
 #: The same for the other fields of :class:`~hraftd.common.tuning.Tuning`.
@@ -52,6 +56,18 @@ LOCAL: dict[str, tuple[int, ...]] = {
     "discarded_rows": (1, 4),
     "discarded_bytes": (1, 300),
     "discarded_snapshot_bytes": (1, 600),
+    "large_body_bytes": (4, 20),
+    "small_response_bytes": (30, 200),
+    # The largest response must fit, but a reservation for it makes others wait.
+    "output_bytes": (48 << 20,),
+    "cached_responses": (1, 3),
+    "watch_turn_bytes": (1, 300),
+    "watch_turn_changes": (1, 3),
+    "fragment_bytes": (1, 200),
+    "batch_calls": (1, 2),
+    "part_items": (1, 4),
+    "checkpoint_chunk_bytes": (50, 300),
+    "outcome_bytes": (0, 5),
 }
 
 #: The same for the sizes in :class:`~hraftd.raft.ready.Timing`.
@@ -67,6 +83,7 @@ RAFT: dict[str, tuple[int, ...]] = {
 _NEEDS = {
     "step_keys": ("many_keys", "keys_at_once"),
     "sorted_leaves": ("leaf_keys",),
+    "output_bytes": ("small_response_bytes", "etcd_step_keys"),
 }
 
 #: The share of a node's runs that keep a limit's real value nevertheless.

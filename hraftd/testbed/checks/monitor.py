@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define
 
-from hraftd.common.tuning import Tuning
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.invariants import InvariantViolated, check_group, require
 from hraftd.raft.messages import RequestVote, RequestVoteResponse
@@ -31,6 +30,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
     from twisted.python.failure import Failure
 
+    from hraftd.common.tuning import Tuning
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.messages import Piece, Request, Response, Snapshot
     from hraftd.raft.ready import Ready
@@ -63,10 +63,8 @@ def state_of(store: KeyValueStore) -> tuple[object, ...]:
 class MonitoredStore(KeyValueStore):
     """The real store, extended to compare itself with its peers after each command."""
 
-    def __init__(
-        self, server_id: str, monitor: Monitor, chunk_bytes: int, many_keys: int
-    ) -> None:
-        super().__init__(Tuning(chunk_bytes=chunk_bytes, many_keys=many_keys))
+    def __init__(self, server_id: str, monitor: Monitor, tuning: Tuning) -> None:
+        super().__init__(tuning)
         self._server_id = server_id
         self._monitor = monitor
 

@@ -10,6 +10,7 @@ from twisted.python.failure import Failure
 from twisted.web.http_headers import Headers
 
 from hraftd.common.steps import run_in_steps
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.etcd.errors import EtcdError
 from hraftd.gateway.pending import Pending
 from hraftd.server.error_codes import ErrorCode
@@ -26,7 +27,6 @@ from hraftd.web.grpc.status import (
     Status,
 )
 from hraftd.web.grpc.streams import Stream
-from hraftd.web.output import SMALL_BYTES
 from hraftd.web.proxies import address_of
 from hraftd.web.responses import failed
 
@@ -39,6 +39,9 @@ if TYPE_CHECKING:
     from hraftd.web.grpc.protocol import Method
 
 _T = TypeVar("_T")
+
+#: Up to this much output is handled at once.
+_SMALL_BYTES = DEFAULT_TUNING.small_response_bytes
 
 #: How many messages of one stream may be waiting for their responses.
 MAX_PENDING = 10_000
@@ -184,7 +187,7 @@ class Call(Stream):
         self.connection.trust()
         if not self.is_unary:
             json = json[len(_WRAPPER) :].rstrip()[:-1]
-        if len(json) <= SMALL_BYTES:
+        if len(json) <= _SMALL_BYTES:
             return messages.encode(response, json)
         # The room that was reserved for the response has been released by now.
         self.site.output_budget.add(len(json))

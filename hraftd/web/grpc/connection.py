@@ -20,7 +20,7 @@ from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes, Settings
 
 from hraftd.common.keepalive import enable_keepalive, limit_kernel_queue
-from hraftd.web.output import SMALL_BYTES
+from hraftd.common.tuning import DEFAULT_TUNING
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,6 +28,9 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
     from hraftd.web.channel import Channel
+
+#: Up to this much output is handled at once.
+_SMALL_BYTES = DEFAULT_TUNING.small_response_bytes
 
 #: How many calls may be open at once. Most programs send all of theirs over one
 #: connection, and wait when it is full.
@@ -116,7 +119,7 @@ class GrpcConnection:
         with suppress(AttributeError, OSError):
             channel.transport.setTcpNoDelay(True)
         enable_keepalive(channel.transport, idle=15, interval=15, count=3)
-        limit_kernel_queue(channel.transport, SMALL_BYTES)
+        limit_kernel_queue(channel.transport, _SMALL_BYTES)
 
     @property
     def is_idle(self) -> bool:
@@ -232,7 +235,7 @@ class GrpcConnection:
         if size and self.is_trusted:
             # A ping, a reset, and a window update for the stream and the connection.
             self._allowance += 4
-        if self._unflushed >= SMALL_BYTES:
+        if self._unflushed >= _SMALL_BYTES:
             self._flush()
         elif self._flushing is None:
             self._flushing = self.channel.site.reactor.callLater(0, self._flush_later)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.encoding.nesting import MAX_NESTING, is_nested_too_deeply
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import invalid
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
 #: Larger bodies are parsed only by msgspec, because the json module is too slow.
-LARGE_BYTES = 1 << 15
+LARGE_BYTES = DEFAULT_TUNING.large_body_bytes
 
 #: How many bytes are scanned for quotes in one step.
 _COUNTED_AT_ONCE = 1 << 20
@@ -48,7 +49,7 @@ class Shape(msgspec.Struct, frozen=True):
 
 
 def document(
-    body: bytes, shape: Shape, most_strings: int, too_many: str
+    body: bytes, shape: Shape, most_strings: int, too_many: str, large_bytes: int
 ) -> Generator[None, None, Members]:
     """
     Parse a JSON object and return its fields; if it is large, yield between steps.
@@ -60,9 +61,10 @@ def document(
     :param most_strings: the maximum number of strings in a large body, counting both
         field names and values.
     :param too_many: the error message for a body that exceeds ``most_strings``.
+    :param large_bytes: the size above which a body is large.
     :raises Refusal: if the body is not a valid JSON object, or is too large.
     """
-    if len(body) > LARGE_BYTES:
+    if len(body) > large_bytes:
         return (yield from _large_document(body, shape, most_strings, too_many))
     return plain_document(body, shape) or small_document(body)
 

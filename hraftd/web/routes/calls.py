@@ -11,7 +11,6 @@ from hraftd.gateway.pending import Pending
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import invalid
 from hraftd.web.app import new_app
-from hraftd.web.output import SMALL_BYTES
 from hraftd.web.parsing.headers import no_preconditions, parse_idempotency_key
 from hraftd.web.parsing.target import on_follower, parameters_in
 from hraftd.web.responses import PendingResponse, Refusal, json_answer
@@ -102,7 +101,8 @@ async def _query(request: Request, callee: Callee, name: str) -> bytes:
     channel = request.channel
     result = await callee.query(name, request.body).as_deferred()
     size = len(result)
-    if size <= SMALL_BYTES or not channel.site.output_budget.is_full:
+    budget = channel.site.output_budget
+    if size <= budget.small_bytes or not budget.is_full:
         return result
     del result
     output: Output = channel.output

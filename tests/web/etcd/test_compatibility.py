@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from base64 import encodebytes
 
-from hraftd.web.etcd import watching
+from hraftd.common.tuning import Tuning
 from tests.web.etcd import WithNode, b64, kv
 
 A = b64("a")
@@ -32,7 +32,7 @@ class CompatibilityTests(WithNode):
         assert (found["key"], found["value"]) == (A, b64(value))
 
     def test_event_that_exceeds_a_fragment_is_sent_alone(self) -> None:
-        self.patch(watching, "FRAGMENT_BYTES", 1)
+        self.node.site._watchers.tuning = Tuning(fragment_bytes=1)
         stream = self.watch(key=A, range_end=b64("c"), fragment=True)
         self.response_to("kv/txn", success=[{"request_put": kv(key)} for key in "ab"])
         _, *results = (json.loads(line)["result"] for line in stream.text.splitlines())
