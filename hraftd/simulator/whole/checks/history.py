@@ -15,21 +15,27 @@ from attrs import define, evolve, field, frozen
 
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.codec import encode_command, version_of
-from hraftd.kv.commands import FIRST_VERSION, Transaction
+from hraftd.kv.commands import (
+    FIRST_VERSION,
+    DeletePrefix,
+    Expire,
+    SetKeepingTTL,
+    Transaction,
+)
 from hraftd.kv.records import Versioned
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.server.refusals import Refusal, invalid
 from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.states import VERSION_4
 from hraftd.simulator.whole.checks.timeline import TRACKED, Cause, Timeline
-from hraftd.simulator.whole.checks.transitions import check_transition
+from hraftd.simulator.whole.checks.transitions import check_clock, check_transition
 from hraftd.testbed.checks.linearizability import Listed, Operation, Read, check_order
 from hraftd.testbed.checks.model import Model
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from hraftd.kv.commands import DeletePrefix, Write
+    from hraftd.kv.commands import Write
     from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.checks.states import State
     from hraftd.simulator.whole.checks.timeline import Step
@@ -90,7 +96,16 @@ class Request(Operation):
         recorded = timeline.since(self.invoked)[0].state.version
         if timeline.is_replaced:
             recorded = FIRST_VERSION
-        return command is not None and version_of(encode_command(command)) > recorded
+        return _required_version(command) > recorded
+
+
+def _required_version(command: object) -> int:
+    """Return the wire version that a write needs, according to the manual."""
+    if isinstance(command, Transaction):
+        operations = *command.then, *command.otherwise
+        return max(map(_required_version, operations), default=FIRST_VERSION)
+    is_new = isinstance(command, DeletePrefix | Expire | SetKeepingTTL)
+    return VERSION_4 if is_new else FIRST_VERSION
 
 
 def is_for_version(request: Request, status: int) -> bool:
@@ -98,7 +113,7 @@ def is_for_version(request: Request, status: int) -> bool:
     if status != 409 or request.command is None:
         return False
     # A node judges by its own state, which may lag behind the cluster's.
-    version = version_of(encode_command(request.command))
+    version = _required_version(request.command)
     return request.may_be_too_new or version > request.start.lowest_version
 
 
@@ -141,6 +156,7 @@ class History:
 
     def record_step(self, step: Step) -> None:
         """Check a new step of the current timeline."""
+        check_clock(self.timeline, self._verdict)
         if step.cause is not Cause.RESTORE:
             check_transition(self.timeline.steps[-2].state, step, self._verdict)
             return

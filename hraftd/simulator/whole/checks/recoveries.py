@@ -63,7 +63,8 @@ def recovered_state(machine: Machine, saved: State) -> State:
     _, chunks, _ = _read_disk(machine)
     found = State.of_snapshot(chunks)
     # A recovery chooses a new index offset, and may abandon an upload.
-    if difference := found.difference(evolve(saved, restores=found.restores)):
+    expected = evolve(saved, restores=found.restores)
+    if difference := found.difference(expected, is_copy=True):
         details = f"the recovery of {machine.id} has {difference}"
         machine.cluster.verdict.fail(Promise.BACKUPS, details)
     return found

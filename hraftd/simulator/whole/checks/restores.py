@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from hraftd.kv.records import Versioned
-from hraftd.simulator.whole.checks.states import LEASES, State
+from hraftd.simulator.whole.checks.states import LEASES, PAUSED, VERSION_4, State
 
 if TYPE_CHECKING:
     from hraftd.simulator.whole.checks.timeline import Step
 
 #: Keys in which the etcd API keeps its books, and which a restore may rewrite.
-_BOOKKEEPING = "etcd/paused", "etcd/created"
+_BOOKKEEPING = PAUSED, "etcd/created"
 
 
 def restore_mistake(backup: State, steps: list[Step]) -> str | None:
@@ -28,14 +28,15 @@ def restore_mistake(backup: State, steps: list[Step]) -> str | None:
     epoch = 0 if last.journal is None else last.journal.epoch
     index = max((found.keys[key].index for key in _unleased(found)), default=epoch)
     first, *others = (
-        found.difference(_restored(backup, before, last, index, clock))
+        found.difference(_restored(backup, before, last, index, clock), is_copy=True)
         for clock in sorted({step.state.clock for step in steps})
     )
     return first if all(others) else None
 
 
 def _is_leased(state: State, key: str) -> bool:
-    return key.startswith(LEASES) or state.lease_of(key) is not None
+    is_leased = key.startswith(LEASES) or state.lease_of(key) is not None
+    return is_leased and state.version >= VERSION_4
 
 
 def _unleased(state: State) -> list[str]:
@@ -55,7 +56,7 @@ def _restored(backup: State, live: State, last: State, index: int, clock: int) -
     :param last: the observed result, which supplies the name and time of the restore.
     """
     keys, deadlines, metadata = {}, {}, {}
-    for key in _unleased(backup):
+    for key in _unleased(evolve(backup, version=live.version)):
         old = backup.keys[key]
         keys[key] = Versioned(old.value, index)
         if key in backup.deadlines:
@@ -80,4 +81,5 @@ def _restored(backup: State, live: State, last: State, index: int, clock: int) -
         backup.idempotency_keys,
         backup.journal and backup.journal._replace(epoch=index),
         last.restores,
+        backup.journal_data,
     )

@@ -29,8 +29,14 @@ if TYPE_CHECKING:
 #: The prefixes under which etcd's keys and leases are stored.
 ETCD_KEYS = "etcd/key/"
 LEASES = "etcd/lease/"
+#: Holds the milliseconds of outages, which do not count against leases.
+PAUSED = "etcd/paused"
 #: A marker under this prefix attaches a key to a lease.
 _MARKERS = "etcd/leased/"
+
+#: The wire version of release 0.4.0. Before it, the store knows nothing of leases, and
+#: cannot delete a prefix, or keep or change a TTL.
+VERSION_4 = 4
 
 _ETCD_HEADER = re.compile(r"(\d+) (\d+) (\d+) (text|base64)\n")
 

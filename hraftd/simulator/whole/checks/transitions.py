@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hraftd.simulator.whole.checks.promises import Promise
-from hraftd.simulator.whole.checks.states import LEASES, Metadata
+from hraftd.simulator.whole.checks.states import LEASES, PAUSED, VERSION_4, Metadata
 from hraftd.simulator.whole.checks.timeline import LOCKS, Cause
 
 if TYPE_CHECKING:
@@ -23,6 +23,12 @@ if TYPE_CHECKING:
 #: Seconds by which a key may outlive its TTL in a settled cluster.
 EXPIRY_DELAY = 0.7
 
+#: The most milliseconds of one step of the clock that count against leases.
+_LONGEST_STEP = 500
+
+#: Seconds by which a busy node's own time may be ahead of the simulation's.
+_CLOCK_SLACK = 0.3
+
 
 def check_transition(before: State, step: Step, verdict: Verdict) -> None:
     """Check a step that is not a restore."""
@@ -33,7 +39,8 @@ def check_transition(before: State, step: Step, verdict: Verdict) -> None:
         (Promise.EXPIRY, _clock_never_goes_back),
         (Promise.EXPIRY, _only_overdue_keys_expire),
         (Promise.EXPIRY, _keys_end_with_their_lease),
-        (Promise.EXPIRY, _leases_get_at_most_their_ttl),
+        (Promise.EXPIRY, _only_outages_pause_leases),
+        (Promise.EXPIRY, _leases_are_renewed_or_compensated),
         (Promise.LOCKS, _locks_have_a_ttl),
     ):
         for details in rule(before, step):
@@ -85,25 +92,61 @@ def _only_overdue_keys_expire(before: State, step: Step) -> Iterator[str]:
             yield f"{key} expired at {step.state.clock}, with the deadline {deadline}"
 
 
-def _keys_end_with_their_lease(_: State, step: Step) -> Iterator[str]:
-    for key in step.state.keys:
-        lease = step.state.lease_of(key)
-        if lease is not None and lease not in step.state.keys:
+def _keys_end_with_their_lease(before: State, step: Step) -> Iterator[str]:
+    state = step.state
+    if before.version < VERSION_4:
+        return
+    for key in state.keys:
+        lease = state.lease_of(key)
+        if lease is None or lease in state.keys:
+            continue
+        # Keys from before that version may be left behind until the leader sweeps them.
+        if lease in before.keys or before.lease_of(key) != lease:
             yield f"{key} has outlived {lease}"
 
 
-def _leases_get_at_most_their_ttl(_: State, step: Step) -> Iterator[str]:
+def _numbers(state: State, key: str) -> list[int]:
+    """Return the two numbers in a lease or in ``PAUSED``; 0 for a missing one."""
+    words = state.keys[key].value.split() if key in state.keys else []
+    return [*map(int, words), 0, 0][:2]
+
+
+def _only_outages_pause_leases(before: State, step: Step) -> Iterator[str]:
+    paused = _numbers(step.state, PAUSED)[0] - _numbers(before, PAUSED)[0]
+    outage = max(step.state.clock - before.clock - _LONGEST_STEP, 0)
+    if not before.values(LEASES):
+        outage = 0
+    if paused != outage and before.version >= VERSION_4:
+        yield f"leases were paused for {paused} ms, after an outage of {outage} ms"
+
+
+def _leases_are_renewed_or_compensated(before: State, step: Step) -> Iterator[str]:
+    """Check that a lease gets its whole TTL, or is extended by the outages since."""
     state = step.state
-    for lease, value in state.values(LEASES).items():
-        granted, deadline = int(value.split()[0]), state.deadlines.get(lease)
-        if deadline is None or deadline > state.clock + 1000 * granted:
-            yield f"{lease} of {granted} s has the deadline {deadline} at {state.clock}"
+    for lease in (*state.values(LEASES), *before.values(LEASES)):
+        old, new = before.deadlines.get(lease), state.deadlines.get(lease)
+        owed = _numbers(state, PAUSED)[0] - _numbers(before, lease)[1]
+        compensated = None if old is None else old + max(owed, 0)
+        renewed = state.clock + 1000 * _numbers(state, lease)[0]
+        if lease not in state.keys:
+            if step.cause is Cause.EXPIRY and (compensated or 0) > state.clock:
+                yield f"{lease} expired at {state.clock} instead of {compensated}"
+        elif new is None or new not in (old, compensated, renewed):
+            yield f"{lease} has the deadline {new} at {state.clock}, after {old}"
 
 
 def _locks_have_a_ttl(_: State, step: Step) -> Iterator[str]:
     for lock in step.state.values(LOCKS):
         if lock not in step.state.deadlines:
             yield f"{lock} would never expire"
+
+
+def check_clock(timeline: Timeline, verdict: Verdict) -> None:
+    """Check that the cluster's clock has not run faster than time."""
+    first, latest = timeline.steps[0], timeline.latest
+    counted = (latest.state.clock - first.state.clock) / 1000
+    if (ahead := counted - (latest.time - first.time)) > _CLOCK_SLACK:
+        verdict.fail(Promise.EXPIRY, f"the cluster's clock is {ahead:.3f} s ahead")
 
 
 def overdue_key(timeline: Timeline, since: float, now: float) -> str | None:

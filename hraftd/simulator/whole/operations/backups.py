@@ -5,7 +5,7 @@ from __future__ import annotations
 from io import BytesIO
 from typing import TYPE_CHECKING
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from hraftd.client.errors import Failed, HraftdError, Refused
 from hraftd.simulator.whole.checks.promises import Promise
@@ -75,11 +75,12 @@ class Backups:
         """Check that a new backup is current, and holds the state at its index."""
         verdict = self._user.verdict
         self._file, (self._index, found) = file, read_backup(file)
-        self._contents = start.timeline.at(self._index).state
+        expected = start.timeline.at(self._index).state
+        self._contents = evolve(expected, journal_data=found.journal_data)
         if self._index < (least := start.timeline.since(start.time)[0].index):
             details = f"a backup ends at {self._index}, but was begun after {least}"
             verdict.fail(Promise.BACKUPS, details)
-        if difference := found.difference(self._contents):
+        if difference := found.difference(expected):
             details = f"the backup at {self._index} has {difference}"
             verdict.fail(Promise.BACKUPS, details)
 

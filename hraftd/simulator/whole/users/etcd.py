@@ -198,6 +198,11 @@ def _listed(
     if _found(read) != expected and timeline is user.history.timeline:
         details = f"{reply.content!r:.300} should hold {expected!r:.300}"
         user.verdict.fail(Promise.OWN_RESPONSE, details)
+    for each in read.get("kvs", ()) if timeline is user.history.timeline else ():
+        metadata = state.metadata.get(STORED + _decoded(each["key"]), ())
+        shown = each["create_revision"], each["version"], each.get("lease", 0)
+        if tuple(map(int, shown)) != metadata[:3]:
+            user.verdict.fail(Promise.OWN_RESPONSE, f"{each} should have {metadata}")
     return Listed(_revision(reply))
 
 
