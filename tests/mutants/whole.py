@@ -423,7 +423,7 @@ WHOLE_MUTANTS = (
         only="none",
     ),
     _bug(
-        "a client gives up after a few rounds, although a node responds",
+        "a client gives up after a few rounds, long before its timeout",
         "client.failover.retry",
         "if left / 2 < _SHORTEST_ATTEMPT:",
         "if left / 2 < _SHORTEST_ATTEMPT or rounds > 3:",

@@ -178,13 +178,11 @@ class Cluster:
         is_down = any(trouble.machine is None for trouble in troubles)
         impaired = {host for trouble in troubles for host in trouble.bystanders}
         impaired |= {each.host for each in self.machines if self.is_troubled(each)}
-        hosts = {member.host for member in self.members}
         self.availability.begin(
             Period(
                 self.world.now,
                 is_healthy=not is_down and self._spare_members() >= 0,
                 impaired=frozenset(impaired),
                 is_slow=any(trouble.is_slow for trouble in troubles),
-                reachable=frozenset(() if is_down else hosts - impaired),
             )
         )

@@ -46,8 +46,6 @@ class Period:
     impaired: frozenset[str] = frozenset()
     #: Whether a fault makes something slow, rather than making it fail.
     is_slow: bool = False
-    #: The hosts of the members that users can certainly reach.
-    reachable: frozenset[str] = frozenset()
 
 
 @frozen
@@ -114,15 +112,14 @@ def _gives_up_early(ended: _Ended) -> bool:
     """
     With a healthy majority, no call fails before its timeout.
 
-    Even without one, a client keeps retrying for as long as it can reach a node.
+    Even without one, a client keeps retrying while the cluster is unavailable.
     """
     call = ended.call
     if call.timeout is None or ended.seconds >= call.timeout - _TOLERANCE:
         return False
     if ended.was_healthy:
         return call.error is not None
-    reachable = frozenset.intersection(*(one.reachable for one in ended.periods))
-    return bool(reachable) and isinstance(call.error, Unavailable)
+    return isinstance(call.error, Unavailable)
 
 
 def _fails_in_a_calm_cluster(ended: _Ended) -> bool:
