@@ -7,7 +7,8 @@ replicated classes and the Twisted client all run unchanged, in one thread.
 
 Suggested reading order:
 
-1. :mod:`.plan` and :mod:`.schedule`: how one schedule is built from a seed and run.
+1. :mod:`.plan`, :mod:`.small_limits` and :mod:`.schedule`: how one schedule is built
+   from a seed and run.
 2. :mod:`.machines` and :mod:`.cluster`: the nodes, and what is known about them.
 3. :mod:`.faults` and :mod:`.operations`: what happens to the nodes.
 4. :mod:`.users`: the programs that use the cluster.

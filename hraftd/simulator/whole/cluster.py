@@ -77,7 +77,9 @@ class Cluster:
 
     def __attrs_post_init__(self) -> None:
         self.history = History(self.world, self.verdict, self._lowest_version)
-        self.availability = Availability(self.world, self.verdict)
+        self.availability = Availability(
+            self.world, self.verdict, self.options.limits.may_overload
+        )
 
     @property
     def world(self) -> World:

@@ -24,6 +24,7 @@ from zope.interface import implementer
 from hraftd.client.errors import HraftdError
 from hraftd.simulator.failures import command_line, explain
 from hraftd.simulator.whole.checks.availability import SETTLING
+from hraftd.simulator.whole.checks.idempotency import check_idempotency_table
 from hraftd.simulator.whole.checks.promises import Promise, Verdict
 from hraftd.simulator.whole.checks.states import State
 from hraftd.simulator.whole.checks.transitions import overdue_key
@@ -381,8 +382,9 @@ class WholeSchedule:
         self._wait(Promise.CLEAN, running_node, STOP_SECONDS)
 
     def _check_history(self) -> None:
-        history = self.cluster.history
+        history, limits = self.cluster.history, self.cluster.options.limits.shared
         for timeline in history.timelines:
+            check_idempotency_table(timeline, limits, self._verdict)
             check_writes(timeline, history.requests, self._verdict)
             history.check_order(timeline)
         self.transcript.seen[f"of {len(self.cluster.members)}"] += 1

@@ -22,9 +22,12 @@ if TYPE_CHECKING:
 SHARED: dict[str, tuple[int, ...]] = {
     "idempotency_chunk_keys": (1, 4),
     "idempotency_chunk_bytes": (200,),
+    "idempotency_keys": (12, 40),
+    "idempotency_bytes": (1000, 4000),
     "expired_at_once": (2, 4),
     "stale_upload_entries": (40, 100),
-    "sessions": (4, 6),
+    # Members would keep displacing each other if there were more of them than this.
+    "sessions": (8,),
     "segment_keys": (1, 3),
     "segments": (2, 5),
 }
@@ -50,6 +53,9 @@ LOCAL: dict[str, tuple[int, ...]] = {
     "open_batches": (1, 2),
     "many_parts": (1, 2),
     "barriers_in_flight": (1, 2),
+    "pending_proposals": (2, 4),
+    # Every single command must fit.
+    "pending_bytes": (200_000,),
     "preload_bytes": (0, 600),
     "row_bytes": (1, 100),
     "read_entries": (1, 3),
@@ -83,8 +89,17 @@ RAFT: dict[str, tuple[int, ...]] = {
 _NEEDS = {
     "step_keys": ("many_keys", "keys_at_once"),
     "sorted_leaves": ("leaf_keys",),
+    "idempotency_keys": ("idempotency_chunk_keys",),
+    "idempotency_bytes": ("idempotency_chunk_bytes",),
+    "segments": ("segment_keys",),
+    "pending_proposals": ("batch_keys",),
     "output_bytes": ("small_response_bytes", "etcd_step_keys"),
 }
+
+#: Limits that are shrunk only rarely, because a promise is weaker beyond them: a late
+#: retry is a new write, and an overloaded node may refuse a write in a calm cluster.
+_RARE = ("idempotency_keys", "idempotency_bytes", "pending_proposals", "pending_bytes")
+_RARE_SHARE = 0.04
 
 #: The share of a node's runs that keep a limit's real value nevertheless.
 _REAL_SHARE = 0.2
@@ -106,6 +121,11 @@ class SmallLimits:
         """Choose Raft's sizes for one run of a node, and keep its timeouts."""
         return evolve(timing, **self._values(RAFT, rng))
 
+    @property
+    def may_overload(self) -> bool:
+        """Whether a few users suffice to overload a leader."""
+        return "pending_proposals" in self.names or "pending_bytes" in self.names
+
     def least(self, name: str) -> int:
         """Return the lowest value that a field of the tuning has on any node."""
         real: int = getattr(DEFAULT_TUNING, name)
@@ -122,11 +142,12 @@ class SmallLimits:
 def choose_limits(rng: Random) -> SmallLimits:
     """Choose the limits that a schedule shrinks: sometimes none, sometimes most."""
     share = rng.choice((0.0, 0.25, 0.5, 0.5, 0.8))
-    shared = {
-        name: rng.choice(values)
-        for name, values in SHARED.items()
-        if rng.random() < share
-    }
-    names = [name for name in (*LOCAL, *RAFT) if rng.random() < share]
-    needed = [other for name in names for other in _NEEDS.get(name, ())]
-    return SmallLimits(SharedTuning(**shared), tuple(dict.fromkeys(names + needed)))
+    names = [
+        name
+        for name in (*SHARED, *LOCAL, *RAFT)
+        if rng.random() < (_RARE_SHARE if name in _RARE else share)
+    ]
+    names += [other for name in names for other in _NEEDS.get(name, ())]
+    shared = {name: rng.choice(SHARED[name]) for name in SHARED if name in names}
+    others = tuple(name for name in (*LOCAL, *RAFT) if name in names)
+    return SmallLimits(SharedTuning(**shared), others)

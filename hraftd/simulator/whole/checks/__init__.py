@@ -8,5 +8,6 @@ the :mod:`.history` holds every request that users have made. :mod:`.writes` and
 A check takes its expectations from users' requests and from plain models, never from
 the code that it judges. The :mod:`.states` are observed, so each must be explained: by
 a request, by the rules in :mod:`.transitions`, or by the models in :mod:`.restores` and
-:mod:`.recoveries`. :mod:`.snapshots` checks what nodes write and load.
+:mod:`.recoveries`. :mod:`.snapshots` checks what nodes write and load, and
+:mod:`.idempotency` how long they remember writes.
 """

@@ -12,7 +12,7 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from hraftd.client.errors import Unavailable
 from hraftd.simulator.whole.checks.promises import Promise
@@ -149,6 +149,8 @@ class Availability:
 
     _world: World
     _verdict: Verdict
+    #: Whether the users can overload a leader, so that the cluster is never calm.
+    _may_overload: bool = False
     _periods: list[Period] = field(factory=lambda: [Period(-SETTLING, False)])
     #: For each client, when each of its delays in the current period ended.
     _delays: dict[str, list[float]] = field(factory=dict)
@@ -160,6 +162,8 @@ class Availability:
         return self._periods[-1]
 
     def begin(self, period: Period) -> None:
+        if self._may_overload:
+            period = evolve(period, is_slow=True)
         self._periods.append(period)
         self._delays.clear()
 

@@ -17,6 +17,7 @@ from attrs import define, field, frozen
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.raft.invariants import InvariantViolated
+from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.states import State
 from hraftd.simulator.whole.checks.timeline import TRACKED, Cause
@@ -85,7 +86,7 @@ def check_writes(
 ) -> None:
     """Check one timeline against the requests that were made on all of them."""
     writes = [each for each in requests if not isinstance(each.request, ReadLevel)]
-    _Replay(timeline, writes, verdict).run()
+    _Replay(timeline, writes, verdict, Evictions.of(timeline)).run()
 
 
 @define
@@ -93,6 +94,7 @@ class _Replay:
     _timeline: Timeline
     _writes: list[Request]
     _verdict: Verdict
+    _evictions: Evictions
     #: When writes were last undone. One that began earlier may be carried out again.
     _undone_at: float = 0.0
     #: The writes that have set a key since then.
@@ -155,6 +157,10 @@ class _Replay:
 
     def _may_apply(self, write: Request, step: Step) -> bool:
         """Return whether a write may take effect at a step that it did not report."""
+        # Once its idempotency key is forgotten, another attempt is a new write.
+        last_attempt = max(step.time, write.returned or 0.0)
+        if self._evictions.any_between(write.invoked, last_attempt):
+            return True
         if write in self._applied:
             return False
         if write.invoked <= self._undone_at or self._is_undone_in_time(write, step):

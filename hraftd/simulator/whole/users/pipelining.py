@@ -19,6 +19,7 @@ from hraftd.gateway.reads import ReadLevel
 from hraftd.server.refusals import invalid
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.history import ConditionFailed, is_for_version
+from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.users.actions import KEYS, Actions, as_versioned
 from hraftd.simulator.whole.users.connection import Connection, encode
@@ -218,5 +219,7 @@ class _Batch:
             request.previous = None
             self._record(exchange, request, again)
         elif again.content != first.content and not is_undone(request.start):
-            details = f"{request} was repeated, and got {again.content!r:.200}"
-            user.verdict.fail(Promise.WRITES, details)
+            evictions = Evictions.of(user.history.timeline)
+            if not evictions.any_between(request.invoked, user.now):
+                details = f"{request} was repeated, and got {again.content!r:.200}"
+                user.verdict.fail(Promise.WRITES, details)

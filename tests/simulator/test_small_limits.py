@@ -1,0 +1,31 @@
+"""The internal limits that whole schedules shrink."""
+
+from __future__ import annotations
+
+from random import Random
+
+from attrs import asdict
+
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
+from hraftd.simulator.whole.small_limits import choose_limits
+
+
+def values_of(tuning: Tuning) -> dict[str, int]:
+    values = asdict(tuning)
+    return values.pop("shared") | values
+
+
+def test_every_limit_is_small_in_some_schedules_and_real_in_others() -> None:
+    rng = Random(1)
+    runs = [values_of(choose_limits(rng).tuning(rng)) for _ in range(200)]
+    for name, real in values_of(DEFAULT_TUNING).items():
+        values = [run[name] for run in runs]
+        assert min(values) < max(values) == real, name
+
+
+def test_nodes_of_a_schedule_differ_only_in_limits_that_are_not_shared() -> None:
+    rng = Random(1)
+    schedules = [choose_limits(rng) for _ in range(50)]
+    pairs = [(limits.tuning(rng), limits.tuning(rng)) for limits in schedules]
+    assert all(one.shared == other.shared for one, other in pairs)
+    assert any(one != other for one, other in pairs)
