@@ -224,3 +224,13 @@ class TimeoutQueueTests(SynchronousTestCase):
         self.failureResultOf(outcomes[2], TooLate)
         assert len(self.cancelled) == 3
         self.assert_quiet()
+
+
+def test_extension_too_small_for_the_clock_does_not_postpone_a_timeout() -> None:
+    """A rounding error would otherwise restart the timer forever at the same time."""
+    clock = Clock()
+    clock.advance(1000)
+    extensions = iter([1 + 1e-14, 2.0])
+    waiting = with_timeout(clock, 1, Deferred(), lambda: None, extensions.__next__)
+    clock.advance(1)
+    assert waiting.called

@@ -52,9 +52,12 @@ def with_timeout(
 
     def expire(elapsed: float) -> None:
         nonlocal expiry
-        if extended is not None and (later := extended()) > elapsed:
-            expiry = clock.callLater(later - elapsed, expire, later)
-            return
+        if extended is not None:
+            later, now = extended(), clock.seconds()
+            # After an extension that is too small for the clock, no time would pass.
+            if now + (later - elapsed) > now:
+                expiry = clock.callLater(later - elapsed, expire, later)
+                return
         stop_waiting()
         outcome.callback(on_timeout())
         pending.cancel()
