@@ -219,6 +219,22 @@ def test_heartbeats_that_waited_for_a_slow_callback_do_not_count_as_news() -> No
     assert not mirror.is_current
 
 
+def test_backlog_of_a_suspended_program_is_old_however_many_reads_it_takes() -> None:
+    world = World(A)
+    mirror = started_mirror(world)
+    tell(world[A], heartbeat(1))
+    world.pass_time()
+    world.clock.advance(2 * BOUND)
+    for _ in range(3):
+        tell(world[A], heartbeat(1))
+        world.pass_time()
+        assert not mirror.is_current
+    world.pass_time(2)
+    tell(world[A], heartbeat(1))
+    world.pass_time()
+    assert mirror.is_current
+
+
 @pytest.mark.parametrize("index", [1, None], ids=["idle", "with a backlog"])
 def test_watch_stays_with_a_node_that_sends_heartbeats(index: int | None) -> None:
     world = World(A, B)

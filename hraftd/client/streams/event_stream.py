@@ -56,6 +56,9 @@ _SILENT_SECONDS = 40.0
 #: Seconds for the reactor to read what has arrived before a stream times out.
 _POLL_SECONDS = 0.001
 
+#: Seconds that it may take to read what arrived while the program was suspended.
+_BACKLOG_SECONDS = 1.0
+
 #: The longest that one node may take to open a stream, however much time is left. A
 #: watch must not be stuck at a frozen node after the others have recovered.
 OPEN_SECONDS = 4.0
@@ -106,6 +109,8 @@ class EventStream:
         self.cluster = _header(response, _CLUSTER) or cluster
         self._parser = EventStreamParser()
         self.opened_at = self._read_at = session.seconds()
+        #: How late the chunks of the latest backlog are, and when it has been read.
+        self._backlog_delay, self._backlog_until = 0.0, -inf
         self.has_heartbeats = _header(response, _HEARTBEAT) == "true"
         self.current_until = -inf
         #: The node's staleness when it last had nothing more to send. A stale node is
@@ -199,15 +204,27 @@ class EventStream:
             raise InvalidResponse("the event stream ended unexpectedly")
         entries.extend(self._parser.receive(chunk))
         now = self._session.seconds()
-        # If the program was busy or suspended, the chunk has been waiting in a buffer.
-        arrived_at = min(now, self._read_at + HEARTBEAT_SECONDS)
-        self._read_at = now
+        arrived_at = now - self._record_read(now)
         for heartbeat in self._parser.heartbeats:
             if heartbeat.is_caught_up:
                 self._staleness = heartbeat.staleness
                 self.current_until = arrived_at - self._staleness + CURRENT_SECONDS
         if not self.has_heartbeats:
             self.current_until = now + _SILENT_SECONDS
+
+    def _record_read(self, now: float) -> float:
+        """
+        Record that a chunk was read, and return how long it may have been waiting.
+
+        If the program was busy or suspended, there is a backlog in the buffers. It may
+        take many chunks to read, and all of them are late.
+        """
+        if now >= self._backlog_until:
+            self._backlog_delay = 0.0
+        delay, self._read_at = now - self._read_at - HEARTBEAT_SECONDS, now
+        if delay > 0:
+            self._backlog_delay, self._backlog_until = delay, now + _BACKLOG_SECONDS
+        return self._backlog_delay
 
 
 def _header(response: IResponse, name: str) -> str:
