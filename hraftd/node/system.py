@@ -39,6 +39,8 @@ class System:
     new_store: Callable[[Tuning], KeyValueStore] = KeyValueStore
     #: Returns a name for this run of the node; see :mod:`hraftd.peers.hello`.
     new_instance: Callable[[], str] = lambda: token_hex(8)
+    #: Whether ``/metrics`` also describes the process and the interpreter.
+    measures_process: bool = True
 
     def fast_rng(self) -> Random:
         """Return a generator for jitter, which needs no system call for each number."""

@@ -304,6 +304,7 @@ class RunningNode:
             new_storage=self._new_storage,
             new_store=self._new_store,
             new_instance=lambda: repr(self.reactor.seconds()),
+            measures_process=False,
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
         #: Whether the node was the leader, and the members, when they last changed.

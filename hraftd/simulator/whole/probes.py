@@ -10,7 +10,6 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from hraftd.kv.results import RecordedResult
 from hraftd.raft.messages import InstallSnapshot
 from hraftd.simulator.whole.situations import Situation
 
@@ -74,11 +73,8 @@ class Probes:
         """Add probes to a new store, and return it."""
         history = store.history
 
-        def applied(result: object) -> object:
+        def applying(*_: object) -> None:
             self._count(Situation.WRITE_DURING_SNAPSHOT, when=store._has_view)
-            is_retry = isinstance(result, RecordedResult)
-            self._count(Situation.RETRY_OF_APPLIED_WRITE, when=is_retry)
-            return result
 
         def reading(*_: object) -> None:
             is_long = self._is_in_long_command
@@ -93,7 +89,7 @@ class Probes:
         def restoring() -> None:
             self._count(Situation.WATCHED_SNAPSHOT, when=history.prefixes.lengths)
 
-        after(store, "apply", applied)
+        before(store, "apply", applying)
         after(store, "apply_in_steps", lambda steps: steps and self._long(steps))
         before(store, "page", reading)
         before(store, "restore", restoring)

@@ -38,6 +38,8 @@ from hraftd.simulator.whole.plan import choose_plan
 from hraftd.simulator.whole.small_limits import choose_limits
 from hraftd.simulator.whole.system.network import Network
 from hraftd.simulator.whole.system.syncs import intercepting
+from hraftd.simulator.whole.users.conformance.monitoring import ORIGIN
+from hraftd.simulator.whole.users.conformance.tasks import start_conformance_tasks
 from hraftd.simulator.whole.users.etcd import (
     poll_etcd,
     read_past,
@@ -183,6 +185,7 @@ class WholeSchedule:
             window=rng.choice((8192, 65536, 1 << 20)),
         )
         words = ["--on-follower", rng.choice(("error", "redirect", "forward"))]
+        words += ["--allow-origin", ORIGIN]
         if rng.random() < 0.5:
             words += ["--snapshot-threshold", "30", "--snapshot-trailing", "5"]
         if "replace" in plan.actions:
@@ -231,6 +234,7 @@ class WholeSchedule:
                 who = f"{name}.{task.replace(' ', '_')}"
                 running = (tasks | followers)[task](user, who)
                 user.start(who, running, in_background=task in followers)
+        start_conformance_tasks(self._users[-1], self._rng("conformance"))
         if cluster.options.application is not None:
             Guests(self._users[0])
 

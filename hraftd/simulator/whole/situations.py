@@ -44,8 +44,11 @@ class Situation(Enum):
     WATCH_AT_EDGE = "a watch resumed at the edge of the history"
     WATCH_DURING_LONG_COMMAND = "a watch that begins during a long command"
     WATCHED_SNAPSHOT = "a snapshot that arrives at a node with watchers"
+    RESYNC = "a watch that lists the keys again after a gap"
 
     # Locks.
+    ABANDONED_WAIT = "a waiter that leaves a lock's queue"
+    LOST_LOCK = "a lock that is lost while it guards work"
     LATE_RENEWAL = "a renewal that is answered late"
 
     def count(self, transcript: Transcript, who: str) -> None:

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 class Promise(Enum):
     OWN_RESPONSE = "a response belongs to its request"
+    MANUAL = "every response is the one that the manual describes"
     WRITES = "an acknowledged write takes effect once, as its response says"
     FAILED_WRITES = "a write that failed has no effect"
     LINEARIZABLE = "requests are linearizable"

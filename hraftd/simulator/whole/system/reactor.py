@@ -77,13 +77,13 @@ class SimulatedReactor(PosixReactorBase):
         self.program.wake()
 
     def resolveHostName(
-        self, receiver: Any, name: str, port: int = 0, *_: object, **__: object
+        self, receiver: Any, name: str, portNumber: int = 0, *_: object, **__: object
     ) -> None:
         """Look up a name in the next iteration, as Twisted's resolver would."""
 
         def resolve() -> None:
             for address in self.program.network.addresses_of(name):
-                receiver.addressResolved(IPv4Address("TCP", address, port))
+                receiver.addressResolved(IPv4Address("TCP", address, portNumber))
             receiver.resolutionComplete()
 
         self.callFromThread(resolve)

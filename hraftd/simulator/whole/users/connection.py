@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
+from attrs import frozen
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.error import ConnectError, ConnectingCancelledError
@@ -50,6 +51,13 @@ def encode(request: Request, rng: Random) -> bytes:
     return "\r\n".join(lines).encode() + b"\r\n\r\n" + body
 
 
+@frozen
+class Response(Reply):
+    """A reply with its raw body."""
+
+    body: bytes = b""
+
+
 class Connection(Protocol):
     """
     Matches responses to requests by their order alone, as HTTP requires.
@@ -66,7 +74,9 @@ class Connection(Protocol):
         self._reactor = user.reactor
         self._buffer = bytearray()
         self._parser = self._parse()
-        self._waiting: deque[Deferred[Reply | None]] = deque()
+        self._waiting: deque[Deferred[Response | None]] = deque()
+        #: The method of each request whose response has not begun.
+        self._methods: deque[bytes] = deque()
         self._timer: Any = None
 
     @classmethod
@@ -81,12 +91,13 @@ class Connection(Protocol):
             return None
         return connection
 
-    def send(self, data: bytes) -> Deferred[Reply | None]:
+    def send(self, data: bytes) -> Deferred[Response | None]:
         """Send a request. The result is ``None`` if the connection is lost first."""
         if self.is_lost:
             return succeed(None)
-        response: Deferred[Reply | None] = Deferred(lambda _: self.close())
+        response: Deferred[Response | None] = Deferred(lambda _: self.close())
         self._waiting.append(response)
+        self._methods.append(data[: data.find(b" ")])
         self.transport.write(data)
         if self._timer is None:
             self._restart_timer()
@@ -120,12 +131,18 @@ class Connection(Protocol):
             status_line, *lines = (yield from self._until(b"\r\n\r\n")).split(b"\r\n")
             fields = (line.decode().partition(": ") for line in lines)
             headers = {name.lower(): value for name, _, value in fields}
-            if "content-length" in headers:
+            status = int(status_line.split()[1])
+            if status == 100:
+                continue
+            if self._methods.popleft() == b"HEAD" or status in (204, 304):
+                body = b""
+            elif "content-length" in headers:
                 body = yield from self._take(int(headers["content-length"]))
             else:
                 body = yield from self._chunks()
-            reply = Reply.read(int(status_line.split()[1]), headers, body)
-            self._waiting.popleft().callback(reply)
+            reply = Reply.read(status, headers, body)
+            response = Response(status, headers, reply.content, reply.excerpt, body)
+            self._waiting.popleft().callback(response)
 
     def _chunks(self) -> Generator[None, None, bytes]:
         body = b""
