@@ -11,7 +11,7 @@ from hraftd.kv.commands import FIRST_VERSION
 from hraftd.simulator.whole.checks.availability import Availability, Period
 from hraftd.simulator.whole.checks.history import History
 from hraftd.simulator.whole.machines import ALL_MEMBERS, HTTP_PORT, Machine, Moment
-from hraftd.simulator.whole.system.volume import Volume
+from hraftd.simulator.whole.system.volume import SIZE, Usage, Volume
 
 if TYPE_CHECKING:
     import os
@@ -121,6 +121,11 @@ class Cluster:
                 if machine.volume.knows(status, after_scan=after_scan):
                     machine.sync(status, written)
                     return
+
+    def disk_usage(self, data_dir: Path) -> Usage:
+        """Replace :func:`shutil.disk_usage`: the real disk must not affect the run."""
+        volumes = (each.volume for each in self.machines if each.data_dir == data_dir)
+        return next((volume.usage() for volume in volumes), Usage(SIZE, SIZE))
 
     @property
     def endpoints(self) -> list[str]:

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from attrs import define, field, frozen
 
+from hraftd.simulator.whole.checks.damage import check_damage_is_noticed
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.cluster import Trouble
-from hraftd.simulator.whole.machines import Moment
+from hraftd.simulator.whole.machines import STOP_SECONDS, Moment
 from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.system.disk import FAST
 
@@ -30,10 +31,8 @@ if TYPE_CHECKING:
 KINDS = (
     *("kill", "stop", "power cut", "blackout", "lost disk", "pause", "paused user"),
     *("partition", "firewall", "reset", "slow link", "slow disk", "slow cpu"),
+    *("disk error", "damaged disk"),
 )
-
-#: The seconds within which a node stops, as the manual promises.
-STOP_SECONDS = 2.0
 
 #: The probability that an event triggers a fault, for those that are not rare.
 _CHANCES = {Moment.WRITE: 0.01, Moment.LOCK: 0.1, Moment.RENEWAL: 0.5}
@@ -184,6 +183,28 @@ class Faults:
         # Little can be checked while it lasts.
         cluster.world.after(rng.choice((0.1, 0.5, 1.5)), None, self._end, trouble)
         return lambda: [power_on() for power_on in repairs]
+
+    def _disk_error(self, machine: Machine, *_: object) -> _Repair:
+        def repair() -> None:
+            machine.has_disk_error = False
+            if self._rng.random() < 0.5:
+                machine.cut_power()
+            machine.restart()
+
+        machine.has_disk_error = True
+        return repair
+
+    def _damaged_disk(
+        self, machine: Machine, running: RunningNode, _: Trouble
+    ) -> _Repair | None:
+        """Kill a node, and try out what damage to its files would do."""
+        # After a power cut, damage at the end of the log can look like a torn write.
+        if machine.volume.is_frozen or not running.node.running:
+            return None
+        machine.kill()
+        for _attempt in range(3):
+            check_damage_is_noticed(machine, self._rng)
+        return machine.restart
 
     def _lost_disk(self, machine: Machine, *_: object) -> _Repair | None:
         cluster = self._cluster

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import shutil
 from enum import Enum
 from functools import partial
@@ -23,16 +25,18 @@ from hraftd.simulator.whole.checks.states import State
 from hraftd.simulator.whole.checks.storage import SavedData
 from hraftd.simulator.whole.checks.timeline import LOCKS, Cause, Step, cause_of
 from hraftd.simulator.whole.probes import Probes, after, alongside
+from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
+from hraftd.simulator.whole.system.volume import SIZE
 
 if TYPE_CHECKING:
-    import os
     from collections.abc import Callable, Generator
     from pathlib import Path
     from random import Random
 
     from twisted.internet.defer import Deferred
+    from twisted.python.failure import Failure
 
     from hraftd.common.tuning import Tuning
     from hraftd.interfaces import PersistentState, Restoration
@@ -51,6 +55,9 @@ HTTP_PORT, RAFT_PORT = 11000, 12000
 
 #: The name that resolves to all members.
 ALL_MEMBERS = "all.test"
+
+#: The seconds within which a node stops, as the manual promises.
+STOP_SECONDS = 2.0
 
 #: The time of day at which every simulation begins: January 2027.
 _EPOCH = 1_800_000_000.0
@@ -143,6 +150,8 @@ class Machine:
     is_enabled: bool = False
     #: The seconds by which its time of day is wrong.
     clock_error: float = 0.0
+    #: Whether the node's syncs fail.
+    has_disk_error: bool = False
     running: RunningNode | None = None
     #: The last step of that timeline that the node has applied, if any.
     applied: Step | None = field(default=None, repr=False)
@@ -227,12 +236,21 @@ class Machine:
         if self.running is None:
             # The operator has opened the database, and may change it.
             self.durable.forget()
+        elif self.has_disk_error:
+            self.running.has_failed_sync = True
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
         else:
             is_log = self.volume.name_of(status).endswith("-wal")
             self.cluster.announce(
                 Moment.LOG_SYNC if is_log else Moment.OTHER_SYNC, self
             )
         self.volume.sync(status, written)
+
+    def fill_disk(self) -> None:
+        """Leave little free space, apart from the reserve that a node soon makes."""
+        if os.path.isdir(self.data_dir):
+            (self.data_dir / "hraftd.sqlite3-reserve").write_bytes(bytes(SIZE // 8))
+        self.volume.fill(leaving=SIZE // 64)
 
     def shut_down(self) -> None:
         """Kill the node, and keep it from restarting."""
@@ -307,6 +325,7 @@ class RunningNode:
             measures_process=False,
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
+        self.has_failed_sync = False
         #: Whether the node was the leader, and the members, when they last changed.
         self._leads = False
         self._members: object = None
@@ -343,8 +362,18 @@ class RunningNode:
     def _saving(
         self, done: Deferred[None], hard_state: HardState | None, *_: Any, **__: Any
     ) -> None:
+        done.addErrback(self._save_failed)
         if hard_state is not None and hard_state.voted_for is not None:
             self._announce_after(Moment.VOTE, done)
+
+    def _save_failed(self, failure: Failure) -> Failure:
+        def check() -> None:
+            details = f"{self._machine.id} keeps running after {failure.value}"
+            self._cluster.verdict.fail(Promise.DISKS, details)
+
+        Situation.FAILED_SAVE.count(self._cluster.transcript, self._machine.id)
+        self._cluster.network.world.after(STOP_SECONDS, self.program.process, check)
+        return failure
 
     def _announce_after(self, moment: Moment, done: Deferred[Any]) -> Deferred[Any]:
         def announce(result: object) -> object:
@@ -373,7 +402,12 @@ class RunningNode:
         self.reactor.callFromThread(stop)
 
     def fail(self, reason: str) -> None:
-        self._cluster.verdict.fail(Promise.CLEAN, f"{self._machine.id}: {reason}")
+        if not self.has_failed_sync:
+            self._cluster.verdict.fail(Promise.CLEAN, f"{self._machine.id}: {reason}")
+        elif self.node.running:
+            self.stop()
+        else:
+            self._exit(None)
 
     def _exit(self, _: object) -> None:
         self._cluster.network.world.after(0, self.program.process, self._machine.kill)

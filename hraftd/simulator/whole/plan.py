@@ -166,9 +166,10 @@ def _outages(plan: Plan, rng: Random) -> Plan:
 def _power_cuts(plan: Plan, rng: Random) -> Plan:
     """Cut the power during syncs, and just after votes and acknowledgements."""
     syncs = Moment.LOG_SYNC, Moment.OTHER_SYNC
+    others = "kill", "stop", "slow disk", "disk error", "damaged disk"
     likely = Moment.VOTE, Moment.WRITE, Moment.COMPACTION, *syncs
     faults = FaultPlan(
-        ("power cut", "blackout", *_some(rng, ("kill", "stop", "slow disk"), 0.4)),
+        ("power cut", "blackout", *_some(rng, others, 0.4)),
         rate=0.4,
         triggers=_some(rng, likely, 0.7) + plan.faults.triggers,
         durations=(0.1, 0.5, 1.0),

@@ -16,6 +16,7 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
 from attrs import define, field
 from twisted.logger import ILogObserver, LogLevel, formatEvent, globalLogPublisher
@@ -31,13 +32,14 @@ from hraftd.simulator.whole.checks.transitions import overdue_key
 from hraftd.simulator.whole.checks.watches import CURRENT_SECONDS
 from hraftd.simulator.whole.checks.writes import check_writes
 from hraftd.simulator.whole.cluster import Cluster
-from hraftd.simulator.whole.faults import STOP_SECONDS, Faults
-from hraftd.simulator.whole.machines import Moment, NodeOptions
+from hraftd.simulator.whole.faults import Faults
+from hraftd.simulator.whole.machines import STOP_SECONDS, Moment, NodeOptions
 from hraftd.simulator.whole.operations.operator import Operator
 from hraftd.simulator.whole.plan import choose_plan
 from hraftd.simulator.whole.small_limits import choose_limits
 from hraftd.simulator.whole.system.network import Network
 from hraftd.simulator.whole.system.syncs import intercepting
+from hraftd.simulator.whole.system.volume import allocate
 from hraftd.simulator.whole.users.conformance.monitoring import ORIGIN
 from hraftd.simulator.whole.users.conformance.tasks import start_conformance_tasks
 from hraftd.simulator.whole.users.etcd import (
@@ -136,7 +138,13 @@ class WholeSchedule:
         globalLogPublisher.addObserver(self)
         with TemporaryDirectory(prefix="hraftd-", dir=parent) as self._directory:
             try:
-                with intercepting(lambda *synced: self.cluster.sync(*synced)):
+                with (
+                    intercepting(lambda *synced: self.cluster.sync(*synced)),
+                    patch(
+                        "shutil.disk_usage", lambda path: self.cluster.disk_usage(path)
+                    ),
+                    patch("os.posix_fallocate", allocate, create=True),
+                ):
                     self._run()
             except _Broken:
                 pass

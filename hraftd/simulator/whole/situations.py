@@ -33,6 +33,12 @@ class Situation(Enum):
 
     # Disks.
     CUT_DURING_SYNC = "a power cut during a sync"
+    FAILED_SAVE = "a save that fails"
+    ALL_DISKS_FULL = "a cluster whose disks are all full"
+    HUNG_DISK = "a health check of a node with a hung disk"
+
+    # Monitoring.
+    MONITORED_IN_CALM = "a status request in a settled cluster"
 
     # Leaders.
     READ_AT_DEPOSED_LEADER = "a read at a deposed leader"

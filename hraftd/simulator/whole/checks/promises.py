@@ -32,6 +32,8 @@ class Promise(Enum):
     REPLICATED = "a replicated class runs each call once"
     AVAILABLE = "with a healthy majority, every call succeeds in time"
     ONE_DELAY = "a bad node costs a client one delay"
+    DISKS = "a node notices a bad disk"
+    STATUS = "a node reports its state truthfully"
     OPERATIONS = "an operator's procedures work"
     CLEAN = "nothing crashes, hangs or leaks"
 

@@ -87,14 +87,15 @@ class SavedData:
     def forget(self) -> None:
         self._model = None
 
+    def difference(self, state: PersistentState) -> str | None:
+        """Describe how a loaded state differs from what was saved, if it does."""
+        models = [] if self._model is None else self._possible(self._model)
+        differences = [model.difference(state, self._committed) for model in models]
+        return differences[0] if models and all(differences) else None
+
     def loaded(self, state: PersistentState) -> None:
-        if self._model is not None:
-            differences = [
-                model.difference(state, self._committed)
-                for model in self._possible(self._model)
-            ]
-            if all(differences):
-                self._fail(f"starts with {differences[0]}")
+        if difference := self.difference(state):
+            self._fail(f"starts with {difference}")
         log = {entry.index: entry for entry in state.entries}
         self._model = _Model(state.cluster_id, state.hard_state, state.snapshot, log)
         self._saves, self._compactions = deque(), deque()

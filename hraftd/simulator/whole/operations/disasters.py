@@ -16,6 +16,7 @@ from hraftd.simulator.whole.operations.inspection import (
     check_former_member,
     until_clusters_are_reported,
 )
+from hraftd.simulator.whole.operations.members_file import check_members_file
 from hraftd.simulator.whole.operations.slips import Recovery, Slips
 from hraftd.simulator.whole.system.volume import Volume
 
@@ -146,6 +147,7 @@ class Disasters:
         """Do what ``hraftd recover`` does on each machine."""
         cluster, states = self._cluster, []
         members = [machine.as_member for machine in survivors]
+        check_members_file(self._user, members)
         for machine in survivors:
             saved = saved_state(machine)
             with stopped_node(machine.data_dir, machine.tuning()) as node:

@@ -20,8 +20,12 @@ _CURRENT = "/backup", "/readyz", "/key?level=lease", "/key?level=linearizable"
 _FORMER_MEMBER = re.compile("this node was removed from|^the cluster was recovered")
 
 
-async def _get(user: User, machine: Machine, *paths: str) -> list[Reply]:
-    """Return the responses of one run of a node: either all of them, or none."""
+async def get(user: User, machine: Machine, *paths: str) -> list[Reply]:
+    """
+    Return the responses of one run of a node: either all of them, or none.
+
+    :param paths: each may begin with another method than ``GET``.
+    """
     # The operator logs in to the machine, even if it is out of the clients' reach.
     refused = user.cluster.network.refused
     lifted = refused & {(user.reactor.program.host, machine.host)}
@@ -31,7 +35,8 @@ async def _get(user: User, machine: Machine, *paths: str) -> list[Reply]:
     if connection is not None:
         with closing(connection):
             for path in paths:
-                request = f"GET {path} HTTP/1.1\r\nHost: {machine.address}\r\n\r\n"
+                line = path if " " in path else f"GET {path}"
+                request = f"{line} HTTP/1.1\r\nHost: {machine.address}\r\n\r\n"
                 replies.append(await connection.send(request.encode()))
     refused |= lifted
     return [] if None in replies else list(filter(None, replies))
@@ -39,7 +44,7 @@ async def _get(user: User, machine: Machine, *paths: str) -> list[Reply]:
 
 async def check_former_member(user: User, machine: Machine) -> None:
     """Check that a node which says that it is no longer a member acts accordingly."""
-    replies = await _get(user, machine, "/status", *_CURRENT, "/status")
+    replies = await get(user, machine, "/status", *_CURRENT, "/status")
     if not replies:
         return
     before, *responses, after = replies
@@ -59,7 +64,7 @@ async def until_clusters_are_reported(user: User, machines: list[Machine]) -> No
         statuses = {
             machine: reply.content
             for machine in machines
-            for reply in await _get(user, machine, "/status")
+            for reply in await get(user, machine, "/status")
         }
         clusters = {status["cluster"] for status in statuses.values()}
         if len(statuses) == len(machines) and None not in clusters:

@@ -6,9 +6,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hraftd.client.errors import HraftdError
+from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.operations.backups import Backups
 from hraftd.simulator.whole.operations.disasters import Disasters
+from hraftd.simulator.whole.operations.drills import Drills
+from hraftd.simulator.whole.operations.inspection import get
 from hraftd.simulator.whole.operations.members import Members
+from hraftd.simulator.whole.operations.monitoring import Monitoring
 from hraftd.simulator.whole.operations.upkeep import POLL, Upkeep
 
 if TYPE_CHECKING:
@@ -20,6 +24,8 @@ if TYPE_CHECKING:
 ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "transfer": lambda operator: operator.transfer(),
     "take snapshot": lambda operator: operator.take_snapshot(),
+    "fill disks": lambda operator: operator.drills.fill_disks(),
+    "hang disk": lambda operator: operator.drills.hang_disk(),
     "add": lambda operator: operator.members.add(),
     "add nonvoter": lambda operator: operator.members.add_nonvoter(),
     "demote": lambda operator: operator.members.demote(),
@@ -51,6 +57,7 @@ class Operator:
     members: Members
     backups: Backups
     disasters: Disasters
+    drills: Drills
 
     def __init__(self, user: User, *, expects: bool) -> None:
         """:param expects: whether new clusters are created with ``--expect``."""
@@ -59,6 +66,8 @@ class Operator:
         self.members = Members(user, self._upkeep)
         self.backups = Backups(user)
         self.disasters = Disasters(user, self._upkeep, self.backups)
+        self.drills = Drills(user, self._upkeep)
+        self._monitoring = Monitoring(user)
         self.doing = "create the cluster"
 
     async def run(self, actions: Sequence[str], pause: float) -> None:
@@ -68,6 +77,7 @@ class Operator:
         :param pause: the mean number of seconds between two actions.
         """
         user, cluster, upkeep = self._user, self._cluster, self._upkeep
+        user.start("ops.monitoring", self._monitoring.run())
         with upkeep.working_on(None):
             await upkeep.create([cluster.new_machine() for _ in range(cluster.size)])
         next_action = user.now + self._rng.expovariate(1 / pause)
@@ -78,7 +88,9 @@ class Operator:
             elif actions and user.now >= next_action:
                 await self._carry_out(self._rng.choice(actions))
                 next_action = user.now + self._rng.expovariate(1 / pause)
+            self._monitoring.is_idle = True
             await user.sleep(2 * POLL)
+            self._monitoring.is_idle = False
         self.doing = "see the cluster whole"
         await upkeep.until_whole()
 
@@ -100,11 +112,19 @@ class Operator:
         return False
 
     async def take_snapshot(self) -> bool:
-        address = self._rng.choice(self._cluster.members).address
+        machine = self._rng.choice(self._cluster.members)
+        paths = "/status", "POST /snapshot", "/status"
+        replies = await get(self._user, machine, *paths)
+        # With nothing new to save, this describes the same snapshot.
         with suppress(HraftdError):
-            await self._user.client.snapshot(address)
-            return True
-        return False
+            await self._user.client.snapshot(machine.address)
+        if not replies or replies[1].status != 200:
+            return False
+        before, taken, after = (reply.content for reply in replies)
+        if not before["snapshot_index"] <= taken["index"] <= after["snapshot_index"]:
+            details = f"{machine.id} reports {taken}, and then {after}"
+            self._user.verdict.fail(Promise.STATUS, details)
+        return True
 
     async def restore(self) -> bool:
         return await self.backups.ensure() and await self.backups.restore()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
@@ -36,10 +36,6 @@ class SimulatedStorage(SqliteStorage):
         self.disk = Disk(reactor)
         super().__init__(data_dir, node_id, reactor, self.disk.attach, tuning=tuning)
 
-    def check_free_space(self) -> Deferred[int | None]:
-        """Report enough space, since the real disk must not affect the simulation."""
-        return succeed(None)
-
     def crash(self) -> None:
         """Release the files at once."""
         self.close()
@@ -61,7 +57,7 @@ class Disk:
         self._urgent: deque[tuple[Callable[[], Any], Deferred[Any]]] = deque()
         self._others: deque[tuple[Callable[[], Any], Deferred[Any]]] = deque()
         self._last_job: Callable[[], Any] | None = None
-        self._is_busy = False
+        self._is_busy = self._is_hung = False
 
     def attach(self, idle_work: Callable[[], bool]) -> Disk:
         self._idle_work = idle_work
@@ -85,9 +81,17 @@ class Disk:
     def stop(self) -> None:
         self._last_job = None
 
+    def hang(self) -> None:
+        """Begin no more jobs until :meth:`resume` is called."""
+        self._is_hung = True
+
+    def resume(self) -> None:
+        self._is_hung = False
+        self._begin_next()
+
     def _begin_next(self) -> None:
         queue = self._urgent or self._others
-        if self._is_busy or not queue:
+        if self._is_busy or self._is_hung or not queue:
             return
         # The real thread also lets other jobs overtake the urgent ones now and then.
         if self._others and self._last_job is None and self._rng.random() < 0.3:

@@ -13,7 +13,7 @@ import shutil
 from contextlib import contextmanager
 from random import Random
 from stat import S_ISDIR
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from attrs import define, field
 
@@ -25,8 +25,18 @@ if TYPE_CHECKING:
 
 SECTOR = 512
 
+#: The size of a disk, in bytes.
+SIZE = 64 << 20
+
 #: A file's content, or a directory's entries.
 _Image: TypeAlias = "bytes | dict[str, _Image]"
+
+
+class Usage(NamedTuple):
+    """The parts of :func:`shutil.disk_usage` that nodes use."""
+
+    total: int
+    free: int
 
 
 @define(eq=False)
@@ -54,6 +64,8 @@ class Volume:
         root.mkdir()
         self.root = root
         self.is_frozen = False
+        #: The bytes that these files may take up.
+        self._space = SIZE
         self._device = root.stat().st_dev
         self._inodes: dict[int, _Inode] = {}
         #: What a power cut has left, until the programs have released their files.
@@ -78,6 +90,17 @@ class Volume:
 
     def _scan(self) -> dict[Path, _Inode]:
         return {path: self._inode(path) for path in (self.root, *self.root.rglob("*"))}
+
+    def usage(self) -> Usage:
+        used = sum(path.stat().st_size for path in self.root.rglob("*"))
+        return Usage(SIZE, self._space - used)
+
+    def fill(self, *, leaving: int) -> None:
+        """Let other programs take up the free space."""
+        self._space -= self.usage().free - leaving
+
+    def enlarge(self) -> None:
+        self._space = SIZE
 
     def knows(self, status: os.stat_result, *, after_scan: bool = False) -> bool:
         """Return whether a file is here. A new one is found only by a scan."""
@@ -153,6 +176,11 @@ class Volume:
                 inode.descriptor = os.open(path, os.O_RDONLY)
                 self._inodes[os.fstat(inode.descriptor).st_ino] = inode
         self.is_frozen, self._remains = False, None
+
+
+def allocate(descriptor: int, offset: int, size: int) -> None:
+    """Replace :func:`os.posix_fallocate`, which not every system has."""
+    os.pwrite(descriptor, bytes(size), offset)
 
 
 def tear(old: bytes, new: bytes, rng: Random) -> bytes:

@@ -1,0 +1,110 @@
+"""
+Lets disks fill up or hang, and checks that nodes do what the manual says.
+
+Other faults go on meanwhile, so most steps wait for a condition. A condition that never
+holds keeps the operator from finishing, which fails the schedule.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from hraftd.client.errors import HraftdError
+from hraftd.client.messages.request import Request, RequestKind
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.operations.inspection import get
+from hraftd.simulator.whole.situations import Situation
+from hraftd.simulator.whole.users.connection import request_once
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from hraftd.simulator.whole.machines import Machine
+    from hraftd.simulator.whole.operations.upkeep import Upkeep
+    from hraftd.simulator.whole.users.user import User
+
+_KEY = "drill"
+
+#: Seconds after which a disk counts as hung, and a margin for the node to notice.
+_HUNG, _MARGIN = 5.0, 1.0
+
+
+class Drills:
+    def __init__(self, user: User, upkeep: Upkeep) -> None:
+        self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._upkeep = upkeep
+
+    def _fail(self, details: str) -> None:
+        self._user.verdict.fail(Promise.DISKS, details)
+
+    async def _status(self, machine: Machine) -> Mapping[str, Any] | None:
+        replies = await get(self._user, machine, "/status")
+        return replies[0].content if replies else None
+
+    async def _until_reported(self, machines: list[Machine], *, is_full: bool) -> None:
+        for machine in machines:
+            while True:
+                if status := await self._status(machine):
+                    warnings = " ".join(status["weaknesses"])
+                    if ("the disk is full" in warnings) is is_full:
+                        break
+                await self._user.sleep(0.3)
+
+    async def _until_done(self, call: Callable[[], Awaitable[object]]) -> None:
+        while True:
+            with suppress(HraftdError):
+                await call()
+                return
+            await self._user.sleep(0.3)
+
+    async def fill_disks(self) -> bool:
+        """Fill every member's disk, delete a key, and then enlarge the disks."""
+        user, members = self._user, list(self._cluster.members)
+        with self._upkeep.working_on(None):
+            await self._until_done(lambda: user.client.set(_KEY, "before"))
+            for machine in members:
+                machine.fill_disk()
+            await self._until_reported(members, is_full=True)
+            user.count(Situation.ALL_DISKS_FULL)
+            body = b'{"%b": "during"}' % _KEY.encode()
+            write = Request(RequestKind.WRITE, "POST", "/key", body=body)
+            if await request_once(user, write.forwarded()) is not None:
+                self._fail("a key was set, although all disks are full")
+            await self._until_done(lambda: user.client.delete(_KEY))
+            with suppress(HraftdError):
+                await user.client.snapshot(self._rng.choice(members).address)
+            for machine in members:
+                machine.volume.enlarge()
+            await self._until_reported(members, is_full=False)
+            await self._until_done(lambda: user.client.set(_KEY, "after"))
+        return True
+
+    async def hang_disk(self) -> bool:
+        """Let one member's disk hang for a while."""
+        user, cluster = self._user, self._cluster
+        machine = self._rng.choice(cluster.members)
+        running = machine.running
+        if running is None or not cluster.can_spare_a_member:
+            return False
+        with self._upkeep.working_on(None):
+            period, disk = cluster.availability.current, running.storage.disk
+            is_only_fault = not any(map(cluster.is_troubled, cluster.members))
+            disk.hang()
+            await self._until_done(lambda: user.client.set(_KEY, "hung"))
+            await user.sleep(_HUNG + _MARGIN)
+            replies = await get(user, machine, "/healthz", "/readyz", "/status")
+            if replies and is_only_fault and cluster.availability.current is period:
+                user.count(Situation.HUNG_DISK)
+                health, readiness, status = replies
+                problems = [each["problem"] for each in status.content["slow"]]
+                if 200 in (health.status, readiness.status):
+                    self._fail(f"{machine.id} is healthy or ready with a hung disk")
+                if "hung_disk" not in problems or status.content["role"] == "leader":
+                    self._fail(f"with a hung disk, {machine.id} says {status.content}")
+            disk.resume()
+            while [each.status for each in await get(user, machine, "/healthz")] != [
+                200
+            ]:
+                await user.sleep(0.3)
+        return True

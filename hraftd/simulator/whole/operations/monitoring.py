@@ -1,0 +1,109 @@
+"""Polls the nodes as a monitoring system does, and checks what they report."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.operations.inspection import get
+from hraftd.simulator.whole.situations import Situation
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from hraftd.client.responses import Reply
+    from hraftd.simulator.whole.machines import Machine
+    from hraftd.simulator.whole.users.user import User
+
+#: Seconds without a change in the faults after which the reports must be accurate.
+_QUIET = 2.5
+
+_PATHS = "/readyz", "/status", "/healthz", "/leader", "/nodes"
+
+
+class Monitoring:
+    def __init__(self, user: User) -> None:
+        self._user, self._cluster = user, user.cluster
+        #: By cluster id: the highest commit index reported, and each term's leader.
+        self._committed: dict[str, int] = {}
+        self._leaders: dict[tuple[str, int], str] = {}
+        #: Whether the operator is changing nothing.
+        self.is_idle = False
+
+    async def run(self) -> None:
+        user, cluster = self._user, self._cluster
+        while not user.is_done:
+            await user.sleep(user.rng.uniform(0, 1.5))
+            if not cluster.members:
+                continue
+            machine, committed = user.rng.choice(cluster.members), dict(self._committed)
+            period = cluster.availability.current
+            was_calm = self.is_idle and cluster.availability.has_been_calm(_QUIET)
+            if not (replies := await get(user, machine, *_PATHS)):
+                continue
+            by_path = dict(zip(_PATHS, replies, strict=True))
+            errors = list(self._errors(by_path, committed))
+            is_calm = was_calm and cluster.availability.current is period
+            if is_calm and machine.host not in period.impaired:
+                user.count(Situation.MONITORED_IN_CALM)
+                errors += self._errors_in_calm(machine, by_path)
+            for error in errors:
+                details = f"{machine.id} {error}: {by_path['/status'].content}"
+                user.verdict.fail(Promise.STATUS, details)
+
+    def _errors(
+        self, replies: Mapping[str, Reply], committed: Mapping[str, int]
+    ) -> Iterator[str]:
+        """Yield what is wrong whatever the faults."""
+        status = replies["/status"].content
+        name, commit_index = status["cluster"], status["commit_index"]
+        self._committed[name] = max(self._committed.get(name, 0), commit_index)
+        if not status["last_applied"] <= commit_index <= status["last_log_index"]:
+            yield "reports impossible indexes"
+        if status["first_log_index"] > status["snapshot_index"] + 1:
+            yield "reports a gap before its log"
+        is_ready = replies["/readyz"].status == 200
+        if is_ready and status["last_applied"] < committed.get(name, 0):
+            yield f"is ready without entry {committed[name]}"
+        is_leader = status["role"] == "leader"
+        if status["failures_tolerated"] is not None and not is_leader:
+            yield "reports the failures tolerated, but is not the leader"
+        leader, term = (status["leader"] or {}).get("id"), (name, status["term"])
+        if leader and self._leaders.setdefault(term, leader) != leader:
+            yield "reports a second leader of its term"
+
+    def _errors_in_calm(
+        self, machine: Machine, replies: Mapping[str, Reply]
+    ) -> Iterator[str]:
+        """Yield what is wrong for a healthy member of a settled cluster."""
+        cluster, status = self._cluster, replies["/status"].content
+        for path, reply in replies.items():
+            if reply.status != 200:
+                yield f"responds to {path} with {reply.content}"
+                return
+        expected = {
+            (each.id, each.as_member.raft, each.as_member.http, "voter")
+            for each in cluster.members
+        }
+        if set(map(_listed, status["members"])) != expected:
+            yield f"does not list the members {sorted(expected)}"
+        if status["me"]["id"] != machine.id:
+            yield "reports another id"
+        if status["leaderless"] or status["founder"] or status["waits_for"]:
+            yield "claims to be waiting"
+        if replies["/leader"].content["leader"]["id"] != status["leader"]["id"]:
+            yield f"names another leader in {replies['/leader'].content}"
+        if any("disk is full" in each for each in status["weaknesses"]):
+            yield "claims that its disk is full"
+        if any(each["problem"] == "hung_disk" for each in status["slow"]):
+            yield "claims that a disk is hung"
+        if (tolerated := status["failures_tolerated"]) is not None:
+            spare = (len(expected) - 1) // 2
+            impaired = cluster.availability.current.impaired
+            down = [each for each in cluster.members if each.running is None]
+            if not spare - len(impaired) <= tolerated <= spare - len(down):
+                yield f"is wrong about the failures tolerated, with {len(down)} down"
+
+
+def _listed(member: Mapping[str, Any]) -> tuple[str, ...]:
+    return member["id"], member["raft"], member["http"], member["suffrage"]
