@@ -925,6 +925,15 @@ class StopTests(Joining):
         assert len(self.flushLoggedErrors(TypeError)) == 1
         self.successResultOf(joiner.stopService())
 
+    def test_server_that_has_stopped_is_not_an_unexpected_error(self) -> None:
+        def fail(_: object) -> None:
+            raise Stopped("the disk has failed")
+
+        self.member()
+        self.newcomer.expect_cluster = fail
+        self.successResultOf(self.joiner().stopService())
+        assert self.flushLoggedErrors() == []
+
 
 class RequestTests(Joining):
     def test_join_request_is_compatible_with_the_original_hraftd(self) -> None:

@@ -54,9 +54,19 @@ EXCLUDED = {
     "log files are written by a thread": (
         "node/audit_file.py",
         "node/log_files.py",
+        "node/log_lines.py",
         "node/log_writer.py",
         "web/audit.py",
     ),
+    "the disk's thread, and the thread that hosts a member, are replaced": (
+        "replicated/hosting.py",
+        "replicated/member.py:Member",
+        "replicated/member.py:_start*",
+        "replicated/member.py:_stop*",
+        "replicated/remote.py:Remote",
+        "storage/sqlite_storage.py:DiskThread",
+    ),
+    "this is another simulator": ("replicated/testing.py",),
     "signals and process ids belong to a real process": (
         "node/pid_file.py",
         "node/signals.py",

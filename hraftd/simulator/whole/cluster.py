@@ -69,6 +69,8 @@ class Cluster:
     is_redundant: bool = False
     #: The member whose disk is lost, until the operator has replaced it.
     lost: Machine | None = None
+    #: Which version of the replicated class a node gets when it starts.
+    class_version: int = 0
     listeners: list[Callable[[Moment, Machine], None]] = field(factory=list)
     #: The latest warnings in the nodes' logs.
     warnings: deque[str] = field(factory=lambda: deque(maxlen=100))

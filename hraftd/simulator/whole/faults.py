@@ -15,7 +15,7 @@ from attrs import define, field, frozen
 from hraftd.simulator.whole.checks.damage import check_damage_is_noticed
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.cluster import Trouble
-from hraftd.simulator.whole.machines import STOP_SECONDS, Moment
+from hraftd.simulator.whole.machines import Moment
 from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.system.disk import FAST
 
@@ -150,11 +150,12 @@ class Faults:
     def _stop(self, machine: Machine, running: RunningNode, _: Trouble) -> _Repair:
         def check() -> None:
             if machine.running is running:
-                details = f"{machine.id} has not stopped within {STOP_SECONDS:g} s"
+                details = f"{machine.id} has not stopped within {seconds:g} s"
                 self._cluster.verdict.fail(Promise.CLEAN, details)
 
+        seconds = self._cluster.options.stop_seconds
         machine.stop()
-        self._cluster.world.after(STOP_SECONDS + 0.1, None, check)
+        self._cluster.world.after(seconds + 0.1, None, check)
         # If it has not finished by then, its supervisor loses patience.
         return machine.restart
 

@@ -56,9 +56,6 @@ HTTP_PORT, RAFT_PORT = 11000, 12000
 #: The name that resolves to all members.
 ALL_MEMBERS = "all.test"
 
-#: The seconds within which a node stops, as the manual promises.
-STOP_SECONDS = 2.0
-
 #: The time of day at which every simulation begins: January 2027.
 _EPOCH = 1_800_000_000.0
 
@@ -105,6 +102,12 @@ class NodeOptions:
     limits: SmallLimits
     #: The name of the replicated class, if the nodes are members with one.
     application: str | None
+
+    @property
+    def stop_seconds(self) -> float:
+        """The seconds within which a node stops, as the manual promises."""
+        # A member has three seconds to encode its object, and three to write it.
+        return 2.0 if self.application is None else 8.0
 
 
 class Surroundings(Protocol):
@@ -372,7 +375,8 @@ class RunningNode:
             self._cluster.verdict.fail(Promise.DISKS, details)
 
         Situation.FAILED_SAVE.count(self._cluster.transcript, self._machine.id)
-        self._cluster.network.world.after(STOP_SECONDS, self.program.process, check)
+        seconds = self._cluster.options.stop_seconds
+        self._cluster.network.world.after(seconds, self.program.process, check)
         return failure
 
     def _announce_after(self, moment: Moment, done: Deferred[Any]) -> Deferred[Any]:

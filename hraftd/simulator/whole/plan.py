@@ -61,6 +61,8 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
     :param only: a theme, or the only faults and actions; ``None`` for a random theme.
     """
     by_the_book = [action for action in ACTIONS if action not in SLIPS]
+    # An older backup or copy would need an older version of the class.
+    by_the_book.remove("upgrade class")
     plan = Plan(
         theme="anything",
         size=rng.choice((1, 3, 3, 3, 3, 3, 3, 5)),
@@ -179,6 +181,14 @@ def _power_cuts(plan: Plan, rng: Random) -> Plan:
     return evolve(plan, faults=faults, actions=actions, user_pause=0.5)
 
 
+def _upgrades(plan: Plan, rng: Random) -> Plan:
+    """Upgrade a replicated class while it is in use."""
+    actions = "upgrade class", *_some(rng, ("take snapshot", "transfer", "add"), 0.3)
+    faults = evolve(plan.faults, durations=(0.1, 0.5, 2.0))
+    tasks = plan.tasks[:1]
+    return evolve(plan, faults=faults, actions=actions, tasks=tasks, user_pause=1.0)
+
+
 def _lock_holders(plan: Plan, rng: Random) -> Plan:
     """Delay the responses that a lock's holder is waiting for."""
     kinds = "paused user", *_some(rng, ("firewall", "pause", "kill"), 0.3)
@@ -213,6 +223,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "disasters": (_disasters, 4),
     "lagging nodes": (_lagging_nodes, 2),
     "power cuts": (_power_cuts, 2),
+    "upgrades": (_upgrades, 2),
     "outages": (_outages, 1),
     "interrupted restores": (_interrupted_restores, 1),
     "lock holders": (_lock_holders, 1),

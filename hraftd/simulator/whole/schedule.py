@@ -33,7 +33,7 @@ from hraftd.simulator.whole.checks.watches import CURRENT_SECONDS
 from hraftd.simulator.whole.checks.writes import check_writes
 from hraftd.simulator.whole.cluster import Cluster
 from hraftd.simulator.whole.faults import Faults
-from hraftd.simulator.whole.machines import STOP_SECONDS, Moment, NodeOptions
+from hraftd.simulator.whole.machines import Moment, NodeOptions
 from hraftd.simulator.whole.operations.operator import Operator
 from hraftd.simulator.whole.plan import choose_plan
 from hraftd.simulator.whole.small_limits import choose_limits
@@ -49,10 +49,11 @@ from hraftd.simulator.whole.users.etcd import (
     use_leases,
     watch_etcd,
 )
+from hraftd.simulator.whole.users.guestbook import Guestbook
 from hraftd.simulator.whole.users.keys import use_keys, use_keys_in_crowds
 from hraftd.simulator.whole.users.locks import Locks
 from hraftd.simulator.whole.users.pipelining import poll_key, use_http
-from hraftd.simulator.whole.users.replicated import APPLICATION, Guests
+from hraftd.simulator.whole.users.replicated import Guests
 from hraftd.simulator.whole.users.user import User
 from hraftd.simulator.whole.users.watches import mirror_keys, watch_keys
 from hraftd.testbed.clock import World
@@ -198,12 +199,13 @@ class WholeSchedule:
             words += ["--snapshot-threshold", "30", "--snapshot-trailing", "5"]
         if "replace" in plan.actions:
             words += ["--dead-after", "2s"]
+        has_class = rng.random() < 0.2 or "upgrade class" in plan.actions
         options = NodeOptions(
             tuple(words),
             cost=rng.choice((5e-6, 2e-5, 1e-4)),
             is_optimized=rng.random() < 0.7,
             limits=choose_limits(self._rng("limits")),
-            application=APPLICATION.name if rng.random() < 0.2 else None,
+            application=Guestbook.hraftd_name if has_class else None,
         )
         return Cluster(
             network,
@@ -391,7 +393,7 @@ class WholeSchedule:
         self._wait(Promise.CLEAN, open_connection)
         for member in cluster.members:
             member.stop()
-        self._wait(Promise.CLEAN, running_node, STOP_SECONDS)
+        self._wait(Promise.CLEAN, running_node, cluster.options.stop_seconds)
 
     def _check_history(self) -> None:
         history, limits = self.cluster.history, self.cluster.options.limits.shared

@@ -37,6 +37,11 @@ class Situation(Enum):
     ALL_DISKS_FULL = "a cluster whose disks are all full"
     HUNG_DISK = "a health check of a node with a hung disk"
 
+    # Replicated classes.
+    CALL_DURING_CHECKPOINT = "a call during a checkpoint"
+    REPEATED_REMOTE_CALL = "a remote call that is repeated with its key"
+    REFUSED_EDIT = "an edit of a class that is refused"
+
     # Monitoring.
     MONITORED_IN_CALM = "a status request in a settled cluster"
 

@@ -30,6 +30,7 @@ class Promise(Enum):
     WATCHES = "watches and mirrors miss and repeat nothing"
     CURRENT = "watches and mirrors are current, or say that they are not"
     REPLICATED = "a replicated class runs each call once"
+    EDITS = "an edit of a class does not change its data unnoticed"
     AVAILABLE = "with a healthy majority, every call succeeds in time"
     ONE_DELAY = "a bad node costs a client one delay"
     DISKS = "a node notices a bad disk"

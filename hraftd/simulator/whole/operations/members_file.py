@@ -29,7 +29,7 @@ def check_members_file(user: User, members: list[Server]) -> None:
 
 
 def _mistakes(member: dict[str, Any]) -> list[str]:
-    documents = (
+    documents: tuple[object, ...] = (
         member,
         [],
         [member, {"id": member["id"], "raft": "other.test:1"}],

@@ -13,6 +13,7 @@ from hraftd.simulator.whole.operations.drills import Drills
 from hraftd.simulator.whole.operations.inspection import get
 from hraftd.simulator.whole.operations.members import Members
 from hraftd.simulator.whole.operations.monitoring import Monitoring
+from hraftd.simulator.whole.operations.upgrades import Upgrades
 from hraftd.simulator.whole.operations.upkeep import POLL, Upkeep
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "take snapshot": lambda operator: operator.take_snapshot(),
     "fill disks": lambda operator: operator.drills.fill_disks(),
     "hang disk": lambda operator: operator.drills.hang_disk(),
+    "upgrade class": lambda operator: operator.upgrades.upgrade_class(),
     "add": lambda operator: operator.members.add(),
     "add nonvoter": lambda operator: operator.members.add_nonvoter(),
     "demote": lambda operator: operator.members.demote(),
@@ -58,6 +60,7 @@ class Operator:
     backups: Backups
     disasters: Disasters
     drills: Drills
+    upgrades: Upgrades
 
     def __init__(self, user: User, *, expects: bool) -> None:
         """:param expects: whether new clusters are created with ``--expect``."""
@@ -67,6 +70,7 @@ class Operator:
         self.backups = Backups(user)
         self.disasters = Disasters(user, self._upkeep, self.backups)
         self.drills = Drills(user, self._upkeep)
+        self.upgrades = Upgrades(user, self._upkeep)
         self._monitoring = Monitoring(user)
         self.doing = "create the cluster"
 

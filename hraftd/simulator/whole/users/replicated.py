@@ -1,26 +1,34 @@
-"""A replicated class in every node's process, and local and remote callers."""
+"""Calls the replicated class in every node's process and remotely, and checks it."""
 
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
-from twisted.internet.defer import Deferred
-from twisted.internet.task import deferLater
+from twisted.internet.defer import CancelledError, Deferred
 
-from hraftd.client.errors import Closed, Failed, HraftdError
-from hraftd.replicated.callee import MemberCallee
-from hraftd.replicated.classes import Application, command
-from hraftd.replicated.queries import RemoteInterface, query
+from hraftd.client.errors import Closed, Failed, HraftdError, Refused
 from hraftd.replicated.remote import TwistedRemote
-from hraftd.replicated.service import ReplicatedService
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.machines import Moment
+from hraftd.simulator.whole.probes import before
+from hraftd.simulator.whole.situations import Situation
+from hraftd.simulator.whole.users.guestbook import (
+    VERSIONS,
+    First,
+    Guestbook,
+    Third,
+    Unwelcome,
+    arrival_for,
+    entry_for,
+    inconsistency,
+    is_arrival,
+)
+from hraftd.simulator.whole.users.member import HostedMember
 from hraftd.simulator.whole.users.user import TIMEOUT
 
 if TYPE_CHECKING:
@@ -30,104 +38,111 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.machines import Machine, RunningNode
     from hraftd.simulator.whole.users.user import User
 
+#: Runs a command, given the method and its arguments.
+_Caller: TypeAlias = "Callable[..., Awaitable[Any]]"
 
-@dataclass
-class Guestbook:
-    """A list to which each call adds a unique line."""
-
-    lines: list[str] = field(default_factory=list)
-
-    @command
-    def sign(self, line: str) -> int:
-        """Add a line, and return its position."""
-        self.lines.append(line)
-        return len(self.lines) - 1
-
-    @query
-    def read(self) -> list[str]:
-        return self.lines
-
-
-APPLICATION = Application(Guestbook)
-_INTERFACE = RemoteInterface(APPLICATION)
-
-
-async def _call_locally(service: ReplicatedService[Guestbook], line: str) -> int:
-    done: Deferred[tuple[int, BaseException | None]] = Deferred()
-    invocation = APPLICATION.encode_call(Guestbook.sign, (line,), {})
-    service.call(invocation, lambda *outcome: done.callback(outcome))
-    position, error = await done
-    if error is not None:
-        raise error
-    return position
-
-
-async def _read_locally(service: ReplicatedService[Guestbook]) -> list[str]:
-    await service.until_fresh()
-    return service.peek(Guestbook.read)
+#: The kinds of line that every version of the class can add.
+_KINDS = "sign", "entry", "entry", "complain", "borrow"
 
 
 class Guests:
-    """Hosts the class in each node that starts, as ``Member`` does, and calls it."""
+    """Hosts the class in each node that starts, and calls it."""
 
     def __init__(self, user: User) -> None:
         """:param user: supplies the random numbers, and says when to stop."""
-        self._user = user
+        self._user, self._cluster = user, user.cluster
         self._numbers = count()
+        self._has_zones = user.rng.random() < 0.5
+        self._kinds = (*_KINDS, "arrive", "arrive") if self._has_zones else _KINDS
         #: The position of each acknowledged line, and when its call began.
         self._signed: dict[str, tuple[int, Start]] = {}
         self._refused: set[str] = set()
-        self._services: dict[RunningNode, ReplicatedService[Guestbook]] = {}
+        self._members: dict[RunningNode, HostedMember] = {}
         user.cluster.listeners.append(self._host)
         # Members only have to catch up in the end.
         user.lags["guestbook"] = lambda time: self._lag() if time == inf else None
         user.start(f"{user.name}.remote", self._use_remotely(f"{user.name}.remote"))
 
+    # On the members.
+
     def _host(self, moment: Moment, machine: Machine) -> None:
         running = machine.running
         if moment is not Moment.START or running is None:
             return
-        reactor: Any = running.reactor
-        service = self._services[running] = ReplicatedService(
-            APPLICATION,
-            running.node.server,
-            running.node.requests,
-            reactor,
-            session=self._user.rng.getrandbits(63),
-            timeout=TIMEOUT,
-            on_failure=running.fail,
-        )
-        running.node.hosted = service
-        running.node.callee = MemberCallee(
-            _INTERFACE, service, running.node, reactor, self._user.rng
-        )
-        service.startService()
-        Deferred.fromCoroutine(self._use(machine, reactor, service))
+        cls = VERSIONS[self._cluster.class_version]
+        member = self._members[running] = HostedMember(cls, running, self._user.rng)
 
-    async def _use(
-        self, machine: Machine, reactor: Any, service: ReplicatedService[Guestbook]
-    ) -> None:
+        def calling(*_: object) -> None:
+            if member.service.replica.checkpointer.is_encoding:
+                self._user.count(Situation.CALL_DURING_CHECKPOINT)
+
+        before(member.service, "call", calling)
+        task = Deferred.fromCoroutine(self._use(machine, member, cls))
+        task.addErrback(lambda failure: self._fail(failure.getTraceback()))
+
+    async def _use(self, machine: Machine, member: HostedMember, cls: type) -> None:
         user = self._user
-        while True:
-            await deferLater(reactor, user.rng.uniform(0, 2 * user.pause))
-            if user.is_done:
-                return
-            # A former member belongs to another cluster.
-            if machine.timeline is not user.history.timeline:
-                continue
-            what, error = user.rng.choice(("call", "read")), None
-            began = user.now
+        kinds = (*self._kinds, "stamp" if cls is First else "praise")
+        with suppress(Closed):
+            while True:
+                await member.sleep(user.rng.uniform(0, 2 * user.pause))
+                if user.is_done:
+                    return
+                # A former member belongs to another cluster.
+                if machine.timeline is user.history.timeline:
+                    what = user.rng.choice(("read", "read", "wait", *kinds))
+                    await self._act(machine, member, what)
+
+    async def _act(self, machine: Machine, member: HostedMember, what: str) -> None:
+        began, error = self._user.now, None
+        try:
+            if what == "read":
+                await self._read(member.read)
+            elif what == "wait":
+                await self._wait(machine, member)
+            else:
+                await self._add(member.call, what)
+        except Closed:
+            raise
+        except HraftdError as failure:
+            error = failure
+        # A new command has to wait until all members are upgraded.
+        if what != "praise":
+            name = f"{'read' if what == 'read' else 'call'} a replicated class"
+            call = Call(machine.id, name, began, error, host=machine.host)
+            self._user.judge(call)
+
+    async def _wait(self, machine: Machine, member: HostedMember) -> None:
+        """Wait for a line while adding it, and for something that never happens."""
+        line, began = self._new_line("sign"), self._user.now
+
+        async def wait(timeout: float, wanted: str) -> None:
             try:
-                if what == "call":
-                    await self._sign(partial(_call_locally, service))
-                else:
-                    await self._read(partial(_read_locally, service))
-            except Closed:
-                return
-            except HraftdError as failure:
-                error = failure
-            what = f"{what} a replicated class"
-            user.judge(Call(machine.id, what, began, error, host=machine.host))
+                found = await member.wait(lambda it: wanted in it.lines, timeout)
+            except TimeoutError:
+                if self._user.now < began + timeout:
+                    self._fail(f"a wait of {timeout} s has timed out early")
+            else:
+                if wanted != line or not found:
+                    self._fail(f"a wait for {wanted!r} has returned {found!r}")
+
+        waits = [
+            Deferred.fromCoroutine(wait(*each)) for each in ((20, line), (0.2, ""))
+        ]
+        try:
+            await self._sign(member.call, line)
+            await member.sleep(0.3)
+            availability = self._cluster.availability
+            is_calm = availability.has_been_calm(self._user.now - began)
+            is_healthy = is_calm and machine.host not in availability.current.impaired
+            if is_healthy and not all(each.called for each in waits):
+                self._fail(f"a wait on {machine.id} has not ended after {line}")
+        finally:
+            for each in waits:
+                each.addErrback(lambda failure: failure.trap(Closed, CancelledError))
+                each.cancel()
+
+    # From elsewhere.
 
     async def _use_remotely(self, who: str) -> None:
         user = self._user
@@ -139,19 +154,61 @@ class Guests:
             rng=user.rng,
             timeout=TIMEOUT,
         ) as book:
+            # With small limits, members may forget a result or a key at once.
+            limits = self._cluster.options.limits
+            remembers = limits.shared.segment_keys * limits.shared.segments > 500
+            remembers &= "outcome_bytes" not in limits.names
             while await user.continues():
-                what = user.rng.choice(("call", "call", "read"))
-                with suppress(HraftdError), user.calling(who, f"{what} remotely"):
-                    if what == "call":
-                        await self._sign(lambda line: book.call(Guestbook.sign, line))
+                what = user.rng.choice(("read", "look up", "repeat", *self._kinds))
+                kind = "read" if what in ("read", "look up") else "call"
+                with suppress(HraftdError), user.calling(who, f"{kind} remotely"):
+                    if what == "read":
+                        await self._read(book.read, is_remote=True)
+                    elif what == "look up":
+                        await self._look_up(book)
                     else:
-                        await self._read(partial(book.read, Guestbook.read))
+                        await self._add(book.call, what)
+                if what == "repeat" and remembers:
+                    with suppress(HraftdError):
+                        await self._repeat(book)
 
-    async def _sign(self, sign: Callable[[str], Awaitable[int]]) -> None:
-        line, start = f"line {next(self._numbers)}", self._user.history.start()
-        earlier = self._acknowledged()
+    async def _look_up(self, book: TwistedRemote[Guestbook]) -> None:
         try:
-            position = await sign(line)
+            room = await book.read(Guestbook.room_of, "nobody")
+        except KeyError as error:
+            if error.args != ("nobody",):
+                self._fail(f"a query has raised {error!r}")
+        else:
+            self._fail(f"a query has returned {room} instead of raising KeyError")
+
+    async def _repeat(self, book: TwistedRemote[Guestbook]) -> None:
+        """Use an idempotency key again: for the same call, and then for another."""
+        line, history = self._new_line("sign"), self._user.history
+        call: _Caller = partial(book.call_with_key, line.replace(" ", "-"))
+        start = history.start()
+        position = await self._sign(call, line)
+        await self._user.sleep(self._user.rng.choice((0.0, 1.5)))
+        again = await call(Guestbook.sign, line)
+        self._user.count(Situation.REPEATED_REMOTE_CALL)
+        if again != position and not history.is_undone_since(start):
+            self._fail(f"{line} got position {position}, and then {again}")
+        with suppress(Refused):
+            await call(Guestbook.sign, self._new_line("sign"))
+            if not history.is_undone_since(start):
+                self._fail(f"the idempotency key of {line} was used for another call")
+
+    # The checks.
+
+    def _new_line(self, kind: str) -> str:
+        return f"{kind} {next(self._numbers)}"
+
+    async def _add(self, call: _Caller, kind: str) -> None:
+        await self._sign(call, self._new_line(kind))
+
+    async def _sign(self, call: _Caller, line: str) -> int:
+        start, earlier = self._user.history.start(), self._acknowledged()
+        try:
+            position = await self._run(call, line)
         except Failed:
             self._refused.add(line)
             raise
@@ -159,12 +216,54 @@ class Guests:
         is_in_order = position > max(earlier.values(), default=-1)
         if not is_in_order and not self._user.history.is_undone_since(start):
             self._fail(f"{line} got position {position}, after {earlier}")
+        return position
 
-    async def _read(self, read: Callable[[], Awaitable[list[str]]]) -> None:
+    async def _run(self, call: _Caller, line: str) -> int:
+        """Call the command for a line, check its outcome, and return the position."""
+        position: int = -1
+        match line.split()[0]:
+            case "entry":
+                position = await call(Guestbook.sign, line, entry=entry_for(line))
+            case "arrive":
+                position = await self._arrive(call, line)
+            case "complain":
+                try:
+                    await call(Guestbook.complain, line)
+                    self._fail(f"{line} has raised no exception")
+                except Unwelcome as error:
+                    position = error.position
+                    if str(error) != f"{line} is not welcome":
+                        self._fail(f"{line} has raised {error!r}")
+            case "borrow":
+                book = await call(Guestbook.borrow, line)
+                position = len(book.lines) - 1
+                self._check(book, {line: position}, is_remote=True)
+                _scribble_on(book)
+            case "stamp":
+                position = await call(First.stamp, line)
+            case "praise":
+                position = await call(Third.praise, line)
+            case _:
+                position = await call(Guestbook.sign, line)
+        return position
+
+    async def _arrive(self, call: _Caller, line: str) -> int:
+        cluster, given = self._cluster, arrival_for(line)
+        period = cluster.availability.current
+        is_settled = cluster.availability.has_been_calm(1.0) and not period.impaired
+        position: int
+        position, at = await call(Guestbook.arrive, line, given)
+        is_settled &= cluster.availability.current is period
+        if not is_arrival(line, at) or (is_settled and repr(at) != repr(given)):
+            self._fail(f"{given!r} has become {at!r}")
+        return position
+
+    async def _read(self, read: _Caller, *, is_remote: bool = False) -> None:
         start, earlier = self._user.history.start(), self._acknowledged()
-        lines = await read()
+        book = await read(Guestbook.read)
         if not self._user.history.is_undone_since(start):
-            self._check(lines, earlier)
+            self._check(book, earlier, is_remote=is_remote)
+        _scribble_on(book)
 
     def _acknowledged(self) -> dict[str, int]:
         """Return the position of each acknowledged line that must still be there."""
@@ -172,7 +271,10 @@ class Guests:
         signed = self._signed.items()
         return {line: place for line, (place, start) in signed if not is_undone(start)}
 
-    def _check(self, lines: list[str], expected: dict[str, int]) -> None:
+    def _check(
+        self, book: Guestbook, expected: dict[str, int], *, is_remote: bool = False
+    ) -> None:
+        lines = book.lines
         for line, position in expected.items():
             if lines[position : position + 1] != [line]:
                 self._fail(f"{line} is not at position {position} of {lines}")
@@ -180,16 +282,35 @@ class Guests:
             self._fail(f"a call has run twice: {lines}")
         if refused := self._refused.intersection(lines):
             self._fail(f"{min(refused)} has run, although its call failed")
+        if is_remote:
+            # JSON has turned the integers among these floats into floats.
+            for page in book.pages.values():
+                page[::2] = map(int, page[::2])
+        if details := inconsistency(book):
+            self._fail(details)
 
     def _lag(self) -> str | None:
-        copies = [
-            self._services[member.running].replica.state.lines
-            for member in self._user.cluster.members
-            if member.running is not None
-        ]
+        runs = (machine.running for machine in self._cluster.members)
+        services = [self._members[run].service for run in runs if run is not None]
+        copies = [service.replica.state.lines for service in services]
         if any(copy != copies[0] for copy in copies):
             return f"the copies of the replicated object differ: {copies}"
+        # Time zones and upgrades postpone checkpoints.
+        may_warn = self._has_zones or self._cluster.class_version
+        for service in services:
+            self._check(service.replica.state, {})
+            if not may_warn and (warnings := service.problems()):
+                self._fail(f"a member warns: {warnings}")
         return None
 
     def _fail(self, details: str) -> None:
         self._user.verdict.fail(Promise.REPLICATED, details)
+
+
+def _scribble_on(book: Guestbook) -> None:
+    """Change a result, which must be a copy that shares nothing with the object."""
+    for entry in book.entries.values():
+        entry.extra["z"].clear()
+    for page in book.pages.values():
+        page.clear()
+    book.rooms.clear()

@@ -1,0 +1,60 @@
+"""The real ``TwistedMember``, on a simulated node instead of a thread of its own."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import maybeDeferred
+
+from hraftd.replicated.callee import MemberCallee
+from hraftd.replicated.member import TwistedMember
+from hraftd.replicated.service import ReplicatedService
+from hraftd.simulator.whole.users.guestbook import interface_of
+from hraftd.simulator.whole.users.user import TIMEOUT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from random import Random
+
+    from hraftd.replicated.waits import CallSoon
+    from hraftd.simulator.whole.machines import RunningNode
+
+
+class _SameThread:
+    """The stand-in for :class:`~hraftd.client.threaded.background.Background`."""
+
+    def __init__(self, reactor: Any) -> None:
+        self.reactor = reactor
+
+    def begin(
+        self, work: Callable[[], Any], notify: Callable[[object], object]
+    ) -> Callable[[], None]:
+        running = maybeDeferred(work).addBoth(notify)
+        return lambda: self.reactor.callFromThread(running.cancel)
+
+
+class HostedMember(TwistedMember[Any]):
+    """Hosts a class in a node that has just started."""
+
+    def __init__(self, cls: type, running: RunningNode, rng: Random) -> None:
+        self.reactor: Any = running.reactor
+        thread: Any = _SameThread(self.reactor)
+        node = self._node = running.node
+        self._application, interface = interface_of(cls)
+        self._thread, self._process, self._waits = thread, os.getpid(), {}
+        self.service = self._service = ReplicatedService(
+            self._application,
+            node.server,
+            node.requests,
+            self.reactor,
+            session=rng.getrandbits(63),
+            timeout=TIMEOUT,
+            on_failure=running.fail,
+        )
+        node.hosted = self.service
+        node.callee = MemberCallee(interface, self.service, node, self.reactor, rng)
+        self.service.startService()
+
+    def _event_loop(self) -> tuple[object, CallSoon]:
+        return self.reactor, self.reactor.callFromThread
