@@ -52,7 +52,7 @@ WHOLE_MUTANTS = (
         "gateway.backups",
         "continue_index(known, now, self._bump_index)",
         "known + max(1_000_000_000, self._bump_index)",
-        only="disasters",
+        only="replace cluster",
     ),
     _bug(
         "a restore keeps its warning about the clock out of the response",
