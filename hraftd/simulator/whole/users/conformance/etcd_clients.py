@@ -43,6 +43,9 @@ _PATHS = {
 #: The HTTP status that goes with each gRPC code of a definite refusal.
 _STATUSES = {3: 400, 5: 404, 9: 412, 11: 400, 12: 501}
 
+#: The gRPC codes for a timeout, a lack of resources and an unavailable node.
+_TEMPORARY = 4, 8, 14
+
 #: Seconds after which a gRPC call is given up.
 _TIMEOUT = 12.0
 
@@ -177,9 +180,7 @@ class GrpcClient(Protocol):
             pause = min(2 * pause, 0.5)
         code, message = stream.status or (4, "timed out")
         round_.user.say(round_.who, f"{request!r:.300}: {stream!r:.400}")
-        error = Inconclusive(stream.status) if code in (4, 14) else None
-        if "too many requests" in message:
-            raise Inconclusive
+        error = Inconclusive(stream.status) if code in _TEMPORARY else None
         round_.report("call by gRPC", began, self._host, error)
         if error is not None:
             raise error

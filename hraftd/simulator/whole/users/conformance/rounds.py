@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 
 from hraftd.client.errors import HraftdError, Refused
 from hraftd.simulator.whole.checks.availability import Call
+from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.machines import ALL_MEMBERS
 from hraftd.simulator.whole.users.connection import Connection
@@ -111,7 +112,11 @@ class Round:
         if user.now >= self._valid_until or user.history.is_undone_since(self.start):
             raise Inconclusive
         if not holds:
-            user.verdict.fail(Promise.MANUAL, f"{self.who}: {details}")
+            # Once its idempotency key is forgotten, a retry is a new write.
+            if not Evictions.of(self.start.timeline).any_between(
+                self.start.time, user.now
+            ):
+                user.verdict.fail(Promise.MANUAL, f"{self.who}: {details}")
             raise Inconclusive
 
     def expect(self, what: object, found: object, expected: object) -> None:
@@ -237,4 +242,6 @@ _EXCUSES = "member_outdated", "overloaded"
 
 
 def _is_temporary(response: Response) -> bool:
-    return response.status in (503, 504) or response.content.get("code") in _EXCUSES
+    return (
+        response.status in (429, 503, 504) or response.content.get("code") in _EXCUSES
+    )
