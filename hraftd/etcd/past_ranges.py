@@ -16,7 +16,7 @@ from attrs import frozen
 from msgspec.structs import replace
 
 from hraftd.etcd.checks import parts_of
-from hraftd.etcd.errors import EtcdError, future_revision
+from hraftd.etcd.errors import EtcdError, future_revision, revision_compacted
 from hraftd.etcd.keys import KeyEvaluation
 from hraftd.etcd.requests import Operation, Range, Txn
 
@@ -30,6 +30,13 @@ _Results: TypeAlias = "dict[int, Response | EtcdError]"
 
 #: No cluster ever reaches this revision, so reading it fails alike on every node.
 _NEVER = 2**63 - 1
+
+#: A command finds this revision compacted, unless no etcd key was ever created.
+_LONG_AGO = 1
+
+
+def _is_compacted(error: EtcdError) -> bool:
+    return str(error) == str(revision_compacted())
 
 
 def past_ranges(txn: Txn) -> list[Range]:
@@ -76,10 +83,19 @@ class ReadAhead:
             return Operation(request_txn=self._with_stand_ins(request))
         if id(request) not in self._results:
             return operation
+
+        def at(revision: int) -> Operation:
+            stand_in = Range(request.key, count_only=True, revision=revision)
+            return Operation(request_range=stand_in)
+
+        result = self._results[id(request)]
+        if not isinstance(result, EtcdError):
+            return at(0)
         # A range that could not be read makes the transaction fail before it writes.
-        revision = _NEVER if isinstance(self._results[id(request)], EtcdError) else 0
-        stand_in = Range(request.key, count_only=True, revision=revision)
-        return Operation(request_range=stand_in)
+        # Clients recover from a compaction, so it must not look like another error.
+        if _is_compacted(result):
+            return Operation(request_txn=Txn(success=[at(_LONG_AGO), at(_NEVER)]))
+        return at(_NEVER)
 
     def complete(self, result: Evaluated) -> Evaluated:
         """Replace the stand-ins in the result of the submitted transaction."""
@@ -89,8 +105,9 @@ class ReadAhead:
             return replace(result, text=msgspec.json.encode(response).decode())
         if result.text != str(future_revision()):
             return result
-        # The error does not say which stand-in failed, so report the first candidate.
-        error = next(it for it in self._results.values() if isinstance(it, EtcdError))
+        # The error does not say which stand-in failed, so report the likeliest one.
+        errors = (it for it in self._results.values() if isinstance(it, EtcdError))
+        error = min(errors, key=_is_compacted)
         return replace(result, status=error.status, grpc=error.grpc, text=str(error))
 
     def _fill_in(self, txn: Txn, response: Response) -> None:

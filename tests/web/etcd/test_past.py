@@ -171,6 +171,17 @@ class TransactionTests(PastTestCase):
             assert self.response_to("kv/range", **ALL) == {}
         assert self.response_to("kv/txn", success=[put], failure=[old])["succeeded"]
 
+    def test_transaction_reports_the_error_of_the_branch_that_is_chosen(self):
+        revision = self.put("a", "1")
+        self.write_natively("a", None)
+        put = {"request_put": kv("b", "2")}
+        old = [put, {"request_range": ALL | {"revision": revision}}]
+        new = [put, {"request_range": ALL | {"revision": revision + 99}}]
+        never = [{"key": b64("b"), "version": 7}]
+        for error, chosen, other in ((COMPACTED, old, new), (FUTURE, new, old)):
+            answer = self.ask("kv/txn", compare=never, success=other, failure=chosen)
+            assert answer.json["error"] == error
+
 
 class PreviousValueTests(PastTestCase):
     def previous_values(self, stream):
