@@ -38,6 +38,7 @@ TARGET = 90
 EXCLUDED = {
     "TLS needs OpenSSL's randomness, and users and their rights need TLS": (
         "client/transport/auth.py",
+        "client/transport/connector.py:_connect_securely",
         "client/transport/tls_sockets.py",
         "node/secure_agent.py",
         "node/secure_setup.py",
@@ -47,6 +48,8 @@ EXCLUDED = {
     "the blocking and asyncio clients need threads and real sockets": (
         "client/aio.py",
         "client/blocking.py",
+        "client/exclusive.py:ExclusiveFunctions",
+        "client/exclusive.py:_BlockingGuard",
         "client/threaded/*",
         "client/transport/socket_transport.py",
         "client/transport/sockets.py",

@@ -38,6 +38,7 @@ _NAMES = (
 )
 _COMPACTED = OUT_OF_RANGE, "mvcc: required revision has been compacted"
 _UNIMPLEMENTED = 12
+_MAX_KEY_BYTES = 1015
 
 #: The field of a comparison that each target uses.
 _COMPARED = {
@@ -70,6 +71,8 @@ class _EtcdKeys:
         self._round, self._client, self._model = round_, client, EtcdModel()
         self._prefix = round_.prefix.encode()
         self._names = [self._prefix + name for name in round_.rng.sample(_NAMES, 5)]
+        if round_.chance(0.1):
+            self._names[0] = self._prefix.ljust(_MAX_KEY_BYTES, b"m")
         self._all = {"key": self._prefix, "range_end": self._prefix[:-1] + b"0"}
         self._lease_ids = [round_.rng.randrange(1, 2**62) for _ in range(2)]
         #: When each lease was last asked to start again.
@@ -126,6 +129,9 @@ class _EtcdKeys:
         return self._round.one_of(
             *self._model.leases, *self._model.leases, *self._lease_ids
         )
+
+    def _any_lease_or_negative(self) -> int:
+        return -1 if self._round.chance(0.1) else self._any_lease()
 
     def _any_put(self) -> Message:
         round_ = self._round
@@ -247,13 +253,13 @@ class _EtcdKeys:
         await self._call("grant", sparse(TTL=ttl, ID=wanted), predict)
 
     async def _keep_alive(self) -> None:
-        lease = self._round.one_of(self._any_lease(), self._any_lease(), -1)
+        lease = self._any_lease_or_negative()
         self._renewed_at[lease] = self._round.user.now
         expected = sparse(ID=lease, TTL=self._model.leases.get(lease))
         await self._call("keepalive", {"ID": lease}, lambda _: expected)
 
     async def _time_to_live(self) -> None:
-        round_, model, lease = self._round, self._model, self._any_lease()
+        round_, model, lease = self._round, self._model, self._any_lease_or_negative()
         request = {"ID": lease} | self._flags(keys=0.7)
 
         def predict(response: Message) -> Message:
@@ -268,7 +274,7 @@ class _EtcdKeys:
         await self._call("timetolive", request, predict)
 
     async def _revoke(self, lease: int = 0) -> None:
-        lease = lease or self._any_lease()
+        lease = lease or self._any_lease_or_negative()
         await self._call("revoke", {"ID": lease}, lambda _: self._model.revoke(lease))
 
     async def _list_leases(self) -> None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from hraftd.simulator.whole.users.conformance.etcd_model import covers, sparse
+from hraftd.simulator.whole.users.conformance.rounds import Inconclusive
 
 if TYPE_CHECKING:
     from hraftd.simulator.whole.users.conformance.etcd_clients import (
@@ -62,6 +63,7 @@ class EtcdWatches:
     async def add(self, keys: Message) -> None:
         round_, watches = self._round, self._watches
         if b"\0" < keys.get("range_end", b"") <= keys["key"]:
+            await self._be_refused(keys)
             return
         request = keys | sparse(
             start_revision=round_.rng.choice(list(self._model.past))
@@ -71,6 +73,8 @@ class EtcdWatches:
             fragment=round_.chance(0.3),
             progress_notify=round_.chance(0.3),
         )
+        if starts_now := round_.chance(0.3):
+            del request["start_revision"]
         if watches and (send := (stream := watches[0].stream).send):
             if round_.chance(0.3):
                 self._cancelled.append(round_.rng.choice(watches))
@@ -82,7 +86,23 @@ class EtcdWatches:
                 send({"progress_request": {}})
         else:
             stream = await self._client.watch({"create_request": request})
-        watches.append(_Watch(stream, request))
+        watches.append(watch := _Watch(stream, request))
+        if starts_now:
+            await round_.until(
+                "watch", stream.host, lambda: watch.messages() or stream.status
+            )
+            if not watch.messages():
+                raise Inconclusive
+            request["start_revision"] = watch.messages()[0]["header"]["revision"] + 1
+
+    async def _be_refused(self, keys: Message) -> None:
+        stream = await self._client.watch({"create_request": keys})
+        await self._round.until(
+            "watch", stream.host, lambda: stream.messages or stream.status
+        )
+        for message in stream.messages:
+            found = message.get("canceled"), message.get("watch_id")
+            self._round.expect(f"watching the empty range {keys}", found, (True, _ALL))
 
     async def check(self) -> None:
         for watch in self._watches:

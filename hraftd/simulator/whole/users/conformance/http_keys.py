@@ -62,7 +62,7 @@ class _HttpKeys:
             self._delete: 1.5,
             self._delete_prefix: 0.5,
             self._transact: 4,
-            self._post_many: 0.1,
+            self._post_many: 0.2,
             self._refuse: 4,
         }
         await self._post()
@@ -316,7 +316,9 @@ class _HttpKeys:
     async def _post_many(self) -> None:
         """Set more keys than a page has, in a body that is parsed in parts."""
         round_, prefix = self._round, f"{self._round.prefix}many/"
-        value = round_.one_of("", '","', "\\") + "." * round_.one_of(0, 700)
+        value = round_.one_of("", '","', "\\", "\n", "é") + "." * round_.one_of(
+            0, 700, 700
+        )
         await self._post({f"{prefix}{n}": f"{n}{value}" for n in range(101)})
         await self._check_listing({"prefix": prefix})
         await self._delete_prefix(prefix)

@@ -7,6 +7,7 @@ They name a round's keys, so its later reads and its watch show if one had an ef
 from __future__ import annotations
 
 import json
+from base64 import b64encode
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
@@ -28,16 +29,20 @@ _CODES = {
     415: "unsupported_media_type",
 }
 
+_GRPC_CODES = {400: 3, 412: 9, 501: 12}
+
 _MIB = 1 << 20
 
 
 async def send_invalid_request(round_: Round, key: str) -> None:
-    groups = _queries, _headers, _pairs, _transactions, _routes, _framing
-    [group] = round_.rng.choices(groups, (6, 4, 3, 6, 3, 1))
+    groups = _queries, _headers, _pairs, _transactions, _routes, _framing, _etcd
+    [group] = round_.rng.choices(groups, (6, 4, 3, 6, 3, 1, 2))
     status, data = round_.rng.choice(list(group(round_, key)))
     response = await round_.send(data, may_repeat=True)
     found = response.status, response.content.get("code")
-    round_.expect(data, found, (status, _CODES[status]))
+    round_.expect(
+        data, found, (status, (_GRPC_CODES if group is _etcd else _CODES)[status])
+    )
     if status == 405:
         allowed = response.headers.get("allow", "").split(", ")
         is_right = any(allowed) and data.split()[0].decode() not in allowed
@@ -177,3 +182,34 @@ def _framing(round_: Round, key: str) -> Iterator[tuple[int, bytes]]:
         yield 413, http_request("PUT", path, body=b"." * (_MIB + 1))
         many = json.dumps({"then": [{"get": "k"}] * 10_001}).encode()
         yield 413, http_request("POST", "/txn?forward", body=many)
+
+
+def _etcd(round_: Round, key: str) -> Iterator[tuple[int, bytes]]:
+    nested: dict[str, object] = {}
+    for _ in range(32):
+        nested = {"success": [{"request_txn": nested}]}
+    too_long = b64encode(b"~" * 1014 + b"\xff").decode()
+    requests: tuple[tuple[int, str, object], ...] = (
+        (400, "kv/range", {"key": "fg==", "unknown": 1}),
+        (400, "kv/range", {"key": "not base64"}),
+        (400, "kv/range", {"key": [1]}),
+        (400, "kv/range", {"key": too_long}),
+        (400, "kv/range", {"key": "fg==", "limit": " 1"}),
+        (400, "kv/range", {"key": "fg==", "sort_order": round_.one_of(3, -1, "UP")}),
+        (400, "kv/range", []),
+        (400, "kv/txn", {"success": [{}]}),
+        (400, "kv/txn", {"success": [{"request_txn": {}, "request_range": {}}]}),
+        (400, "kv/txn", nested),
+        (400, "lease/grant", {"ID": -1, "TTL": 1}),
+        (400, "watch", {"create_request": {"key": "fg==", "start_revision": -1}}),
+        (400, "watch", {"create_request": {"key": "fg==", "watch_id": 1}}),
+        (412, "auth/authenticate", {"name": "a", "password": "b"}),
+        (501, "maintenance/alarm", {"action": "ACTIVATE"}),
+        (501, "lock/lock", {}),
+    )
+    for status, path, fields in requests:
+        yield (
+            status,
+            http_request("POST", f"/v3/{path}", body=json.dumps(fields).encode()),
+        )
+    yield 501, http_request("GET", "/v3/kv/range")

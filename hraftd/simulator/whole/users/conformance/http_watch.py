@@ -10,6 +10,8 @@ from hraftd.simulator.whole.users.conformance.key_model import Event
 from hraftd.simulator.whole.users.conformance.rounds import http_request
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from hraftd.simulator.whole.users.conformance.key_model import KeyModel
     from hraftd.simulator.whole.users.conformance.rounds import Round
     from hraftd.simulator.whole.users.connection import Response
@@ -32,6 +34,8 @@ class HttpWatch:
         self._prefix = round_.one_of(round_.prefix, model.any_prefix())
         self._stream = bytearray()
         self._after, self._host = 0, ""
+        #: Makes a client that has stopped reading continue.
+        self._resume: Callable[[], object] = lambda: None
         #: Holds the response, once it has ended.
         self._ended: list[Response | None] = []
 
@@ -52,6 +56,9 @@ class HttpWatch:
         self._host, connection.on_chunk = connection.host, self._stream.extend
         response = connection.send(http_request("GET", target, headers))
         response.addCallback(self._ended.append)
+        if round_.chance(0.3):
+            connection.transport.pauseProducing()
+            self._resume = connection.transport.resumeProducing
 
     def _reached(self) -> int:
         ids = (each["id"] for each in server_sent_events(self._stream) if "id" in each)
@@ -61,6 +68,7 @@ class HttpWatch:
         round_, model, after = self._round, self._model, self._after
         indexes = (e.at for e in model.events if e.key.startswith(self._prefix))
         last = max(indexes, default=0)
+        self._resume()
         await round_.until(
             "catch up", self._host, lambda: self._ended or self._reached() >= last
         )

@@ -24,6 +24,9 @@ _ENDINGS = "", "", "", ' "é\\\r\n\n€\0', "\u2028\U0001f600", '{"a": [1]}', "\
 #: The longest key that a node accepts, in bytes.
 MAX_KEY_BYTES = 1024
 
+#: The longest TTL, in seconds.
+_MAX_TTL = 315_360_000
+
 #: Seconds by which a reported TTL may be off, since the cluster's clock is rounded.
 _ROUNDING = 0.01
 
@@ -91,7 +94,10 @@ class KeyModel:
     def any_transaction(self) -> Json:
         count = self._round.one_of(0, 1, 1, 2, 3)
         conditions = [self._any_condition() for _ in range(count)]
-        return {"if": conditions, "then": self._branch(1), "else": self._branch(0)}
+        then = self._branch(1)
+        if self._round.chance(0.1):
+            then.append({"expire": f"{self._round.prefix}absent", "ttl": _MAX_TTL})
+        return {"if": conditions, "then": then, "else": self._branch(0)}
 
     def _any_condition(self) -> Json:
         key, one_of = self.any_key(), self._round.one_of
