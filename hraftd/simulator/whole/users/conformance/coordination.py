@@ -98,7 +98,7 @@ class _Scene:
         fenced = await self._client.transact(
             [lock.condition], [Set(f"{self._name}!", "", 1)]
         )
-        round_.require(not fenced.succeeded, "a former holder's condition holds")
+        self._expect("a former holder's condition", fenced.succeeded, False)
         await round_.eventually("notice a loss", lambda: lost, _TTL / 3 + 0.2)
         round_.user.count(Situation.LOST_LOCK)
         found = [type(each) for each in (*lost, *guarded)], len(cancelled), lock.is_held
@@ -124,7 +124,7 @@ class _Scene:
             self._expect("a shared lock", await lock.acquire(timeout=0.05), False)
             second = round_.spawn(_awaiting(lock.acquire(timeout=-1)))
             await round_.user.sleep(0.05)
-            round_.expect("a second task", second, [])
+            self._expect("a second task", second, [])
         await round_.eventually("take turns", lambda: second)
         self._expect("its turn", (second, lock.token > token), ([True], True))
         await lock.release()

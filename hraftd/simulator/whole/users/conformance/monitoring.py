@@ -72,13 +72,13 @@ class _Node:
         etcd = (await self._json("POST /v3/cluster/member/list", b"{}"))["members"]
         urls = {name: [f"http://{address}"] for name, address in addresses.items()}
         self._expect(
-            "member/list", {one["name"]: one["clientURLs"] for one in etcd}, urls
+            "member/list", {one["name"]: one.get("clientURLs") for one in etcd}, urls
         )
         leader, named = await self._client.leader(), await self._json("GET /leader")
         self._expect(
             "/leader", (named["leader"]["id"], named["term"]), (leader.id, leader.term)
         )
-        own_view = await self._client.status(leader.http)
+        own_view = await self._client.status(leader.http or None)
         self._expect(
             "the leader",
             (own_view["me"]["id"], own_view["role"]),
@@ -86,7 +86,7 @@ class _Node:
         )
         ids = {one["name"]: one["ID"] for one in etcd}
         etcd_status = await self._json("POST /v3/maintenance/status", b"")
-        self._expect("etcd's leader", etcd_status["leader"], ids[leader.id])
+        self._expect("etcd's leader", etcd_status.get("leader"), ids.get(leader.id))
 
     async def _require_write(self, query: str, index: int, why: str) -> None:
         response = await self._ask(f"GET /key/{self._key}?{query}")
@@ -109,7 +109,10 @@ class _Node:
         """Check that a read misses no write much older than its ``freshness``."""
         index = await self._client.set(self._key, "fresh")
         await self._round.user.sleep(1.5)
-        await self._require_write("level=local&freshness=400ms", index, "a fresh read")
+        # A node cannot know how long a faulty link has held up the leader's messages.
+        if self._round.user.cluster.availability.has_been_calm(2):
+            query = "level=local&freshness=400ms"
+            await self._require_write(query, index, "a fresh read")
 
     async def snapshot(self) -> None:
         """Check a snapshot, which may be one that the node had already begun."""
