@@ -252,7 +252,9 @@ class Machine:
     def fill_disk(self) -> None:
         """Leave little free space, apart from the reserve that a node soon makes."""
         if os.path.isdir(self.data_dir):
-            (self.data_dir / "hraftd.sqlite3-reserve").write_bytes(bytes(SIZE // 8))
+            reserve = self.data_dir / "hraftd.sqlite3-reserve"
+            reserve.write_bytes(bytes(SIZE // 8))
+            self.volume.sync_path(reserve)
         self.volume.fill(leaving=SIZE // 64)
 
     def shut_down(self) -> None:

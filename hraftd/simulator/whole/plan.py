@@ -223,7 +223,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "disasters": (_disasters, 4),
     "lagging nodes": (_lagging_nodes, 2),
     "power cuts": (_power_cuts, 2),
-    "upgrades": (_upgrades, 2),
+    "upgrades": (_upgrades, 1),
     "outages": (_outages, 1),
     "interrupted restores": (_interrupted_restores, 1),
     "lock holders": (_lock_holders, 1),

@@ -40,6 +40,7 @@ class Situation(Enum):
     # Replicated classes.
     CALL_DURING_CHECKPOINT = "a call during a checkpoint"
     REPEATED_REMOTE_CALL = "a remote call that is repeated with its key"
+    FORGOTTEN_CALL = "a late retry of a remote call that may be forgotten"
     REFUSED_EDIT = "an edit of a class that is refused"
 
     # Monitoring.

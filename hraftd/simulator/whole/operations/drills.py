@@ -83,7 +83,8 @@ class Drills:
     async def hang_disk(self) -> bool:
         """Let one member's disk hang for a while."""
         user, cluster = self._user, self._cluster
-        machine = self._rng.choice(cluster.members)
+        leaders = [one for one in cluster.members if one.running and one.running.leads]
+        machine = self._rng.choice(cluster.members + 3 * leaders)
         running = machine.running
         if running is None or not cluster.can_spare_a_member:
             return False

@@ -127,6 +127,11 @@ class Volume:
         start, end = min(written.start, size), min(written.stop, size)
         content[start:end] = os.pread(inode.descriptor, end - start, start)
 
+    def sync_path(self, path: Path) -> None:
+        """Make one file durable, with its name."""
+        self._sync(self._inode(path))
+        self._sync(self._inode(path.parent))
+
     def sync_all(self) -> None:
         """Make everything durable, as the ``sync`` command does."""
         self.close()

@@ -29,6 +29,7 @@ from hraftd.simulator.whole.users.guestbook import (
     is_arrival,
 )
 from hraftd.simulator.whole.users.member import HostedMember
+from hraftd.simulator.whole.users.raw_calls import make_mistake, sign_with_retries
 from hraftd.simulator.whole.users.user import TIMEOUT
 
 if TYPE_CHECKING:
@@ -159,7 +160,9 @@ class Guests:
             remembers = limits.shared.segment_keys * limits.shared.segments > 500
             remembers &= "outcome_bytes" not in limits.names
             while await user.continues():
-                what = user.rng.choice(("read", "look up", "repeat", *self._kinds))
+                what = user.rng.choice(
+                    ("read", "look up", "repeat", "repeat", *self._kinds)
+                )
                 kind = "read" if what in ("read", "look up") else "call"
                 with suppress(HraftdError), user.calling(who, f"{kind} remotely"):
                     if what == "read":
@@ -168,9 +171,13 @@ class Guests:
                         await self._look_up(book)
                     else:
                         await self._add(book.call, what)
-                if what == "repeat" and remembers:
-                    with suppress(HraftdError):
+                with suppress(HraftdError):
+                    if what == "repeat" and remembers and user.rng.random() < 0.5:
                         await self._repeat(book)
+                    elif what == "repeat":
+                        await self._add(partial(sign_with_retries, user), "sign")
+                    elif what == "look up":
+                        await make_mistake(user)
 
     async def _look_up(self, book: TwistedRemote[Guestbook]) -> None:
         try:
