@@ -22,9 +22,10 @@ from hraftd.client.streams.event_stream import Cursor
 from hraftd.client.streams.feed import Feed
 from hraftd.client.streams.listing import list_consistently
 from hraftd.client.streams.outage import Outage
+from hraftd.client.streams.pages import read_page
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Sequence
+    from collections.abc import Coroutine, Sequence
 
     from hraftd.client.failover.retry import Session
     from hraftd.client.messages.validation import Duration
@@ -46,7 +47,6 @@ class Watch:
     def __init__(
         self,
         session: Session,
-        list_keys: Callable[..., Deferred[Page]],
         prefix: str,
         after: int | None,
         cluster: str | None,
@@ -54,18 +54,13 @@ class Watch:
         resync: bool,
         reconnect_timeout: Duration | None,
     ) -> None:
-        """
-        Prepare to watch; the other arguments are the same as for ``Client.watch``.
-
-        :param list_keys: the client's ``list`` method.
-        """
+        """Prepare to watch; the other arguments are as for ``Client.watch``."""
         utf8(prefix, "a prefix")
         if cluster is not None:
             utf8(cluster, "the cluster id")
         if after is not None and (isinstance(after, bool) or after < 0):
             raise ValueError(f"'after' must be a valid index, not {after!r}")
         self._session = session
-        self._list_keys = list_keys
         self._prefix = prefix
         self._resync = resync
         self._reconnect_timeout = (
@@ -267,8 +262,8 @@ class Watch:
 
         The stream is opened before the listing, and all pages are read without waiting
         for the application to consume them. If the stream were opened later, the node
-        might already have discarded the changes made since the listing, or the listed
-        keys might have come from a different cluster than the stream.
+        might already have discarded the changes made since the listing. The stream
+        also names the cluster that the pages must come from.
         """
         feed = self._feed
         feed.restart()
@@ -285,17 +280,14 @@ class Watch:
         feed.record_current(began)
         self.current_until = feed.current_until
 
-    async def _page(self, after: str | None) -> Page:
+    async def _page(self, after: str | None) -> tuple[Page, str | None]:
         """Read a page of keys, retrying while the cluster is unavailable."""
 
-        def read(timeout: float) -> Deferred[Page]:
+        def read(timeout: float) -> Deferred[tuple[Page, str | None]]:
             # Linearizable: not older than the changes that the program has taken.
-            return self._list_keys(
-                self._prefix,
-                after=after,
-                limit=self._session.page_keys,
-                level="linearizable",
-                timeout=timeout,
+            identifies = self._feed.cursor.cluster is not None
+            return read_page(
+                self._session, self._prefix, after, timeout, identifies=identifies
             )
 
         if not self._has_started:

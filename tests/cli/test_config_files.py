@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraftd.cli.config_files import changes
+from hraftd.cli.config_files import changes, consistent_read
 from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, USAGE
 from hraftd.client import Client
 from hraftd.client.failover.retry import Session
@@ -57,6 +57,27 @@ def before_each(
         return Deferred.fromCoroutine(call())
 
     monkeypatch.setattr(Client, method, replacement)
+
+
+def before_each_page(
+    monkeypatch: pytest.MonkeyPatch,
+    interfere: Callable[[Client, int], Awaitable[object]],
+) -> None:
+    """Run another client's writes before each page of an export, counted from 0."""
+    original, calls = consistent_read.read_page, count()
+    clients: list[Client] = []
+    read_prefix = consistent_read.read_prefix
+
+    def remember_client(client: Client, prefix: str) -> Awaitable[dict[str, str]]:
+        clients.append(client)
+        return read_prefix(client, prefix)
+
+    async def read_page(*arguments: Any) -> Any:
+        await interfere(clients[-1], next(calls))
+        return await original(*arguments)
+
+    monkeypatch.setattr(consistent_read, "read_prefix", remember_client)
+    monkeypatch.setattr(consistent_read, "read_page", read_page)
 
 
 def test_export_is_sorted_with_one_key_per_line(shell: Shell) -> None:
@@ -263,12 +284,12 @@ def test_export_is_consistent_even_if_keys_change_between_pages(
 
     async def write(client: Client, call: int) -> None:
         await client.set_all({"p/a": str(call), "p/z": str(call), "q": "elsewhere"})
-        if call == 1:
+        if call == 2:
             await client.delete("p/b")
 
-    before_each(monkeypatch, "list", write)
+    before_each_page(monkeypatch, write)
     exported = json.loads(shell.run("export p/").out)
-    assert exported == {"a": "3", "z": "3", **dict.fromkeys("cdefg", "old")}
+    assert exported == {"a": "4", "z": "4", **dict.fromkeys("cdefg", "old")}
 
 
 def test_export_is_not_delayed_by_concurrent_no_op_writes(
@@ -281,7 +302,7 @@ def test_export_is_not_delayed_by_concurrent_no_op_writes(
     async def write(client: Client, call: int) -> None:
         await client.delete("absent")
 
-    before_each(monkeypatch, "list", write)
+    before_each_page(monkeypatch, write)
     start = shell.group.clock.seconds()
     assert json.loads(shell.run("export ''").out) == values
     assert shell.group.clock.seconds() - start < 2

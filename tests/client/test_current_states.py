@@ -38,16 +38,14 @@ class ModelledCluster(MirroredCluster):
         self.rng = rng
         self.states: list[dict[str, str]] = [{}]
         self.client._session.page_keys = rng.randint(1, 3)
-        list_keys = self.client.list
 
-        def list_after_writes(*arguments, **options):
+        def write() -> None:
             for _ in range(rng.randrange(3)):
                 self.write_at_random()
             if rng.random() < 0.1:
                 Chaos(self, rng).end_streams()
-            return list_keys(*arguments, **options)
 
-        self.client.list = list_after_writes
+        self.before_each_page(write)
 
     def write_at_random(self) -> None:
         rng, state = self.rng, self.states[-1].copy()

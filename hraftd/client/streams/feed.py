@@ -107,6 +107,11 @@ class Feed:
         self.cursor, self.current_until = Cursor(), -inf
         self._search, self._expected = None, 0
 
+    def abandon_node(self, reason: str) -> None:
+        """Treat the stream as lost, so that the next backs off and tries elsewhere."""
+        if self._stream is not None:
+            self._record_loss(self._stream, ResponseLost(reason))
+
     def close(self) -> None:
         """Close the connection. Another read would resume after the cursor."""
         self._disconnect()

@@ -6,6 +6,11 @@ that never existed, such as half of a transaction. The changes made since the fi
 are therefore read as well, at least up to the last page's index. A key that has changed
 then gets its latest value, and any other key has had its listed value all along. Unlike
 repeating the listing until its pages agree, this finishes in a busy cluster.
+
+Indexes can be compared only within one cluster, and a cluster may be replaced at any
+time. The feed therefore knows its cluster's id before the first page is read, and every
+page must come from a node with that id. A restore keeps the id, but no feed can read
+past it.
 """
 
 from __future__ import annotations
@@ -25,21 +30,32 @@ if TYPE_CHECKING:
     from hraftd.client.responses import Page
     from hraftd.client.streams.feed import Feed
 
+_REPLACED = "the cluster was replaced while its keys were listed"
+
 
 async def list_consistently(
-    feed: Feed, read_page: Callable[[str | None], Awaitable[Page]]
+    feed: Feed, read_page: Callable[[str | None], Awaitable[tuple[Page, str | None]]]
 ) -> list[Event]:
     """
     Return a ``set`` event for each key, in order, as of the feed's final cursor.
 
     :param feed: a feed of the same prefix that has not been read yet. If it is open, it
         must have been opened before this call.
-    :param read_page: reads the page after a key, linearizably.
-    :raises Compacted: if no node has the changes that were made during the listing.
+    :param read_page: reads the page after a key, linearizably, and returns it with
+        its cluster's id, if known.
+    :raises Compacted: if no node has the changes that were made during the listing, or
+        if the cluster was replaced.
     """
     listed: dict[str, Event] = {}
     changed: dict[str, Event] = {}
     indexes: list[int] = []
+
+    async def read_matching_page(after: str | None) -> Page:
+        page, cluster = await read_page(after)
+        if cluster is not None and feed.cursor.cluster not in (None, cluster):
+            feed.abandon_node(_REPLACED)
+            raise Compacted(_REPLACED, None)
+        return page
 
     async def read_changes() -> None:
         for events, _ in await feed.read():
@@ -51,7 +67,7 @@ async def list_consistently(
 
     following: Deferred[None] | None = None
     try:
-        async for page in pages(read_page):
+        async for page in pages(read_matching_page):
             for item in page.items:
                 listed[item.key] = Event("set", item.key, item.value, item.index)
             if not indexes:
@@ -67,7 +83,7 @@ async def list_consistently(
             with suppress(CancelledError, HraftdError):
                 await following
     if indexes != sorted(indexes):
-        raise Compacted("the cluster was replaced while its keys were listed", None)
+        raise Compacted(_REPLACED, None)
     feed.expect(indexes[-1])
     while not feed.has_reached(indexes[-1]):
         await read_changes()

@@ -1,0 +1,96 @@
+"""A listing never combines two clusters, after whichever request one is replaced."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from urllib.parse import parse_qsl, urlsplit
+
+import pytest
+
+from hraftd.cli.config_files.consistent_read import read_prefix
+from hraftd.client.errors import Compacted
+from tests.client import HEAD, A, FakeResponse, ReceivedRequest, World, chunk
+from tests.client.test_watching import event
+
+OLD = {"a": "old", "b": "old"}
+CHANGED = {"a": "changed", "b": "old"}
+NEW = {"a": "new", "b": "new"}
+OLD_INDEX = 10
+
+
+class ReplacedNode:
+    """A node that moves to a new cluster after it has answered some requests."""
+
+    def __init__(self, requests: int, new_index: int) -> None:
+        self.world = World(A)
+        self.world.client._session.page_keys = 1
+        self.world[A].otherwise = self.respond
+        self.requests, self.new_index = requests, new_index
+        self.status_is_allowed = True
+
+    def respond(self, request: ReceivedRequest) -> FakeResponse | bytes:
+        is_old = len(self.world.asked) <= self.requests
+        cluster, values = ("old", OLD) if is_old else ("new", NEW)
+        index = OLD_INDEX if is_old else self.new_index
+        target = urlsplit(request.target)
+        if target.path == "/status":
+            if not self.status_is_allowed:
+                return FakeResponse(403, b"Forbidden")
+            return FakeResponse(200, {"cluster": cluster})
+        if target.path == "/key":
+            after = dict(parse_qsl(target.query)).get("after", "")
+            key, *rest = (key for key in values if key > after)
+            keys = [{"key": key, "value": values[key], "index": index}]
+            return FakeResponse(200, {"index": index, "keys": keys, "more": bool(rest)})
+        if request.headers.get("hraftd-cluster", cluster) != cluster:
+            return FakeResponse(410, {"error": "unknown", "code": "unknown_index"})
+        head = HEAD[:-2] + f"Hraftd-Cluster: {cluster}\r\n\r\n".encode()
+        if is_old:
+            # The old cluster's last change is still on its way when the stream ends.
+            change = event("set", "a", "changed", OLD_INDEX + 1)
+            return head + chunk(change.encode()) + chunk(b"")
+        return head
+
+
+NEW_INDEXES = [1, OLD_INDEX, OLD_INDEX + 1, 1000]
+
+
+@pytest.mark.parametrize("new_index", NEW_INDEXES)
+@pytest.mark.parametrize("requests", range(6))
+def test_mirror_shows_only_states_that_existed(requests: int, new_index: int) -> None:
+    world = ReplacedNode(requests, new_index).world
+    shown = []
+    mirror = world.client.mirror(on_change=lambda keys: shown.append(dict(keys)))
+    world.result_of(mirror.start())
+    shown.append(dict(mirror))
+    world.until(lambda: mirror == NEW)
+    assert [state for state in shown if state not in (OLD, CHANGED, NEW)] == []
+
+
+@pytest.mark.parametrize("new_index", NEW_INDEXES)
+@pytest.mark.parametrize("requests", range(7))
+def test_export_reads_one_cluster_or_fails(requests: int, new_index: int) -> None:
+    world = ReplacedNode(requests, new_index).world
+    with suppress(Compacted):
+        assert world.result_of(read_prefix(world.client, "")) in (OLD, NEW)
+
+
+def test_listing_works_behind_a_proxy_that_forbids_the_status() -> None:
+    node = ReplacedNode(0, 1)
+    node.status_is_allowed = False
+    world = node.world
+    assert world.result_of(world.client.mirror().__aenter__()) == NEW
+    assert world.result_of(read_prefix(world.client, "")) == NEW
+
+
+def test_mirror_backs_off_while_streams_and_pages_disagree() -> None:
+    node = ReplacedNode(0, 1)
+    world = node.world
+    world[A].otherwise = lambda request: (
+        FakeResponse(200, {"cluster": "other"})
+        if request.target == "/status"
+        else node.respond(request)
+    )
+    world.client.mirror().start().addErrback(lambda _: None)
+    world.pass_time(5)
+    assert 1 < sum(request.target == "/status" for request in world.asked) < 20
