@@ -116,6 +116,18 @@ class WatchTests(WithNode):
         assert int(line["compact_revision"]) > 1
         assert stream.is_over
 
+    def test_watch_survives_the_loss_of_changes_before_its_start(self) -> None:
+        start = self.node.requests.applied_index + 2
+        stream = self.watch(key=A, range_end=Z, start_revision=start)
+        self.node.store.history._max_changes = 4
+        many = [{"request_put": kv(f"m{n}")} for n in range(10)]
+        self.response_to("kv/txn", success=many)
+        self.node.store.history._max_changes = 100
+        self.response_to("kv/put", **kv("a"))
+        self.clock.pump([0.0] * 5)
+        [_, line] = results(stream)
+        assert [event["kv"]["key"] for event in line["events"]] == [A]
+
     def test_watcher_is_removed_when_the_client_disconnects(self) -> None:
         stream = self.watch(key=A)
         assert len(self.node.site._watchers) == 1
