@@ -37,6 +37,7 @@ from hraftd.simulator.whole.machines import Moment, NodeOptions
 from hraftd.simulator.whole.operations.operator import Operator
 from hraftd.simulator.whole.plan import choose_plan
 from hraftd.simulator.whole.small_limits import choose_limits
+from hraftd.simulator.whole.system.leftovers import pausing_leftovers
 from hraftd.simulator.whole.system.network import Network
 from hraftd.simulator.whole.system.syncs import intercepting
 from hraftd.simulator.whole.system.volume import allocate
@@ -137,7 +138,10 @@ class WholeSchedule:
         was_collecting = gc.isenabled()
         gc.disable()
         globalLogPublisher.addObserver(self)
-        with TemporaryDirectory(prefix="hraftd-", dir=parent) as self._directory:
+        with (
+            pausing_leftovers(),
+            TemporaryDirectory(prefix="hraftd-", dir=parent) as self._directory,
+        ):
             try:
                 with (
                     intercepting(lambda *synced: self.cluster.sync(*synced)),

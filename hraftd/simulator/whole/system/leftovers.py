@@ -1,0 +1,34 @@
+"""
+Keeps the programs of a finished schedule from running again.
+
+A real process that is killed runs no more code. A simulated one leaves suspended
+coroutines, which the garbage collector closes in no particular order, and possibly
+during a later schedule, since caches keep them alive. Their cleanup may fire a Deferred
+that resumes a coroutine that is already closed, and the node then logs that error.
+"""
+
+from __future__ import annotations
+
+import gc
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+def _deferreds() -> set[Deferred[Any]]:
+    return {each for each in gc.get_objects() if issubclass(type(each), Deferred)}
+
+
+@contextmanager
+def pausing_leftovers() -> Iterator[None]:
+    """When the block ends, pause the Deferreds that it has created, for good."""
+    earlier = _deferreds()
+    try:
+        yield
+    finally:
+        for deferred in _deferreds() - earlier:
+            deferred.pause()
