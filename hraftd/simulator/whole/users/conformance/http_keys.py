@@ -240,6 +240,8 @@ class _HttpKeys:
     def _check_not_leader(self, target: str, policy: Json, response: Response) -> None:
         round_, content = self._round, response.content
         status = 421 if policy is _REFUSE else 307 if "redirect" in policy else None
+        if status == 307 and content["leader"]["http"] == "":
+            status = 421
         round_.expect(
             target, (response.status, content["code"]), (status, "not_leader")
         )
