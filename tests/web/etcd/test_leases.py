@@ -179,6 +179,18 @@ class ClusterTests(SynchronousTestCase):
             left += count
         return not left
 
+    def test_response_about_a_negative_id_has_a_current_revision(self) -> None:
+        cluster, group = self.cluster, self.cluster.group
+        for method in ("timetolive", "keepalive"):
+            group.cut("c")
+            put = cluster.ask("b", "POST", "/v3/kv/put", json.dumps(kv("a")).encode())
+            pending = cluster.start("c", "POST", f"/v3/lease/{method}", b'{"ID": -1}')
+            group.ticks(1)
+            group.heal()
+            response = cluster.wait(pending).json
+            revision = response.get("result", response)["header"]["revision"]
+            assert int(revision) >= int(put.json["header"]["revision"])
+
     def test_lease_ttl_is_paused_while_the_cluster_has_no_majority(self) -> None:
         group = self.cluster.group
         self.ask("lease/grant", TTL=3, ID=2)
