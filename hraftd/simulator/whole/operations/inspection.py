@@ -27,10 +27,11 @@ async def get(user: User, machine: Machine, *paths: str) -> list[Reply]:
     :param paths: each may begin with another method than ``GET``.
     """
     # The operator logs in to the machine, even if it is out of the clients' reach.
-    refused = user.cluster.network.refused
-    lifted = refused & {(user.reactor.program.host, machine.host)}
-    refused -= lifted
+    logins = user.cluster.network.logins
+    link = user.reactor.program.host, machine.host
+    logins.append(link)
     connection = await Connection.open(user, machine.host)
+    logins.remove(link)
     replies = []
     if connection is not None:
         with closing(connection):
@@ -38,7 +39,6 @@ async def get(user: User, machine: Machine, *paths: str) -> list[Reply]:
                 line = path if " " in path else f"GET {path}"
                 request = f"{line} HTTP/1.1\r\nHost: {machine.address}\r\n\r\n"
                 replies.append(await connection.send(request.encode()))
-    refused |= lifted
     return [] if None in replies else list(filter(None, replies))
 
 

@@ -58,12 +58,13 @@ class Upgrades:
                 if self._user.rng.random() < 0.4:
                     self._try_edits(machine)
                 machine.start()
-                await self._upkeep.until_whole()
                 while await self._status_if_ready(machine) is None:
                     await self._user.sleep(0.2)
         return True
 
     async def _status_if_ready(self, machine: Machine) -> str | None:
+        # A member whose disk is lost meanwhile is not ready until it is replaced.
+        await self._upkeep.until_whole()
         replies = await get(self._user, machine, "/readyz", "/status")
         return str(replies[1].content) if replies and replies[0].status == 200 else None
 

@@ -44,6 +44,8 @@ class Network:
     rates: dict[Link, float] = field(factory=dict)
     #: The links on which a firewall refuses new connections.
     refused: set[Link] = field(factory=set)
+    #: The links on which somebody is logging in, whom no firewall refuses.
+    logins: list[Link] = field(factory=list)
     #: For each open port, the function that takes a socket that connects to it.
     listeners: dict[SocketAddress, Callable[[Any], None]] = field(factory=dict)
     #: A checksum of the time, the size and the socket of everything that was sent.

@@ -213,7 +213,8 @@ class Endpoint:
         listener = network.listeners.get(self.remote)
         if self.is_closed:
             return
-        if listener is None or self.link in network.refused:
+        is_refused = self.link in network.refused and self.link not in network.logins
+        if listener is None or is_refused:
             delay = network.transit_time(self.link)
             network.world.after(delay, None, self._handle, _Packet.REFUSE)
             return
