@@ -64,6 +64,8 @@ class Call:
     host: str | None = None
     #: Whether the call may take long in a healthy cluster, as waiting for a lock does.
     may_wait: bool = False
+    #: Whether the manual allows the call's error even in a healthy cluster.
+    is_excused: bool = False
 
 
 @frozen
@@ -88,6 +90,8 @@ class _Ended:
 
     @property
     def was_healthy(self) -> bool:
+        if self.call.is_excused:
+            return False
         host = self.call.host
         return all(one.is_healthy and host not in one.impaired for one in self.periods)
 

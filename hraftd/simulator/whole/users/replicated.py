@@ -158,13 +158,15 @@ class Guests:
             # With small limits, members may forget a result or a key at once.
             limits = self._cluster.options.limits
             remembers = limits.shared.segment_keys * limits.shared.segments > 500
-            remembers &= "outcome_bytes" not in limits.names
+            may_forget = "outcome_bytes" in limits.names
+            remembers &= not may_forget
             while await user.continues():
                 what = user.rng.choice(
                     ("read", "look up", "repeat", "repeat", *self._kinds)
                 )
                 kind = "read" if what in ("read", "look up") else "call"
-                with suppress(HraftdError), user.calling(who, f"{kind} remotely"):
+                calling = user.calling(who, f"{kind} remotely", may_forget=may_forget)
+                with suppress(HraftdError), calling:
                     if what == "read":
                         await self._read(book.read, is_remote=True)
                     elif what == "look up":

@@ -11,7 +11,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from hraftd.client import Client
-from hraftd.client.errors import HraftdError, NotAcquired, PreconditionFailed
+from hraftd.client.errors import (
+    HraftdError,
+    NotAcquired,
+    OutcomeUnknown,
+    PreconditionFailed,
+)
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.machines import ALL_MEMBERS, HTTP_PORT
@@ -159,8 +164,14 @@ class User:
             seen["Judged for availability"] += 1
 
     @contextmanager
-    def calling(self, who: str, what: str, *, may_wait: bool = False) -> Iterator[None]:
-        """Judge the call of the client that the block makes."""
+    def calling(
+        self, who: str, what: str, *, may_wait: bool = False, may_forget: bool = False
+    ) -> Iterator[None]:
+        """
+        Judge the call of the client that the block makes.
+
+        :param may_forget: whether the members may discard the result before a retry.
+        """
         call = Call(who, what, self.now, timeout=TIMEOUT, may_wait=may_wait)
         try:
             yield
@@ -168,6 +179,7 @@ class User:
             self.judge(call)
             raise
         except HraftdError as error:
-            self.judge(evolve(call, error=error))
+            is_excused = may_forget and isinstance(error, OutcomeUnknown)
+            self.judge(evolve(call, error=error, is_excused=is_excused))
             raise
         self.judge(call)
