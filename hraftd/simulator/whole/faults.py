@@ -37,6 +37,16 @@ KINDS = (
 #: The probability that an event triggers a fault, for those that are not rare.
 _CHANCES = {Moment.WRITE: 0.01, Moment.LOCK: 0.1, Moment.RENEWAL: 0.5}
 _CHANCES |= {Moment.VOTE: 0.3, Moment.LOG_SYNC: 0.005, Moment.OTHER_SYNC: 0.05}
+_CHANCES |= {Moment.LONG_COMMAND: 0.4}
+
+#: The special partitions that strike at once after an event, instead of any fault.
+_PARTITIONS = {Moment.LONG_COMMAND: "slow command", Moment.BATCH: "deaf leader"}
+
+#: Seconds for which a slow command goes on once its node is reachable again.
+_SLOW_COMMAND = 1.0
+
+#: How many entries are assumed to reach a node late, after a partition has ended.
+_IN_FLIGHT = 10
 
 #: The faults that can strike in the middle of the disk's work.
 _POWER_CUTS = "power cut", "blackout"
@@ -103,6 +113,10 @@ class Faults:
         if moment in self._plan.triggers and rng.random() < _CHANCES.get(moment, 0.6):
             if moment.is_sync:
                 self._strike_during_sync(machine)
+                return
+            if moment in _PARTITIONS:
+                if "partition" in self._plan.kinds:
+                    self._strike(machine, [_PARTITIONS[moment]])
                 return
             if rng.random() < 0.4:
                 machine = rng.choice(self._cluster.members)
@@ -247,6 +261,50 @@ class Faults:
             case "one way":
                 return self._block((other, host) for other in others)
         return self._block(self._links(host, others))
+
+    def _deaf_leader(
+        self, machine: Machine, running: RunningNode, _: Trouble
+    ) -> _Repair | None:
+        """Drop a leader's acknowledgements, so that it sends only part of a batch."""
+        if not running.leads:
+            return None
+        others = [each.host for each in self._cluster.members if each is not machine]
+        return self._block((other, machine.host) for other in others)
+
+    def _slow_command(
+        self, machine: Machine, running: RunningNode, trouble: Trouble
+    ) -> _Repair | None:
+        """Keep a follower in a long command until it needs a snapshot and gets it."""
+        if running.leads:
+            return None
+        cluster, world = self._cluster, self._cluster.world
+        others = [each.host for each in cluster.members if each is not machine]
+        last_index = running.node.server.status().last_log_index
+        undoing = [
+            self._block(self._links(machine.host, others)),
+            self._pause(machine, running, trouble),
+        ]
+
+        def reconnect() -> None:
+            while undoing:
+                undoing.pop()()
+
+        def poll() -> None:
+            runs = (one.running for one in cluster.members if one.running)
+            statuses = [one.node.server.status() for one in runs if one.leads]
+            if any(one.first_log_index > last_index + _IN_FLIGHT for one in statuses):
+                reconnect()
+                world.after(_SLOW_COMMAND, None, self._end, trouble)
+            elif undoing:
+                world.after(0.2, None, poll)
+
+        def repair() -> None:
+            reconnect()
+            running.prolongs_commands = False
+
+        running.prolongs_commands = True
+        world.after(0.2, None, poll)
+        return repair
 
     def _firewall(self, machine: Machine, *_: object) -> _Repair:
         """Make a node unreachable for clients only."""

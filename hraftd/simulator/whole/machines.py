@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+from contextlib import closing
 from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -31,7 +32,7 @@ from hraftd.simulator.whole.system.reactor import SimulatedReactor
 from hraftd.simulator.whole.system.volume import SIZE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable, Generator, Sequence
     from pathlib import Path
     from random import Random
 
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     from hraftd.common.tuning import Tuning
     from hraftd.interfaces import PersistentState, Restoration
     from hraftd.node.settings import Settings
-    from hraftd.raft.messages import HardState
+    from hraftd.raft.messages import Entry, HardState
     from hraftd.simulator.whole.checks.history import History
     from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.checks.timeline import Timeline
@@ -75,13 +76,16 @@ class Moment(Enum):
     SNAPSHOT = "began to load a snapshot"
     VOTE = "saved its vote"
     COMPACTION = "saved a snapshot"
+    LONG_COMMAND = "has taken the first step of a long command"
+    BATCH = "begins to save several entries at once"
     #: These two are announced in the middle of the disk's work.
     LOG_SYNC = "is about to sync its write-ahead log"
     OTHER_SYNC = "is about to sync another file or a directory"
 
     @property
     def is_frequent(self) -> bool:
-        return self.is_sync or self in (Moment.WRITE, Moment.LOCK, Moment.RENEWAL)
+        changes = Moment.WRITE, Moment.LOCK, Moment.RENEWAL
+        return self.is_sync or self in (*changes, Moment.LONG_COMMAND, Moment.BATCH)
 
     @property
     def is_sync(self) -> bool:
@@ -310,6 +314,8 @@ class RunningNode:
     """One run of a node's process."""
 
     storage: SimulatedStorage
+    #: Whether a long command takes more and more steps, as one with more keys would.
+    prolongs_commands = False
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
@@ -319,9 +325,10 @@ class RunningNode:
         self.program.cost = cluster.options.cost
         if cluster.options.is_optimized:
             self.reactor.use_optimized_loop()
-        self._probes = Probes(machine.id, cluster.transcript, self._leaders)
+        tuning = machine.tuning()
+        self._probes = Probes(machine.id, tuning, cluster.transcript, self._leaders)
         system = System(
-            tuning=machine.tuning(),
+            tuning=tuning,
             rng=cluster.rng,
             time_of_day=machine.time_of_day,
             new_storage=self._new_storage,
@@ -365,9 +372,16 @@ class RunningNode:
         return state
 
     def _saving(
-        self, done: Deferred[None], hard_state: HardState | None, *_: Any, **__: Any
+        self,
+        done: Deferred[None],
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        *_: Any,
+        **__: Any,
     ) -> None:
         done.addErrback(self._save_failed)
+        if len(entries) > 1:
+            self._cluster.announce(Moment.BATCH, self._machine)
         if hard_state is not None and hard_state.voted_for is not None:
             self._announce_after(Moment.VOTE, done)
 
@@ -447,12 +461,28 @@ class _ObservedStore(KeyValueStore):
             steps: Generator[None, None, Any],
         ) -> Generator[None, None, object]:
             observe = self._observer(index, command)
-            result = yield from steps
+            result = yield from self._prolonged(steps)
             observe()
             return result
 
         steps = super().apply_in_steps(index, command)
         return None if steps is None else observed(steps)
+
+    def _prolonged(
+        self, steps: Generator[None, None, object]
+    ) -> Generator[None, None, object]:
+        """Let a fault add idle steps to a command, after its first."""
+        machine = self._machine
+        with closing(steps):
+            try:
+                next(steps)
+            except StopIteration as end:
+                return end.value
+            machine.cluster.announce(Moment.LONG_COMMAND, machine)
+            yield
+            while machine.running is not None and machine.running.prolongs_commands:
+                yield
+            return (yield from steps)
 
     def restore(self) -> Restoration:
         machine, cluster = self._machine, self._machine.cluster

@@ -48,6 +48,10 @@ class Plan:
     alerts: tuple[Moment, ...]
     #: The share of the client's calls that are given up after a moment.
     impatience: float = 0.08
+    #: The limits that are small in any case.
+    small_limits: tuple[str, ...] = ()
+    #: The probability that nodes take a snapshot every few entries.
+    compaction_chance: float = 0.5
 
 
 def _some(rng: Random, choices: Iterable[_T], share: float) -> tuple[_T, ...]:
@@ -216,6 +220,52 @@ def _formation(plan: Plan, rng: Random) -> Plan:
     )
 
 
+def _partitioned_after(moment: Moment, plan: Plan, seconds: float) -> Plan:
+    """Let busy users cause an event, after which a partition strikes."""
+    faults = FaultPlan(
+        ("partition",),
+        rate=0.01,
+        triggers=(moment,),
+        durations=(seconds,),
+        outage_chance=0,
+    )
+    return evolve(
+        plan,
+        size=max(plan.size, 3),
+        faults=faults,
+        actions=(),
+        tasks=_with_tasks(plan, ["crowds"]),
+        user_pause=0.5,
+    )
+
+
+def _long_commands(plan: Plan, _: Random) -> Plan:
+    """Let a follower need a snapshot while it is in the middle of a command."""
+    plan = _partitioned_after(Moment.LONG_COMMAND, plan, seconds=8.0)
+    # The idle steps take much CPU time.
+    faults = evolve(plan.faults, limit=2)
+    limits = "step_keys", "max_in_flight"
+    return evolve(plan, faults=faults, small_limits=limits, compaction_chance=1.0)
+
+
+def _split_batches(plan: Plan, _: Random) -> Plan:
+    """Depose leaders that have replicated only some of the entries in a stored row."""
+    plan = _partitioned_after(Moment.BATCH, plan, seconds=2.0)
+    limits = "batch_keys", "max_append_bytes", "max_in_flight", "max_in_flight_bytes"
+    return evolve(plan, is_bursty=True, small_limits=limits, compaction_chance=0.0)
+
+
+def _bad_disks(plan: Plan, rng: Random) -> Plan:
+    """Let disks hang or fill up, with no other fault to excuse what nodes report."""
+    return evolve(
+        plan,
+        size=max(plan.size, 3),
+        faults=evolve(plan.faults, kinds=()),
+        actions=("hang disk", *_some(rng, ["fill disks"], 0.3)),
+        operator_pause=1.5,
+    )
+
+
 #: Each theme's function, and its relative frequency.
 THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "anything": (_anything, 7),
@@ -228,4 +278,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "interrupted restores": (_interrupted_restores, 1),
     "lock holders": (_lock_holders, 1),
     "formation": (_formation, 1),
+    "long commands": (_long_commands, 1),
+    "split batches": (_split_batches, 1),
+    "bad disks": (_bad_disks, 1),
 }

@@ -7,15 +7,16 @@ them. They only count: no check depends on what they see.
 
 from __future__ import annotations
 
-from itertools import pairwise
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from hraftd.raft.messages import InstallSnapshot
 from hraftd.simulator.whole.situations import Situation
+from hraftd.storage.log_table import insert_entries
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence
 
+    from hraftd.common.tuning import Tuning
     from hraftd.kv.store import KeyValueStore
     from hraftd.node.node import Node
     from hraftd.raft.messages import Entry
@@ -57,10 +58,15 @@ class Probes:
     """The probes of one run of a node."""
 
     def __init__(
-        self, name: str, transcript: Transcript, leaders: Callable[[], list[Node]]
+        self,
+        name: str,
+        tuning: Tuning,
+        transcript: Transcript,
+        leaders: Callable[[], list[Node]],
     ) -> None:
         """:param leaders: returns the nodes that believe that they are the leader."""
         self._name, self._transcript, self._leaders = name, transcript, leaders
+        self._row_bytes = tuning.row_bytes
         self._is_in_long_command = False
         #: For each entry saved in this run, whether it shares a row with the previous.
         self._shares_row: dict[int, bool] = {}
@@ -131,6 +137,6 @@ class Probes:
             self._count(Situation.TRUNCATION_INSIDE_ROW, when=shares_row[first])
             for index in [index for index in shares_row if index > first]:
                 del shares_row[index]
-        shares_row[first] = False
-        for previous, entry in pairwise(entries):
-            shares_row[entry.index] = previous.term == entry.term
+        starts = {row[0] for _, row in insert_entries(entries, self._row_bytes)}
+        for entry in entries:
+            shares_row[entry.index] = entry.index not in starts

@@ -199,7 +199,7 @@ class WholeSchedule:
         )
         words = ["--on-follower", rng.choice(("error", "redirect", "forward"))]
         words += ["--allow-origin", ORIGIN]
-        if rng.random() < 0.5:
+        if rng.random() < plan.compaction_chance:
             words += ["--snapshot-threshold", "30", "--snapshot-trailing", "5"]
         if "replace" in plan.actions:
             words += ["--dead-after", "2s"]
@@ -208,7 +208,7 @@ class WholeSchedule:
             tuple(words),
             cost=rng.choice((5e-6, 2e-5, 1e-4)),
             is_optimized=rng.random() < 0.7,
-            limits=choose_limits(self._rng("limits")),
+            limits=choose_limits(self._rng("limits"), plan.small_limits),
             application=Guestbook.hraftd_name if has_class else None,
         )
         return Cluster(

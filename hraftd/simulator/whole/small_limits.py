@@ -14,6 +14,7 @@ from attrs import evolve, frozen
 from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from random import Random
 
     from hraftd.raft.ready import Timing
@@ -139,14 +140,19 @@ class SmallLimits:
         }
 
 
-def choose_limits(rng: Random) -> SmallLimits:
-    """Choose the limits that a schedule shrinks: sometimes none, sometimes most."""
+def choose_limits(rng: Random, wanted: Iterable[str] = ()) -> SmallLimits:
+    """
+    Choose the limits that a schedule shrinks: sometimes none, sometimes most.
+
+    :param wanted: the limits to shrink in any case.
+    """
     share = rng.choice((0.0, 0.25, 0.5, 0.5, 0.8))
     names = [
         name
         for name in (*SHARED, *LOCAL, *RAFT)
         if rng.random() < (_RARE_SHARE if name in _RARE else share)
     ]
+    names += wanted
     names += [other for name in names for other in _NEEDS.get(name, ())]
     shared = {name: rng.choice(SHARED[name]) for name in SHARED if name in names}
     others = tuple(name for name in (*LOCAL, *RAFT) if name in names)
