@@ -49,6 +49,8 @@ class Transcript:
     said: list[Line] = field(factory=list)
     #: The number of events of each kind, counted even if no lines are kept.
     seen: Counter[str] = field(factory=Counter)
+    #: The run's temporary directory. Lines omit it, because its name is random.
+    directory: str = ""
 
     @property
     def lines(self) -> list[str]:
@@ -57,7 +59,8 @@ class Transcript:
     def say(self, who: str, what: str, kind: str | None = None) -> None:
         """Add a line to the transcript, if it is enabled."""
         if self.is_open:
-            self.said.append(Line(self._world.now, who, shortened(what), kind))
+            what = shortened(what.replace(self.directory, ""))
+            self.said.append(Line(self._world.now, who, what, kind))
 
     def count(self, kind: str, who: str, what: str) -> None:
         """Add a line to the transcript, and count the event."""

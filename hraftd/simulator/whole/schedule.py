@@ -111,7 +111,6 @@ class WholeSchedule:
     cluster: Cluster = field(init=False)
     _verdict: Verdict = field(init=False)
     _users: list[User] = field(init=False, factory=list)
-    _directory: str = field(init=False, default="")
     _next_collection: float = field(init=False, default=_COLLECTION_INTERVAL)
 
     def __attrs_post_init__(self) -> None:
@@ -140,8 +139,9 @@ class WholeSchedule:
         globalLogPublisher.addObserver(self)
         with (
             pausing_leftovers(),
-            TemporaryDirectory(prefix="hraftd-", dir=parent) as self._directory,
+            TemporaryDirectory(prefix="hraftd-", dir=parent) as directory,
         ):
+            self.transcript.directory = directory
             try:
                 with (
                     intercepting(lambda *synced: self.cluster.sync(*synced)),
@@ -179,8 +179,7 @@ class WholeSchedule:
             details = f"{who} logged {formatEvent(event)}\n{failure.getTraceback()}"
             self._verdict.fail(Promise.CLEAN, details)
         elif self.is_traced and level >= LogLevel.info and is_ours:
-            text = formatEvent(event).replace(self._directory, "")
-            self.transcript.say(who, f"log: {text}")
+            self.transcript.say(who, f"log: {formatEvent(event)}")
 
     # Setting up.
 
@@ -217,7 +216,7 @@ class WholeSchedule:
             options,
             self._verdict,
             self.transcript,
-            Path(self._directory),
+            Path(self.transcript.directory),
             self.servers or plan.size,
         )
 
