@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter, deque
+from math import inf
 from typing import TYPE_CHECKING
 
 from attrs import define, field
 
 from hraftd.kv.commands import FIRST_VERSION
+from hraftd.raft.roles import Candidate
 from hraftd.simulator.whole.checks.availability import Availability, Period
 from hraftd.simulator.whole.checks.history import History
 from hraftd.simulator.whole.machines import ALL_MEMBERS, HTTP_PORT, Machine, Moment
@@ -74,6 +76,8 @@ class Cluster:
     listeners: list[Callable[[Moment, Machine], None]] = field(factory=list)
     #: The latest warnings in the nodes' logs.
     warnings: deque[str] = field(factory=lambda: deque(maxlen=100))
+    #: When a trouble last ended.
+    repaired_at: float = -inf
     _troubles: list[Trouble] = field(factory=list)
     _counts: Counter[str] = field(factory=Counter)
 
@@ -157,6 +161,17 @@ class Cluster:
 
     # Health.
 
+    def has_deposed_leader(self) -> bool:
+        """Return whether a node leads, or may come to, in a term that is over."""
+        timeline = self.history.timeline
+        runs = (each.running for each in self.machines if each.timeline is timeline)
+        cores = (run.node.server.consensus for run in runs if run and run.node.running)
+        return any(
+            (core.led_term is not None or isinstance(core.role, Candidate))
+            and core.current_term < timeline.latest_term
+            for core in cores
+        )
+
     def is_troubled(self, machine: Machine) -> bool:
         return machine is self.lost or any(
             trouble.machine is machine or trouble.host == machine.host
@@ -179,6 +194,7 @@ class Cluster:
 
     def end_trouble(self, trouble: Trouble) -> None:
         self._troubles.remove(trouble)
+        self.repaired_at = self.world.now
         self.disturb()
 
     def disturb(self) -> None:

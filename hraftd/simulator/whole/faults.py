@@ -7,6 +7,7 @@ write or a restore. Random times would rarely hit such a window.
 
 from __future__ import annotations
 
+from itertools import permutations
 from math import inf
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -31,16 +32,20 @@ if TYPE_CHECKING:
 KINDS = (
     *("kill", "stop", "power cut", "blackout", "lost disk", "pause", "paused user"),
     *("partition", "firewall", "reset", "slow link", "slow disk", "slow cpu"),
-    *("disk error", "damaged disk"),
+    *("disk error", "damaged disk", "deaf leader", "split"),
 )
 
 #: The probability that an event triggers a fault, for those that are not rare.
 _CHANCES = {Moment.WRITE: 0.01, Moment.LOCK: 0.1, Moment.RENEWAL: 0.5}
 _CHANCES |= {Moment.VOTE: 0.3, Moment.LOG_SYNC: 0.005, Moment.OTHER_SYNC: 0.05}
-_CHANCES |= {Moment.LONG_COMMAND: 0.4}
+_CHANCES |= {Moment.LONG_COMMAND: 0.4, Moment.PROPOSAL: 0.01}
 
 #: The special partitions that strike at once after an event, instead of any fault.
 _PARTITIONS = {Moment.LONG_COMMAND: "slow command", Moment.BATCH: "deaf leader"}
+
+#: The one-way cuts, and the events at which they hit the leader before any reply does.
+_ONE_WAY = "deaf leader", "split"
+_AWAITING_REPLIES = Moment.PROPOSAL, Moment.HAND_OVER, Moment.ELECTION
 
 #: Seconds for which a slow command goes on once its node is reachable again.
 _SLOW_COMMAND = 1.0
@@ -71,6 +76,8 @@ class FaultPlan:
     #: The probability that a fault strikes even if it leaves no healthy majority. Much
     #: is promised only while there is one.
     outage_chance: float = 0.3
+    #: The least probability that an event triggers a fault.
+    least_chance: float = 0.0
 
 
 @define(eq=False)
@@ -110,13 +117,19 @@ class Faults:
 
     def _after_event(self, moment: Moment, machine: Machine) -> None:
         rng = self._rng
-        if moment in self._plan.triggers and rng.random() < _CHANCES.get(moment, 0.6):
+        if moment not in self._plan.triggers:
+            return
+        if rng.random() < max(_CHANCES.get(moment, 0.6), self._plan.least_chance):
             if moment.is_sync:
                 self._strike_during_sync(machine)
                 return
             if moment in _PARTITIONS:
                 if "partition" in self._plan.kinds:
                     self._strike(machine, [_PARTITIONS[moment]])
+                return
+            cuts = [kind for kind in self._plan.kinds if kind in _ONE_WAY]
+            if moment in _AWAITING_REPLIES and cuts and rng.random() < 0.8:
+                self._strike(machine, cuts)
                 return
             if rng.random() < 0.4:
                 machine = rng.choice(self._cluster.members)
@@ -265,11 +278,30 @@ class Faults:
     def _deaf_leader(
         self, machine: Machine, running: RunningNode, _: Trouble
     ) -> _Repair | None:
-        """Drop a leader's acknowledgements, so that it sends only part of a batch."""
+        """Drop all that the other members send to a leader."""
         if not running.leads:
             return None
         others = [each.host for each in self._cluster.members if each is not machine]
         return self._block((other, machine.host) for other in others)
+
+    def _split(
+        self, machine: Machine, running: RunningNode, trouble: Trouble
+    ) -> _Repair | None:
+        """Let a leader's last messages arrive, and then cut all members apart."""
+        if (unblock := self._deaf_leader(machine, running, trouble)) is None:
+            return None
+        world, repairs = self._cluster.world, [unblock]
+        hosts = [each.host for each in self._cluster.members]
+
+        def cut() -> None:
+            if trouble in self._active:
+                repairs.append(self._block(permutations(hosts, 2)))
+
+        trouble.machine = None
+        world.after(0.02, None, cut)
+        # Little can be checked while it lasts.
+        world.after(self._rng.choice((0.3, 1.5, 2.5)), None, self._end, trouble)
+        return lambda: [repair() for repair in repairs]
 
     def _slow_command(
         self, machine: Machine, running: RunningNode, trouble: Trouble

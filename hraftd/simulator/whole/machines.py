@@ -8,6 +8,7 @@ import shutil
 from contextlib import closing
 from enum import Enum
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
 from attrs import define, evolve, field, frozen
@@ -25,7 +26,7 @@ from hraftd.simulator.whole.checks.snapshots import CheckedRestoration, checked_
 from hraftd.simulator.whole.checks.states import State
 from hraftd.simulator.whole.checks.storage import SavedData
 from hraftd.simulator.whole.checks.timeline import LOCKS, Cause, Step, cause_of
-from hraftd.simulator.whole.probes import Probes, after, alongside
+from hraftd.simulator.whole.probes import Probes, after, alongside, before
 from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
@@ -65,7 +66,11 @@ class Moment(Enum):
     """An event that opens a narrow window for a fault or a request."""
 
     START = "started"
+    CANDIDACY = "begins to save its vote for itself"
     ELECTION = "elected"
+    HAND_OVER = "told another node to campaign"
+    DEPOSITION = "stopped leading"
+    PROPOSAL = "begins to save a new entry as the leader"
     MEMBERSHIP = "changed the members"
     FIRST_WRITE = "applied the first write"
     WRITE = "applied a write"
@@ -84,7 +89,7 @@ class Moment(Enum):
 
     @property
     def is_frequent(self) -> bool:
-        changes = Moment.WRITE, Moment.LOCK, Moment.RENEWAL
+        changes = Moment.PROPOSAL, Moment.WRITE, Moment.LOCK, Moment.RENEWAL
         return self.is_sync or self in (*changes, Moment.LONG_COMMAND, Moment.BATCH)
 
     @property
@@ -126,6 +131,8 @@ class Surroundings(Protocol):
     members: list[Machine]
 
     def announce(self, moment: Moment, machine: Machine) -> None: ...
+
+    def has_deposed_leader(self) -> bool: ...
 
 
 def time_of_day(network: Network) -> float:
@@ -338,6 +345,10 @@ class RunningNode:
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
         self.has_failed_sync = False
+        #: The node has caught up once it has the writes acknowledged before this time.
+        #: It cannot tell if the leader that it catches up with is deposed.
+        now = cluster.network.world.now
+        self.catches_up_to = -inf if cluster.has_deposed_leader() else now
         #: Whether the node was the leader, and the members, when they last changed.
         self._leads = False
         self._members: object = None
@@ -380,9 +391,13 @@ class RunningNode:
         **__: Any,
     ) -> None:
         done.addErrback(self._save_failed)
+        if self.leads and entries and isinstance(entries[-1].payload, bytes):
+            self._cluster.announce(Moment.PROPOSAL, self._machine)
         if len(entries) > 1:
             self._cluster.announce(Moment.BATCH, self._machine)
         if hard_state is not None and hard_state.voted_for is not None:
+            if hard_state.voted_for == self._machine.id and not self.leads:
+                self._cluster.announce(Moment.CANDIDACY, self._machine)
             self._announce_after(Moment.VOTE, done)
 
     def _save_failed(self, failure: Failure) -> Failure:
@@ -435,10 +450,23 @@ class RunningNode:
     def _server_changed(self) -> None:
         server = self.node.server
         if server.leads and not self._leads:
-            self._cluster.announce(Moment.ELECTION, self._machine)
+            self._elected()
+        elif self._leads and not server.leads:
+            self._cluster.announce(Moment.DEPOSITION, self._machine)
         elif server.leads and server.configuration != self._members:
             self._cluster.announce(Moment.MEMBERSHIP, self._machine)
         self._leads, self._members = server.leads, server.configuration
+
+    def _elected(self) -> None:
+        machine, core = self._machine, self.node.server.consensus
+        timeline, announce = machine.timeline, self._cluster.announce
+        timeline.latest_term = max(timeline.latest_term, core.current_term)
+        before(
+            core.check_leader(),
+            "send_timeout_now",
+            lambda _: announce(Moment.HAND_OVER, machine),
+        )
+        announce(Moment.ELECTION, machine)
 
 
 class _ObservedStore(KeyValueStore):
@@ -535,9 +563,9 @@ class _ObservedStore(KeyValueStore):
             cluster.announce(Moment.RENEWAL, machine)
 
 
-def _is_renewal(before: State, after: State) -> bool:
+def _is_renewal(old: State, new: State) -> bool:
     """Return whether a lock has got a later expiry time."""
     return any(
-        key.startswith(LOCKS) and after.deadlines.get(key, 0) > deadline
-        for key, deadline in before.deadlines.items()
+        key.startswith(LOCKS) and new.deadlines.get(key, 0) > deadline
+        for key, deadline in old.deadlines.items()
     )

@@ -46,12 +46,18 @@ class Plan:
     is_bursty: bool
     #: The events after which all users act at once.
     alerts: tuple[Moment, ...]
+    #: Whether a user sends requests to each node that starts or changes its role.
+    aims_at_windows: bool
+    #: Whether a user keeps loading new mirrors during writes.
+    loads_mirrors: bool
     #: The share of the client's calls that are given up after a moment.
     impatience: float = 0.08
     #: The limits that are small in any case.
     small_limits: tuple[str, ...] = ()
     #: The probability that nodes take a snapshot every few entries.
     compaction_chance: float = 0.5
+    #: The probability that the nodes host a replicated class.
+    class_chance: float = 0.17
 
 
 def _some(rng: Random, choices: Iterable[_T], share: float) -> tuple[_T, ...]:
@@ -78,10 +84,12 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
         ),
         actions=_some(rng, by_the_book, rng.choice((0.0, 0.15, 0.3))),
         operator_pause=rng.choice((0.5, 1.5, 3.0)),
-        tasks=_some(rng, TASKS, 0.3),
+        tasks=_some(rng, TASKS, 0.25),
         user_pause=rng.choice((0.5, 1.0, 2.0)),
         is_bursty=rng.random() < 0.3,
         alerts=_some(rng, Moment, 0.4),
+        aims_at_windows=rng.random() < 0.25,
+        loads_mirrors=rng.random() < 0.15,
     )
     if only is None:
         only = rng.choices(list(THEMES), [weight for _, weight in THEMES.values()])
@@ -166,6 +174,31 @@ def _outages(plan: Plan, rng: Random) -> Plan:
         tasks=_with_tasks(plan, ["crowds"]),
         user_pause=0.5,
         impatience=0.7,
+    )
+
+
+def _failovers(plan: Plan, rng: Random) -> Plan:
+    """Strike leaders in the middle of a write, a transfer or their first moments."""
+    moments = Moment.PROPOSAL, Moment.WRITE, Moment.HAND_OVER, Moment.ELECTION
+    faults = FaultPlan(
+        ("deaf leader", "kill", *_some(rng, ("split", "partition", "reset"), 0.5)),
+        rate=0.01,
+        triggers=tuple(rng.sample(moments, 3)),
+        durations=(0.3, 1.0, 1.5),
+        outage_chance=0.7,
+        least_chance=0.15,
+    )
+    return evolve(
+        plan,
+        size=max(plan.size, 3),
+        faults=faults,
+        actions=("transfer",),
+        operator_pause=rng.choice((0.5, 1.5)),
+        tasks=plan.tasks[:1],
+        user_pause=0.5,
+        aims_at_windows=True,
+        impatience=0.7,
+        class_chance=0.5,
     )
 
 
@@ -269,8 +302,9 @@ def _bad_disks(plan: Plan, rng: Random) -> Plan:
 #: Each theme's function, and its relative frequency.
 THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "anything": (_anything, 7),
-    "one bad node": (_one_bad_node, 5),
+    "one bad node": (_one_bad_node, 3),
     "disasters": (_disasters, 4),
+    "failovers": (_failovers, 4),
     "lagging nodes": (_lagging_nodes, 2),
     "power cuts": (_power_cuts, 2),
     "upgrades": (_upgrades, 1),

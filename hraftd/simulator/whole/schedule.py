@@ -56,7 +56,8 @@ from hraftd.simulator.whole.users.locks import Locks
 from hraftd.simulator.whole.users.pipelining import poll_key, use_http
 from hraftd.simulator.whole.users.replicated import Guests
 from hraftd.simulator.whole.users.user import User
-from hraftd.simulator.whole.users.watches import mirror_keys, watch_keys
+from hraftd.simulator.whole.users.watches import load_mirrors, mirror_keys, watch_keys
+from hraftd.simulator.whole.users.windows import Windows
 from hraftd.testbed.clock import World
 from hraftd.testbed.trace import Transcript
 
@@ -202,7 +203,7 @@ class WholeSchedule:
             words += ["--snapshot-threshold", "30", "--snapshot-trailing", "5"]
         if "replace" in plan.actions:
             words += ["--dead-after", "2s"]
-        has_class = rng.random() < 0.2 or "upgrade class" in plan.actions
+        has_class = rng.random() < plan.class_chance or "upgrade class" in plan.actions
         options = NodeOptions(
             tuple(words),
             cost=rng.choice((5e-6, 2e-5, 1e-4)),
@@ -248,6 +249,11 @@ class WholeSchedule:
                 running = (tasks | followers)[task](user, who)
                 user.start(who, running, in_background=task in followers)
         start_conformance_tasks(self._users[-1], self._rng("conformance"))
+        if plan.loads_mirrors:
+            loader = self._users[0]
+            loader.start("c1.loads", load_mirrors(loader, "c1.loads"))
+        if plan.aims_at_windows:
+            Windows(self._users[0])
         if cluster.options.application is not None:
             Guests(self._users[0])
 

@@ -73,6 +73,8 @@ class Operation:
     is_unsure: bool = False
     #: The request that was pipelined just before this one, and so must run first.
     previous: Operation | None = None
+    #: An index that this read must have reached, although it is not linearizable.
+    at_least: int = 0
 
     def __str__(self) -> str:
         """Describe the request and its response for error messages."""
@@ -123,7 +125,7 @@ def check_order(operations: Iterable[Operation], model: Model) -> None:
         if not is_return:
             known_before[operation] = known
             continue
-        since = reached.get(operation.previous, 0)
+        since = max(reached.get(operation.previous, 0), operation.at_least)
         is_write = not isinstance(operation.request, ReadLevel)
         has_index = isinstance(operation.outcome, Applied | Read | Listed)
         is_ordered = has_index and (is_write or operation.is_fresh_read)

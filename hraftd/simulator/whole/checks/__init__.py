@@ -9,5 +9,6 @@ A check takes its expectations from users' requests and from plain models, never
 the code that it judges. The :mod:`.states` are observed, so each must be explained: by
 a request, by the rules in :mod:`.transitions`, or by the models in :mod:`.restores` and
 :mod:`.recoveries`. :mod:`.snapshots` checks what nodes write and load, and
-:mod:`.idempotency` how long they remember writes.
+:mod:`.idempotency` how long they remember writes. :mod:`.staleness` bounds what a read
+may miss.
 """

@@ -226,6 +226,8 @@ class History:
             # There is no telling which cluster has responded.
             return
         request.returned, request.returned_as = self._world.now, next(self._sequence)
+        if isinstance(outcome, Applied):
+            self.timeline.acknowledged.append((self._world.now, outcome.index))
         match outcome:
             case Acknowledged():
                 request.acknowledged = outcome

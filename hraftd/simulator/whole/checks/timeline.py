@@ -72,13 +72,17 @@ class Timeline:
 
     :ivar steps: the state that the cluster began with, at index 0, and one for each
         command that it has applied.
+    :ivar acknowledged: the time and the index of each write's response.
+    :ivar latest_term: the highest term that has had a leader.
     :ivar is_replaced: whether another cluster has taken this one's place.
     """
 
     def __init__(self, time: float, recovered: State | None = None) -> None:
         self.is_recovered = recovered is not None
         self.is_replaced = False
+        self.latest_term = 0
         self.steps = [Step(0, time, Cause.RESTORE, recovered or State({}, 0, {}))]
+        self.acknowledged: list[tuple[float, int]] = []
         self._by_log_index: dict[int, Step] = {}
 
     @property
@@ -111,6 +115,10 @@ class Timeline:
         """Return the step that was the latest at this time, and all later ones."""
         later = bisect_right(self.steps, time, key=attrgetter("time"))
         return self.steps[max(later - 1, 0) :]
+
+    def acknowledged_before(self, time: float) -> int:
+        """Return the highest index of any write that was acknowledged by a time."""
+        return max((index for at, index in self.acknowledged if at < time), default=0)
 
     def as_model(self) -> Model:
         """Return the history of each key."""

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.users.user import User
 
 #: How often the clocks are behind during a restore into a new cluster, or a recovery.
-_CHANCE = 0.3
+_CHANCE = 0.5
 
 #: Higher indexes come from the time of day.
 _FROM_CLOCK = 10**12

@@ -33,7 +33,7 @@ class Monitoring:
     async def run(self) -> None:
         user, cluster = self._user, self._cluster
         while not user.is_done:
-            await user.sleep(user.rng.uniform(0, 1.5))
+            await user.sleep(user.rng.uniform(0, 3.0))
             if not cluster.members:
                 continue
             machine, committed = user.rng.choice(cluster.members), dict(self._committed)

@@ -4,5 +4,6 @@ The programs that use the cluster.
 A :class:`~.user.User` is a program with one real client, which several *tasks* share.
 :mod:`.keys` reads and writes through that client, and :mod:`.pipelining` sends the same
 :mod:`.actions`, and those of :mod:`.etcd`, over connections of its own. The other tasks
-are in :mod:`.locks`, :mod:`.watches`, :mod:`.replicated` and :mod:`.conformance`.
+are in :mod:`.locks`, :mod:`.watches`, :mod:`.windows`, :mod:`.replicated` and
+:mod:`.conformance`.
 """

@@ -91,7 +91,7 @@ class Actions:
     _numbers: Iterator[int] = field(factory=count)
 
     def choose(self) -> Action:
-        kinds = {
+        kinds: dict[Callable[[], Action], float] = {
             self.get: 6,
             self.list: 2,
             self.set: 3,
@@ -130,8 +130,8 @@ class Actions:
             key, level, "get", (key,), options, lambda found: Read(as_versioned(found))
         )
 
-    def list(self) -> Action:
-        rng, level = self._user.rng, self._level()
+    def list(self, level: ReadLevel | None = None) -> Action:
+        rng, level = self._user.rng, level or self._level()
         prefix = rng.choice((OWN, OWN, SUBTREE))
         after, limit = rng.choice((None, None, *KEYS)), rng.choice((1, 2, 100, 100))
         options = {"level": level.value, "after": after, "limit": limit}
@@ -176,9 +176,9 @@ class Actions:
         command = Set(((key, value),), ttl)
         return Action(key, command, "set", (key, value), options, _applied)
 
-    def set_all(self) -> Action:
+    def set_all(self, size: int | None = None) -> Action:
         rng, ttl = self._user.rng, self._ttl()
-        keys = rng.sample(KEYS, rng.choice((1, 1, 2, 4)))
+        keys = rng.sample(KEYS, size or rng.choice((1, 1, 2, 4)))
         pairs = {key: self.new_value() for key in keys}
         command, options = Set(tuple(pairs.items()), ttl), {"ttl": _seconds(ttl)}
         return Action(keys[0], command, "set_all", (pairs,), options, _applied)

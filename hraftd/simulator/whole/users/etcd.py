@@ -19,8 +19,10 @@ from hraftd.kv.conditions import ChangedAt, Exists, HasValue
 from hraftd.kv.records import Versioned
 from hraftd.kv.results import TransactionResult
 from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.states import VERSION_4
 from hraftd.simulator.whole.checks.timeline import ETCD
 from hraftd.simulator.whole.checks.watches import Change, Watched
+from hraftd.simulator.whole.machines import Moment
 from hraftd.simulator.whole.users.actions import KEYS, Actions
 from hraftd.simulator.whole.users.connection import Connection, encode, request_once
 from hraftd.simulator.whole.users.pipelining import Exchange, pipeline, poll
@@ -38,8 +40,12 @@ if TYPE_CHECKING:
 #: The keys, by the names under which they are stored.
 _KEYS = f"{ETCD}a", f"{ETCD}b", f"{ETCD}c"
 
-#: The prefix of the keys that are read at earlier revisions.
-_PAST = f"{STORED}past/"
+#: The prefixes of the keys that are read at earlier revisions: those that only etcd's
+#: API writes, and those that hraftd's own API writes too.
+_PAST, _MIXED = f"{STORED}past/", f"{STORED}mixed/"
+
+#: The limits beyond which a node forgets revisions.
+_HISTORY_LIMITS = frozenset(("history_changes", "history_bytes", "undo_bytes"))
 
 #: In seconds.
 _LEASE_TTL = 2
@@ -224,26 +230,60 @@ async def read_past(user: User, who: str) -> None:
     """Change some keys through both APIs, and read them at revisions seen earlier."""
     rng, actions = user.rng, Actions(user, who)
     seen: deque[tuple[Timeline, int]] = deque(maxlen=8)
+    prefix = rng.choice((_PAST, _MIXED, _MIXED))
+    memory = _Memory(user) if prefix == _PAST else None
     while await user.continues():
         timeline = user.history.timeline
-        await request_once(user, _change(rng, actions.new_value()))
-        if (now := await _call(user, "kv/range", key=_encoded(_PAST))) is None:
+        await request_once(user, _change(rng, prefix, actions.new_value()))
+        if (now := await _call(user, "kv/range", key=_encoded(prefix))) is None:
             continue
         seen.append((timeline, int(now["header"]["revision"])))
         timeline, revision = rng.choice(seen)
-        found = await _range_at(user, revision)
+        found = await _range_at(user, prefix, revision)
+        if found is None and memory is not None and timeline is user.history.timeline:
+            await memory.check(revision)
         if found is not None and timeline is user.history.timeline:
             user.cluster.transcript.seen["etcd ranges at a revision"] += 1
             state = timeline.at(revision).state
-            expected = {key: state.keys[key] for key in state.values(_PAST)}
+            expected = {key: state.keys[key] for key in state.values(prefix)}
             if found != expected:
                 details = f"{found!r:.300} at {revision} should be {expected!r:.300}"
                 user.verdict.fail(Promise.PAST, details)
 
 
-def _change(rng: Random, value: str) -> Request:
+class _Memory:
+    """Checks that nodes call a revision compacted only for the manual's reasons."""
+
+    def __init__(self, user: User) -> None:
+        self._user = user
+        #: When a node last had a reason to forget all earlier revisions.
+        self._forgotten_at = user.now
+        user.cluster.listeners.append(self._notice)
+
+    def _notice(self, moment: Moment, _: object) -> None:
+        if moment in (Moment.START, Moment.SNAPSHOT, Moment.RESTORE):
+            self._forgotten_at = self._user.now
+
+    async def check(self, revision: int) -> None:
+        """Read at a revision whose keys only etcd's API has ever written."""
+        user = self._user
+        step, limits = user.history.timeline.at(revision), user.cluster.options.limits
+        if not _HISTORY_LIMITS.isdisjoint(limits.names):
+            return
+        if (connection := await Connection.open(user)) is None:
+            return
+        request = _post("kv/range", **_with_prefix(_PAST), revision=revision)
+        reply = await connection.send(encode(request, user.rng))
+        connection.close()
+        is_kept = step.time > self._forgotten_at and step.state.version >= VERSION_4
+        if is_kept and reply is not None and b"compacted" in reply.body:
+            details = f"{connection.host} has forgotten {revision} for no reason"
+            user.verdict.fail(Promise.PAST, details)
+
+
+def _change(rng: Random, prefix: str, value: str) -> Request:
     """Return a random write to one of the keys that :func:`read_past` reads."""
-    key = _PAST + rng.choice("abc")
+    key = prefix + rng.choice("abc")
     path, forward = f"/key/{key}", {"forward": ""}
     writes = (
         _post("kv/put", key=_encoded(key), value=_encoded(value)),
@@ -251,16 +291,18 @@ def _change(rng: Random, value: str) -> Request:
         Request(RequestKind.WRITE, "PUT", path, forward, body=value.encode()),
         Request(RequestKind.WRITE, "DELETE", path, forward),
     )
-    return rng.choices(writes, (10, 4, 1, 1))[0]
+    return rng.choices(writes, (10, 4, 1, 1) if prefix == _MIXED else (10, 4, 0, 0))[0]
 
 
-async def _range_at(user: User, revision: int) -> dict[str, Versioned] | None:
+async def _range_at(
+    user: User, prefix: str, revision: int
+) -> dict[str, Versioned] | None:
     """Read the keys at a revision, alone or in a transaction that writes."""
-    wanted = {**_with_prefix(_PAST), "revision": revision}
+    wanted = {**_with_prefix(prefix), "revision": revision}
     if user.rng.random() < 0.7:
         response = await _call(user, "kv/range", **wanted)
         return None if response is None else _found(response)
-    put = {"request_put": {"key": _encoded(f"{_PAST}a"), "value": _encoded("txn")}}
+    put = {"request_put": {"key": _encoded(f"{prefix}a"), "value": _encoded("txn")}}
     response = await _call(user, "kv/txn", success=[put, {"request_range": wanted}])
     if response is None:
         return None

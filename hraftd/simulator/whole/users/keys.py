@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 #: How many calls a crowd makes at once.
 _CROWDS = 2, 2, 5, 40
 
+#: Timeouts that end a call in its first attempt, or at some stage of a failover.
+_SHORT_TIMEOUTS = 0.001, 0.05, 0.6, 0.8, 1.0, 1.2, 2.0
+
 
 class _Abandoned(Exception):
     """Ends an update before it writes."""
@@ -64,8 +67,8 @@ async def perform(user: User, who: str, action: Action) -> None:
     rng, history = user.rng, user.history
     request = history.begin(who, action.key, action.request)
     is_impatient = rng.random() < user.impatience
-    give_up_after = rng.choice((0.001, 0.05, 1.2)) if is_impatient else None
-    is_cancelled = give_up_after is not None and rng.random() < 0.5
+    give_up_after = rng.choice(_SHORT_TIMEOUTS) if is_impatient else None
+    is_cancelled = give_up_after is not None and rng.random() < 0.3
     method = getattr(user.client, action.method)
     timeout = None if is_cancelled else give_up_after
     is_judged = give_up_after is None and not request.may_be_too_new

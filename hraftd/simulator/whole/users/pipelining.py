@@ -21,6 +21,7 @@ from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.history import ConditionFailed, is_for_version
 from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.staleness import SentRead
 from hraftd.simulator.whole.users.actions import KEYS, Actions, as_versioned
 from hraftd.simulator.whole.users.connection import Connection, encode
 from hraftd.simulator.whole.users.keys import perform
@@ -53,6 +54,8 @@ class Exchange:
     request: Write | DeletePrefix | ReadLevel
     http: HttpRequest
     outcome: Callable[[Reply], Outcome]
+    #: The seconds in the ``freshness`` parameter of a local read, if it has one.
+    freshness: float | None = None
 
 
 async def use_http(user: User, who: str) -> None:
@@ -89,6 +92,14 @@ async def poll(user: User, who: str, key: str, choose: Callable[[], Exchange]) -
             connection.close()
 
 
+async def send_to(user: User, who: str, host: str, actions: list[Action]) -> None:
+    """Pipeline some requests on a new connection to one node."""
+    if (connection := await Connection.open(user, host)) is not None:
+        exchanges = [_exchange_for(user, action) for action in actions]
+        await _Batch(user, who, connection).run(exchanges)
+        connection.close()
+
+
 def _exchange_for(user: User, action: Action) -> Exchange:
     """Let the client build the request for an action, without sending it."""
     method = vars(KeyMethods)[action.method]
@@ -97,13 +108,16 @@ def _exchange_for(user: User, action: Action) -> Exchange:
     if user.rng.random() < 0.6:
         headers = {k: v for k, v in http.headers.items() if k != _IDEMPOTENCY_KEY}
         http = evolve(http, headers=headers)
+    freshness = None
+    if action.request is ReadLevel.LOCAL and user.rng.random() < 0.4:
+        freshness = user.rng.choice((0.1, 0.5))
+        http = evolve(http, query={**http.query, "freshness": str(freshness)})
 
     def outcome(reply: Reply) -> Outcome:
         return action.outcome(call.read_reply(reply))
 
-    return Exchange(
-        f"{action.method} by HTTP", action.key, action.request, http, outcome
-    )
+    name = f"{action.method} by HTTP"
+    return Exchange(name, action.key, action.request, http, outcome, freshness)
 
 
 async def pipeline(user: User, who: str, choose: Callable[[], Exchange]) -> None:
@@ -128,6 +142,17 @@ def _first_of(request: Operation) -> Operation:
     return request if request.previous is None else _first_of(request.previous)
 
 
+def _bound_staleness(
+    reply: Reply | None, sent: SentRead, exchange: Exchange, request: Request
+) -> Reply | None:
+    """Record which writes a read must have seen, and pass its response on."""
+    is_served = reply is not None and reply.status in exchange.http.expected
+    if is_served and isinstance(level := exchange.request, ReadLevel):
+        time = sent.sees_writes_until(level, exchange.freshness)
+        request.at_least = request.start.timeline.acknowledged_before(time)
+    return reply
+
+
 @frozen
 class _Batch:
     """Requests that are sent on one connection without waiting for responses."""
@@ -146,6 +171,8 @@ class _Batch:
                 self._who, exchange.key, exchange.request, previous=request
             )
             response = connection.send(encode(exchange.http, user.rng))
+            if read := SentRead.to(user.cluster, connection.host):
+                response.addCallback(_bound_staleness, read, exchange, request)
             sent.append(response.addCallback(self._responded, exchange, request))
             if gap:
                 await user.sleep(gap)
@@ -169,7 +196,8 @@ class _Batch:
         is_definite = status in (*exchange.http.expected, 412)
         content = reply and reply.content
         user.say(self._who, f"{exchange.name} at {host}: {status} {content!r:.100}")
-        if request.previous is None and not request.may_be_too_new:
+        may_be_refused = request.may_be_too_new or exchange.freshness is not None
+        if request.previous is None and not may_be_refused:
             error = None if is_definite else ErrorResponse(status, content)
             user.judge(
                 Call(self._who, exchange.name, request.invoked, error, host=host)

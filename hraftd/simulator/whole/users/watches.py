@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred
 
 from hraftd.client.errors import Compacted, HraftdError
 from hraftd.simulator.whole.checks.availability import Call
@@ -16,7 +19,8 @@ from hraftd.simulator.whole.checks.watches import (
     Watched,
     has_existed,
 )
-from hraftd.simulator.whole.users.actions import SUBTREE
+from hraftd.simulator.whole.users.actions import KEYS, SUBTREE, Actions
+from hraftd.simulator.whole.users.keys import perform
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -119,16 +123,38 @@ def _judge_compaction(user: User, who: str, watch: Watch, error: Compacted) -> N
                 user.judge(call)
 
 
+def _check_contents(
+    user: User, who: str, prefix: str, contents: Mapping[str, str]
+) -> None:
+    user.cluster.transcript.seen["Mirrored a change"] += 1
+    if not has_existed(dict(contents), prefix, reversed(user.history.timelines)):
+        details = f"{who} shows {dict(contents)!r:.300}, which never existed"
+        user.verdict.fail(Promise.WATCHES, details)
+
+
+async def load_mirrors(user: User, who: str) -> None:
+    """Load a mirror in several pages now and then, while writes change all of them."""
+    actions, check = Actions(user, who), partial(_check_contents, user, who, OWN)
+    user.client._session.page_keys = 2
+
+    async def write() -> None:
+        for _ in range(3):
+            await perform(user, who, actions.set_all(len(KEYS)))
+
+    while await user.continues():
+        writing = Deferred.fromCoroutine(write())
+        with suppress(HraftdError), user.calling(who, "mirror", may_wait=True):
+            async with user.client.mirror(OWN, on_change=check) as mirror:
+                check(mirror)
+        await writing
+        await user.sleep(user.rng.uniform(1, 3))
+
+
 async def mirror_keys(user: User, who: str) -> None:
     """Keep a mirror, which must only ever show states that the cluster has had."""
     history = user.history
     prefix = user.rng.choice((OWN, OWN, SUBTREE))
-
-    def changed(contents: Mapping[str, str]) -> None:
-        user.cluster.transcript.seen["Mirrored a change"] += 1
-        if not has_existed(dict(contents), prefix, reversed(history.timelines)):
-            details = f"{who} shows {dict(contents)!r:.300}, which never existed"
-            user.verdict.fail(Promise.WATCHES, details)
+    changed = partial(_check_contents, user, who, prefix)
 
     def lag(time: float) -> str | None:
         is_current = has_existed(dict(mirror), prefix, [history.timeline], time)
