@@ -429,4 +429,18 @@ WHOLE_MUTANTS = (
         "if left / 2 < _SHORTEST_ATTEMPT or rounds > 3:",
         only="outages",
     ),
+    _bug(
+        "a read at level none lets local reads through before the node has caught up",
+        "gateway.reads",
+        "                return refusal\n            self._has_state = True",
+        "                return refusal\n        self._has_state = True",
+        only="failovers",
+    ),
+    _bug(
+        "a new leader serves weak reads before it has applied its no-op",
+        "server.reads",
+        "return succeed(max(self._applied(), term_start))",
+        "return succeed(min(self._applied(), term_start))",
+        only="failovers",
+    ),
 )
