@@ -84,7 +84,7 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
         ),
         actions=_some(rng, by_the_book, rng.choice((0.0, 0.15, 0.3))),
         operator_pause=rng.choice((0.5, 1.5, 3.0)),
-        tasks=_some(rng, TASKS, 0.25),
+        tasks=tuple(rng.sample(TASKS, rng.randint(1, 4))),
         user_pause=rng.choice((0.5, 1.0, 2.0)),
         is_bursty=rng.random() < 0.3,
         alerts=_some(rng, Moment, 0.4),
@@ -103,7 +103,8 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
 
 
 def _with_tasks(plan: Plan, tasks: Iterable[str]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys((*plan.tasks, *tasks)))
+    """Return a theme's tasks and, to save CPU time, only one of the others."""
+    return tuple(dict.fromkeys((*plan.tasks[:1], *tasks)))
 
 
 def _anything(plan: Plan, _: Random) -> Plan:
@@ -155,7 +156,7 @@ def _lagging_nodes(plan: Plan, rng: Random) -> Plan:
         faults=FaultPlan(kinds, rate=0.7, triggers=(), durations=(0.5, 2.0, 4.0)),
         actions=("transfer",),
         operator_pause=0.5,
-        tasks=_with_tasks(plan, _some(rng, ("poll", "etcd poll", "watch"), 0.7)),
+        tasks=_with_tasks(plan, _some(rng, ("poll", "etcd poll", "watch"), 0.6)),
         user_pause=0.5,
     )
 

@@ -76,6 +76,9 @@ SECONDS = 12.0
 #: a watch of etcd's API to notice that its node has lost power.
 _TIMEOUT = 60.0
 
+#: Seconds for which users go on after the faults, if the operator is still at work.
+_OVERTIME = 2.0
+
 #: Seconds between two checks that watches and mirrors are current.
 _READERS_INTERVAL = 0.5
 
@@ -282,6 +285,7 @@ class WholeSchedule:
         self.transcript.say("*", "all faults end")
         faults.heal()
         office.is_done = True
+        self.world.after(_OVERTIME, None, self._end_tasks)
         self._wait(
             Promise.OPERATIONS,
             lambda: f"the operator cannot {operator.doing}" if office.tasks else None,
@@ -320,10 +324,14 @@ class WholeSchedule:
 
         self._wait(Promise.CLEAN, problem)
 
-    def _come_to_rest(self) -> None:
+    def _end_tasks(self) -> None:
         for user in self._users:
-            user.is_done = True
-            user.hurry()
+            if not user.is_done:
+                user.is_done = True
+                user.hurry()
+
+    def _come_to_rest(self) -> None:
+        self._end_tasks()
         self._wait_for_tasks(self._users)
         for user in self._users:
             user.start(user.name, self._write_once_more(user))

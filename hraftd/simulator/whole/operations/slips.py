@@ -76,7 +76,9 @@ class Recovery:
         server = server_of(machine) if moment is Moment.SNAPSHOT else None
         if server is not None and server.cluster_id in self._clusters:
             source, machine.timeline = self._clusters[server.cluster_id]
-            if self.files.get(machine, [source])[0] is not source:
+            named = self.files.get(machine, [source])[0]
+            # The named node may itself have been given another source's data by now.
+            if named is not source and named.timeline is not machine.timeline:
                 details = f"{machine.id} takes the data of {source.id}, not its source"
                 self._user.verdict.fail(Promise.BACKUPS, details)
 
