@@ -130,6 +130,32 @@ class VersionTests(LinksTestCase):
         assert {reason, f"no connection to n2: {reason}"} <= set(self.logged())
 
 
+class InstanceTests(LinksTestCase):
+    """A process asks for a vote, and is not the one that the link leads to."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.factory.instance = "first"
+        self.peer_links = self.linked()
+
+    def other_instance(self) -> str | None:
+        address = self.peer_links.other_instance_of("n2", "second")
+        self.network.advance(1, step=0.1)
+        return address
+
+    def test_link_to_a_running_instance_is_kept(self) -> None:
+        [connection] = self.network.open_connections
+        assert self.other_instance() == self.other_instance() == "127.0.0.1:12002"
+        assert self.network.open_connections == [connection]
+
+    def test_link_that_has_outlived_its_instance_is_replaced(self) -> None:
+        """The peer has restarted after a power cut, which closes no connection."""
+        self.factory.instance = "second"
+        assert self.other_instance() == "127.0.0.1:12002"
+        assert self.other_instance() is None
+        assert self.peer_links.is_linked("n2")
+
+
 class CallTests(LinksTestCase):
     """Requests on an open link, and without one."""
 
