@@ -12,6 +12,7 @@ from collections import deque
 from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from threading import Event
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
@@ -59,9 +60,17 @@ class Reactor(MemoryReactorClock):
     def __init__(self) -> None:
         MemoryReactorClock.__init__(self)
         self._handed_over: deque[tuple[Any, Any, Any]] = deque()
+        self._has_calls = Event()
 
     def callFromThread(self, callable: Any, *args: Any, **kwargs: Any) -> None:
         self._handed_over.append((callable, args, kwargs))
+        self._has_calls.set()
+
+    def iterate(self) -> None:
+        """Wait briefly for the disk thread, which a busy loop would starve."""
+        self._has_calls.wait(0.001)
+        self._has_calls.clear()
+        self.advance(0.005)
 
     def advance(self, amount: float) -> None:
         while self._handed_over:
@@ -342,7 +351,7 @@ class TestOnDisk:
         deadline = time.monotonic() + 20
         while not until():
             assert time.monotonic() < deadline
-            reactor.advance(0.001)
+            reactor.iterate()
         self.wait(reactor, cast("Deferred[Any]", node.stopService()))
 
     @staticmethod
@@ -353,7 +362,7 @@ class TestOnDisk:
         deadline = time.monotonic() + 20
         while not done:
             assert time.monotonic() < deadline
-            reactor.advance(0.001)
+            reactor.iterate()
 
     def test_restart_uses_the_saved_state_regardless_of_the_join_option(
         self, settings: Settings, events: list[str]
