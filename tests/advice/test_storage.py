@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.storage import database, tables
 from hraftd.storage.tables import FORMAT
 from tests.disks import FILE, change
@@ -79,7 +78,6 @@ def test_free_some_space_for_the_reserve(
 ) -> None:
     disk = SimpleNamespace(total=8 << 20, free=1 << 20)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: disk)
-    monkeypatch.delattr(SimulatedStorage, "check_free_space")
     [node] = hosts.cluster("a")
     assert "could not reserve disk space" in node.logs("until you free some space")
     disk.free = 4 << 20

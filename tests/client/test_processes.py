@@ -168,8 +168,8 @@ def test_mirrors_survive_failover_and_replacement_of_the_cluster(
 #: Runs a hraftd command whose nodes keep 12,000 changes instead of 65,536.
 SHORT = """
 import runpy, sys
-from hraftd.kv.store import KeyValueStore
-KeyValueStore.__init__.__defaults__ = (*KeyValueStore.__init__.__defaults__[:2], 12_000)
+from hraftd.common.tuning import DEFAULT_TUNING
+object.__setattr__(DEFAULT_TUNING, "history_changes", 12_000)
 sys.argv = sys.argv[1:]
 runpy.run_path(sys.argv[0], run_name="__main__")
 """
