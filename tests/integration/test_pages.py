@@ -46,7 +46,7 @@ ELSEWHERE = {
 SHORTER = {
     "benchmarks( --beside DIR)?": "post --systems hraftd --rounds 1",
     "benchmarks .* --systems .*": "--rounds 1",
-    "benchmarks (crashes|slow-disks|distance) .*": "--list",
+    "benchmarks (grpc|crashes|slow-disks|distance) .*": "--list",
     "benchmarks library": "--systems hraftd --rounds 1",
     "--minutes 60 --jobs 4": "--minutes 0.02 --jobs 2 --seed 1",
     r"hraftd\.simulator": "--seed 1",
