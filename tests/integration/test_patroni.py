@@ -259,6 +259,12 @@ def test_failover_never_produces_two_primaries(
         roles = 'role": "primary"\nrole": "replica"'
         until(lambda: subprocess.getoutput(line) == roles, line)
 
+        # Patroni restarts its watch when it learns of a new term from another response.
+        assert ask_leader(nodes, "POST", "/leader").status == 200
+        cycles = second.quiet_cycles() + 3
+        measured("new term", lambda: second.quiet_cycles() >= cycles)
+        assert "Error communicating with DCS" not in first.log + second.log
+
         switch_over(first, second)
         measured("switchover", lambda: second.role() == "primary" and first.streams())
 

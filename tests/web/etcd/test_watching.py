@@ -37,6 +37,10 @@ class WatchTests(WithNode):
         assert (event["type"], event["kv"]["key"]) == ("DELETE", b64("m1"))
         assert event["kv"]["mod_revision"] == second["header"]["revision"]
 
+    def test_headers_do_not_announce_that_the_connection_will_close(self) -> None:
+        """Otherwise Patroni cannot interrupt its watch, and stays stuck for good."""
+        assert "Connection" not in self.watch(key=A).headers
+
     def test_watch_resumes_from_a_revision_and_applies_filters(self) -> None:
         revision = int(self.ask("kv/put", **kv("a", "1")).json["header"]["revision"])
         self.response_to("kv/put", **kv("a", "2"))
