@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from hraftd.client.errors import Closed, Failed
+from hraftd.client.failover.retry import REPEATED_FOR
 from hraftd.common.parsing import quote_briefly
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.pending import Pending
@@ -61,6 +62,9 @@ class MemberCallee:
         self._time_slicer = TimeSlicer(clock)
 
     def call(self, name: str, body: bytes, key: str | None) -> Pending[bytes]:
+        if key is not None and self._service.suspensions.backlog_since() is not None:
+            # The caller may have repeated this call elsewhere in the meantime.
+            return self.retry(name, body, key, None)
         if len(body) > _SMALL_BYTES:
             return Pending.run(self._call_later(name, body, key))
         return self._call(name, body, key)
@@ -91,32 +95,48 @@ class MemberCallee:
         self._service.call(invocation, finished, lambda: pending.is_done, tag)
         return pending
 
-    def retry(self, name: str, body: bytes, key: str, age: float) -> Pending[bytes]:
+    def retry(
+        self, name: str, body: bytes, key: str, age: float | None
+    ) -> Pending[bytes]:
+        """:param age: ``None`` if the caller has stated none, so it is still young."""
         self._check_served()
-        return Pending.run(self._retry(name, body, key, self._clock.seconds() - age))
+        arrived = self._service.suspensions.backlog_since()
+        if arrived is None:
+            arrived = self._clock.seconds()
+        began = arrived - (REPEATED_FOR if age is None else age)
+        resume = partial(self._resume, name, body, key, began, has_age=age is not None)
+        return Pending.run(self._when_fresh(resume))
 
-    async def _retry(self, name: str, body: bytes, key: str, began: float) -> bytes:
+    async def _when_fresh(self, resume: Callable[[], Pending[bytes]]) -> bytes:
         self._check_available()
         try:
             # A copy that lags may not know yet that the others have forgotten the key.
             await self._service.until_fresh()
         except Failed as error:
             raise _refusal(error) from None
-        pending = await self._in_turn(partial(self._resume, name, body, key, began))
+        pending = await self._in_turn(resume)
         return await pending.as_deferred()
 
-    def _resume(self, name: str, body: bytes, key: str, began: float) -> Pending[bytes]:
+    def _resume(
+        self, name: str, body: bytes, key: str, began: float, *, has_age: bool
+    ) -> Pending[bytes]:
         """Answer a retry from the record, or make the call if it has never run."""
         remote_calls = self._service.replica.remote_calls
         earlier = remote_calls.find(_tag(name, body, key))
         if earlier is None:
             if remote_calls.remembers_since(began):
                 return self._call(name, body, key)
+            if not has_age:
+                # A caller that is still waiting just tries again.
+                raise unavailable(
+                    ErrorCode.STALE,
+                    "this member was suspended, and cannot tell how old this call is",
+                )
             raise Refusal(
                 ErrorCode.CALL_FORGOTTEN,
                 "this member cannot tell whether a call of that age has run",
             )
-        if earlier == (b"", None):
+        if has_age and earlier == (b"", None):
             raise Refusal(ErrorCode.CALL_FORGOTTEN, _NO_RESULT)
         pending: Pending[bytes] = Pending()
         _resolve(pending, *earlier)

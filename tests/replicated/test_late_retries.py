@@ -137,6 +137,46 @@ def test_member_that_lags_does_not_trust_its_own_table():
     assert cluster.state("a").runs["early"] == 1
 
 
+@pytest.mark.parametrize("ran_before", [False, True])
+def test_attempt_that_waited_for_a_suspended_member_does_not_run_again(ran_before):
+    callers = Callers()
+    cluster = callers.cluster
+    cluster.lead("a")
+    if ran_before:
+        assert callers.ask("a", "repeated") == 1
+        callers.fill("a", TABLE_KEYS - 1)
+        cluster.run(0.2)
+    cluster.pause("c")
+    if ran_before:
+        callers.fill("a", 1)
+    else:
+        assert callers.ask("a", "repeated") == 1
+        callers.fill("a")
+    cluster.run(2)
+    cluster.resume("c")
+    cluster.run(0.2)
+    # Like a first attempt, this one states no age.
+    del callers.began["repeated"]
+    assert callers.ask("c", "repeated") == "stale"
+    cluster.run(2)
+    assert callers.ask("c", "new") == 1
+    assert cluster.state("a").runs["repeated"] == 1
+
+
+def test_suspended_member_takes_calls_at_once_if_none_has_been_forgotten():
+    callers = Callers()
+    cluster = callers.cluster
+    cluster.lead("a")
+    cluster.pause("c")
+    assert callers.ask("a", "repeated") == 1
+    cluster.run(2)
+    cluster.resume("c")
+    cluster.run(0.2)
+    callers.began.clear()
+    assert [callers.ask("c", name) for name in ("repeated", "new")] == [1, 1]
+    assert cluster.state("a").runs == {"repeated": 1, "new": 1}
+
+
 def test_retry_is_final_if_only_the_result_is_forgotten():
     callers = Callers("a", Tuning(outcome_bytes=0))
     assert [callers.ask("a", "x") for _ in range(2)] == [1, "call_forgotten"]

@@ -86,6 +86,12 @@ class VirtualCluster:
     def kill(self, name):
         self.machines[name].kill()
 
+    def pause(self, name):
+        self._world.pause(self.machines[name].running.process)
+
+    def resume(self, name):
+        self._world.resume(self.machines[name].running.process)
+
     def stop(self, name):
         """Stop a member cleanly, so that it saves a checkpoint."""
         self._await(self.services[name].prepare_to_stop())
