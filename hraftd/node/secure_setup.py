@@ -8,6 +8,7 @@ permissions. A node without ``--secure`` does not import the certificate and use
 
 from __future__ import annotations
 
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from twisted.logger import Logger
@@ -140,6 +141,7 @@ def reminders(
     return Periodic(clock, _DAY, remind)
 
 
+@cache
 def _is_reachable(endpoint: str) -> bool:
     if is_wildcard(endpoint):
         return True

@@ -7,7 +7,7 @@ import os
 import shutil
 from contextlib import closing
 from enum import Enum
-from functools import partial
+from functools import cached_property, partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -87,12 +87,12 @@ class Moment(Enum):
     LOG_SYNC = "is about to sync its write-ahead log"
     OTHER_SYNC = "is about to sync another file or a directory"
 
-    @property
+    @cached_property
     def is_frequent(self) -> bool:
         changes = Moment.PROPOSAL, Moment.WRITE, Moment.LOCK, Moment.RENEWAL
         return self.is_sync or self in (*changes, Moment.LONG_COMMAND, Moment.BATCH)
 
-    @property
+    @cached_property
     def is_sync(self) -> bool:
         return self in (Moment.LOG_SYNC, Moment.OTHER_SYNC)
 

@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 
 def _deferreds() -> set[Deferred[Any]]:
-    return {each for each in gc.get_objects() if issubclass(type(each), Deferred)}
+    objects = gc.get_objects()
+    # Deferred has an abstract base class, which makes issubclass slow.
+    classes = {each for each in set(map(type, objects)) if Deferred in each.__mro__}
+    return {each for each in objects if type(each) in classes}
 
 
 @contextmanager

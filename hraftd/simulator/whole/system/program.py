@@ -4,6 +4,8 @@ A running program: its clock, its sockets' events, and the loop that drives its 
 Each system call and each look at the clock costs a program some virtual time. Without
 that, code that works for a few milliseconds and then yields would never yield. While a
 program computes, its own time therefore runs ahead of the simulation's.
+
+This is the simulator's innermost loop, so it compares numbers rather than call ``max``.
 """
 
 from __future__ import annotations
@@ -12,14 +14,13 @@ from contextlib import contextmanager
 from math import ceil, inf
 from typing import TYPE_CHECKING
 
-from hraftd.testbed.clock import Process
+from hraftd.testbed.clock import Process, ScheduledEvent
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from hraftd.simulator.whole.system.network import Network
     from hraftd.simulator.whole.system.sockets import Endpoint
-    from hraftd.testbed.clock import ScheduledEvent
 
 
 class Program:
@@ -57,12 +58,13 @@ class Program:
         #: The sockets that may have such an event.
         self._candidates: dict[int, Endpoint] = {}
         self._next_turn = inf
-        self._turn: ScheduledEvent | None = None
+        self._turn = ScheduledEvent(self._take_turn, (), self.process)
 
     def spend_time(self) -> float:
         """Account for one system call, and return the time after it."""
-        self.now = max(self.now, self._world.now) + self.cost
-        return self.now
+        now, earliest = self.now, self._world.now
+        now = self.now = (now if now > earliest else earliest) + self.cost
+        return now
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -77,13 +79,13 @@ class Program:
 
     def wake(self, time: float = 0.0) -> None:
         """Give the reactor a turn at this time at the latest."""
-        time = max(time, self.now, self._world.now)
+        if time < self.now:
+            time = self.now
+        if time < self._world.now:
+            time = self._world.now
         if time < self._next_turn:
             self._next_turn = time
-            if self._turn is None:
-                self._turn = self._world.at(time, self.process, self._take_turn)
-            else:
-                self._world.put(time, self._turn)
+            self._world.put(time, self._turn)
 
     def _take_turn(self) -> None:
         """Run one iteration of the reactor's main loop."""
@@ -127,6 +129,8 @@ class Program:
 
     def poll(self, *_: object) -> list[tuple[int, int]]:
         """Return the descriptors that are ready, with their events."""
+        if not self._candidates:
+            return []
         ready = []
         for descriptor, endpoint in list(self._candidates.items()):
             events = endpoint.events() & self._wanted.get(descriptor, 0)

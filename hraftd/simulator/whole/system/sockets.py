@@ -72,6 +72,7 @@ class Endpoint:
         program.endpoints[self.descriptor] = self
         self.local = program.host, 20_000 + self.descriptor % 40_000
         self.remote: SocketAddress = "", 0
+        self.link: Link = program.host, ""
         self.peer: Endpoint | None = None
         self.is_connected = self.is_closed = self.aborts = False
         self.unread = self.error = 0
@@ -81,10 +82,6 @@ class Endpoint:
         self._in_transit: deque[tuple[float, _Packet, bytes]] = deque()
         self._last_arrival = 0.0
         self._has_finished = self._peer_has_finished = False
-
-    @property
-    def link(self) -> Link:
-        return self.local[0], self.remote[0]
 
     # System calls.
 
@@ -98,7 +95,7 @@ class Endpoint:
         return self._backlog.popleft()
 
     def connect(self, address: SocketAddress) -> None:
-        self.remote = address
+        self.remote, self.link = address, (self.local[0], address[0])
         self._transmit(_Packet.CONNECT)
 
     def send(self, data: bytes | bytearray | memoryview) -> int:
@@ -193,8 +190,11 @@ class Endpoint:
         sent = max(self.program.now, world.now)
         arrival = sent + self._network.transit_time(self.link)
         arrival = self._last_arrival = max(arrival, self._last_arrival + gap)
-        self._in_transit.append((arrival, packet, data))
-        world.at(arrival, None, self.deliver)
+        packets = self._in_transit
+        # One delivery serves all the packets that arrive at the same time.
+        if not packets or packets[-1][0] != arrival:
+            world.at(arrival, None, self.deliver)
+        packets.append((arrival, packet, data))
 
     def deliver(self) -> None:
         """Hand the packets that are due to the other end, unless the link is down."""
@@ -223,11 +223,8 @@ class Endpoint:
     def _add_to_backlog(self, caller: Endpoint) -> None:
         assert self._backlog is not None
         accepted = caller.peer = Endpoint(self.program)
-        accepted.peer, accepted.local, accepted.remote = (
-            caller,
-            self.local,
-            caller.local,
-        )
+        accepted.peer, accepted.local = caller, self.local
+        accepted.remote, accepted.link = caller.local, (self.local[0], caller.local[0])
         accepted.is_connected = True
         accepted._transmit(_Packet.ACCEPT)
         self._backlog.append(accepted)

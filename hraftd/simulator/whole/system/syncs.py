@@ -74,7 +74,9 @@ class _File:
     real_write: Callable[..., int]
     #: SQLite's first sync of a journal also syncs the directory.
     syncs_directory: bool
-    written: range = EVERYTHING
+    #: The offsets between which it has been written since its last sync.
+    start: int = EVERYTHING.start
+    stop: int = EVERYTHING.stop
 
 
 class _Shim:
@@ -115,8 +117,10 @@ class _Shim:
 
     def _write(self, address: int, data: int, size: int, offset: int) -> int:
         file = self._files[address]
-        old = file.written or range(offset, offset)
-        file.written = range(min(old.start, offset), max(old.stop, offset + size))
+        if offset < file.start or not file.stop:
+            file.start = offset
+        if offset + size > file.stop:
+            file.stop = offset + size
         return file.real_write(address, data, size, offset)
 
     def _sync_file(self, address: int, _: int) -> int:
@@ -124,12 +128,12 @@ class _Shim:
             return sqlite3.SQLITE_OK
         file = self._files[address]
         try:
-            self._sync(os.stat(file.path), file.written)
+            self._sync(os.stat(file.path), range(file.start, file.stop))
             if file.syncs_directory:
                 self._sync(os.stat(os.path.dirname(file.path)), EVERYTHING)
         except OSError:
             return sqlite3.SQLITE_IOERR_FSYNC
-        file.written, file.syncs_directory = range(0), False
+        file.start, file.stop, file.syncs_directory = 0, 0, False
         return sqlite3.SQLITE_OK
 
 
