@@ -53,6 +53,7 @@ EXCLUDED = {
         "client/threaded/*",
         "client/transport/socket_transport.py",
         "client/transport/sockets.py",
+        "replicated/member.py:_event_loop",
     ),
     "log files are written by a thread": (
         "node/audit_file.py",
@@ -64,13 +65,20 @@ EXCLUDED = {
     "the disk's thread, and the thread that hosts a member, are replaced": (
         "replicated/hosting.py",
         "replicated/member.py:Member",
+        "replicated/member.py:__*__",
+        "replicated/member.py:_failed",
         "replicated/member.py:_start*",
         "replicated/member.py:_stop*",
         "replicated/remote.py:Remote",
         "storage/sqlite_storage.py:DiskThread",
     ),
+    "only another thread can read a replicated object while calls are applied": (
+        "replicated/replica.py:_wait_for_readers",
+        "replicated/service.py:_readers_left",
+    ),
     "this is another simulator": ("replicated/testing.py",),
-    "signals and process ids belong to a real process": (
+    "signals, process ids and resource limits belong to a real process": (
+        "node/fd_limits.py:_raised_limit",
         "node/pid_file.py",
         "node/signals.py",
     ),

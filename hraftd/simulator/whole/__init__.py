@@ -15,5 +15,5 @@ Suggested reading order:
 5. :mod:`.checks`: the manual's promises, and how each is checked.
 
 What is not simulated: TLS, users, the blocking and asyncio clients, the command line,
-signals, forks, races between threads, full disks, and lost or torn disk writes.
+signals, forks, and races between threads.
 """

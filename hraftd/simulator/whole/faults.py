@@ -131,6 +131,11 @@ class Faults:
             if moment in _AWAITING_REPLIES and cuts and rng.random() < 0.8:
                 self._strike(machine, cuts)
                 return
+            may_pause = moment is Moment.RENEWAL and "paused user" in self._plan.kinds
+            if may_pause and rng.random() < 0.7:
+                # The response is about to be sent.
+                self._strike(machine, ["paused user"])
+                return
             if rng.random() < 0.4:
                 machine = rng.choice(self._cluster.members)
             delay = rng.choice((0.0, 0.002, 0.02)) * rng.random()

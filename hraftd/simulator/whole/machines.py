@@ -31,6 +31,7 @@ from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
 from hraftd.simulator.whole.system.volume import SIZE
+from hraftd.storage.memory_storage import MemoryStorage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence
@@ -111,6 +112,10 @@ class NodeOptions:
     limits: SmallLimits
     #: The name of the replicated class, if the nodes are members with one.
     application: str | None
+
+    @property
+    def is_in_memory(self) -> bool:
+        return "--inmem" in self.words
 
     @property
     def stop_seconds(self) -> float:
@@ -226,7 +231,8 @@ class Machine:
                 self.saved = max(self.saved, saved)
             running.program.kill(silently=self.volume.is_frozen)
             with self.volume.releasing_files():
-                running.storage.crash()
+                if not self.cluster.options.is_in_memory:
+                    running.storage.crash()
             self._ended.append(running)
 
     def cut_power(self) -> None:
@@ -310,8 +316,11 @@ class Machine:
             words += ["--expect", str(self.expects)]
         if self.is_nonvoter:
             words.append("--nonvoter")
+        words += shared.words
+        if not shared.is_in_memory:
+            words.append(str(self.data_dir))
         options = Options()
-        options.parseOptions([*words, *shared.words, str(self.data_dir)])
+        options.parseOptions(words)
         assert options.settings is not None
         timing = shared.limits.timing(options.settings.timing, self.cluster.rng)
         return evolve(options.settings, application=shared.application, timing=timing)
@@ -320,6 +329,7 @@ class Machine:
 class RunningNode:
     """One run of a node's process."""
 
+    #: A node with ``--inmem`` has none.
     storage: SimulatedStorage
     #: Whether a long command takes more and more steps, as one with more keys would.
     prolongs_commands = False
@@ -368,15 +378,18 @@ class RunningNode:
         self, data_dir: Path, name: str, _: object, tuning: Tuning
     ) -> SimulatedStorage:
         self.storage = SimulatedStorage(data_dir, name, self.reactor, tuning)
-        storage, saved = self.storage, self._machine.durable
+        alongside(self.storage, "note_committed", self._machine.durable.noting_commit)
+        self._observe(self.storage)
+        return self.storage
+
+    def _observe(self, storage: object) -> None:
+        saved = self._machine.durable
         after(storage, "load", self._loaded)
         alongside(storage, "save", saved.saving)
         alongside(storage, "save", self._saving)
         alongside(storage, "compact", saved.compacting)
         after(storage, "compact", partial(self._announce_after, Moment.COMPACTION))
-        alongside(storage, "note_committed", saved.noting_commit)
         alongside(storage, "read_entries", saved.reading)
-        return storage
 
     def _loaded(self, state: PersistentState) -> PersistentState:
         self._machine.durable.loaded(state)
@@ -424,7 +437,12 @@ class RunningNode:
             except CannotStart as error:
                 self.fail(f"cannot start: {error}")
                 return
-            self._probes.attach_to_node(self.node, self.storage)
+            storage = self.node._storage
+            if isinstance(storage, MemoryStorage):
+                self._observe(storage)
+                # This tells the model what the node has saved while it started.
+                storage.load()
+            self._probes.attach_to_node(self.node, storage)
             self._machine.check_state()
             self.node.server.on_change(self._server_changed)
             self._cluster.announce(Moment.START, self._machine)

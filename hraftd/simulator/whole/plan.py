@@ -58,6 +58,8 @@ class Plan:
     compaction_chance: float = 0.5
     #: The probability that the nodes host a replicated class.
     class_chance: float = 0.17
+    #: Whether the nodes run with ``--inmem``, so that none may ever restart.
+    is_in_memory: bool = False
 
 
 def _some(rng: Random, choices: Iterable[_T], share: float) -> tuple[_T, ...]:
@@ -73,6 +75,8 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
     by_the_book = [action for action in ACTIONS if action not in SLIPS]
     # An older backup or copy would need an older version of the class.
     by_the_book.remove("upgrade class")
+    # A fault could keep the node from noticing that its address is useless.
+    by_the_book.remove("start wrongly")
     plan = Plan(
         theme="anything",
         size=rng.choice((1, 3, 3, 3, 3, 3, 3, 5)),
@@ -105,6 +109,18 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
 def _with_tasks(plan: Plan, tasks: Iterable[str]) -> tuple[str, ...]:
     """Return a theme's tasks and, to save CPU time, only one of the others."""
     return tuple(dict.fromkeys((*plan.tasks[:1], *tasks)))
+
+
+def _crowded(plan: Plan, faults: FaultPlan) -> Plan:
+    """Let faults strike several nodes with busy users and an idle operator."""
+    return evolve(
+        plan,
+        size=max(plan.size, 3),
+        faults=faults,
+        actions=(),
+        tasks=_with_tasks(plan, ["crowds"]),
+        user_pause=0.5,
+    )
 
 
 def _anything(plan: Plan, _: Random) -> Plan:
@@ -167,15 +183,7 @@ def _outages(plan: Plan, rng: Random) -> Plan:
     faults = FaultPlan(
         kinds, rate=1.5, triggers=(), durations=(0.5, 2.0), outage_chance=1.0
     )
-    return evolve(
-        plan,
-        size=max(plan.size, 3),
-        faults=faults,
-        actions=(),
-        tasks=_with_tasks(plan, ["crowds"]),
-        user_pause=0.5,
-        impatience=0.7,
-    )
+    return evolve(_crowded(plan, faults), impatience=0.7)
 
 
 def _failovers(plan: Plan, rng: Random) -> Plan:
@@ -231,7 +239,7 @@ def _lock_holders(plan: Plan, rng: Random) -> Plan:
     """Delay the responses that a lock's holder is waiting for."""
     kinds = "paused user", *_some(rng, ("firewall", "pause", "kill"), 0.3)
     triggers = Moment.LOCK, Moment.RENEWAL
-    faults = FaultPlan(kinds, rate=0.1, triggers=triggers, durations=(1.5, 2.5))
+    faults = FaultPlan(kinds, rate=0.1, triggers=triggers, durations=(0.8, 1.5, 2.5))
     tasks = _with_tasks(plan, ["locks"])
     return evolve(plan, faults=faults, actions=(), tasks=tasks, user_pause=0.5)
 
@@ -263,14 +271,7 @@ def _partitioned_after(moment: Moment, plan: Plan, seconds: float) -> Plan:
         durations=(seconds,),
         outage_chance=0,
     )
-    return evolve(
-        plan,
-        size=max(plan.size, 3),
-        faults=faults,
-        actions=(),
-        tasks=_with_tasks(plan, ["crowds"]),
-        user_pause=0.5,
-    )
+    return _crowded(plan, faults)
 
 
 def _long_commands(plan: Plan, _: Random) -> Plan:
@@ -300,6 +301,26 @@ def _bad_disks(plan: Plan, rng: Random) -> Plan:
     )
 
 
+def _in_memory(plan: Plan, rng: Random) -> Plan:
+    """Run nodes without disks, which are removed before they come back."""
+    kinds = "partition", *_some(rng, ("lost disk", "pause", "deaf leader"), 0.5)
+    return evolve(
+        plan,
+        size=3,
+        faults=FaultPlan(kinds, rate=0.4, triggers=(), durations=(0.5, 2.0, 4.0)),
+        actions=("take snapshot", *_some(rng, ("transfer", "add", "restore"), 0.4)),
+        small_limits=("memory_entries",),
+        compaction_chance=0.8,
+        is_in_memory=True,
+    )
+
+
+def _wrong_starts(plan: Plan, _: Random) -> Plan:
+    """Start nodes that must be refused, beside a healthy cluster."""
+    faults = evolve(plan.faults, kinds=())
+    return evolve(plan, faults=faults, actions=("start wrongly",), operator_pause=1.5)
+
+
 #: Each theme's function, and its relative frequency.
 THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "anything": (_anything, 7),
@@ -316,4 +337,6 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "long commands": (_long_commands, 1),
     "split batches": (_split_batches, 1),
     "bad disks": (_bad_disks, 1),
+    "in memory": (_in_memory, 1),
+    "wrong starts": (_wrong_starts, 1),
 }

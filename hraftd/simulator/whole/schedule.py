@@ -18,11 +18,12 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
-from attrs import define, field
+from attrs import define, evolve, field
 from twisted.logger import ILogObserver, LogLevel, formatEvent, globalLogPublisher
 from zope.interface import implementer
 
 from hraftd.client.errors import HraftdError
+from hraftd.common.tuning import SharedTuning
 from hraftd.simulator.failures import command_line, explain
 from hraftd.simulator.whole.checks.availability import SETTLING
 from hraftd.simulator.whole.checks.idempotency import check_idempotency_table
@@ -206,12 +207,18 @@ class WholeSchedule:
             words += ["--snapshot-threshold", "30", "--snapshot-trailing", "5"]
         if "replace" in plan.actions:
             words += ["--dead-after", "2s"]
+        if plan.is_in_memory:
+            words.append("--inmem")
+        limits = choose_limits(self._rng("limits"), plan.small_limits)
+        if "upgrade class" in plan.actions and rng.random() < 0.7:
+            # Otherwise check_upgrade() could not read the data.
+            limits = evolve(limits, shared=SharedTuning())
         has_class = rng.random() < plan.class_chance or "upgrade class" in plan.actions
         options = NodeOptions(
             tuple(words),
             cost=rng.choice((5e-6, 2e-5, 1e-4)),
             is_optimized=rng.random() < 0.7,
-            limits=choose_limits(self._rng("limits"), plan.small_limits),
+            limits=limits,
             application=Guestbook.hraftd_name if has_class else None,
         )
         return Cluster(

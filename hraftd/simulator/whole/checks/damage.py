@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from hraftd.simulator.whole.machines import Machine
 
-_DAMAGES = "flip", "flip", "flip", "erase", "truncate", "delete"
+_DAMAGES = "flip", "flip", "flip", "erase", "truncate", "empty", "blank", "delete"
 
 
 def check_damage_is_noticed(machine: Machine, rng: Random) -> None:
@@ -57,6 +57,8 @@ def _damage(file: Path, how: str, place: float, bit: int) -> None:
     elif how == "erase":
         sector = slice(offset // 512 * 512, offset // 512 * 512 + 512)
         content[sector] = bytes(len(content[sector]))
+    elif how == "blank":
+        content[:] = bytes(len(content))
     else:
-        del content[offset:]
+        del content[0 if how == "empty" else offset :]
     file.write_bytes(content)

@@ -22,7 +22,7 @@ def check_members_file(user: User, members: list[Server]) -> None:
     if (found := read_members(file)) != members:
         user.verdict.fail(Promise.OPERATIONS, f"{listed} is read as {found}")
     for text in _mistakes(listed[0]):
-        file.write_text(text, "utf-8")
+        file.write_text(text, "latin-1")
         with suppress(CannotRecover):
             read_members(file)
             user.verdict.fail(Promise.OPERATIONS, f"a recovery accepts {text}")
@@ -43,4 +43,5 @@ def _mistakes(member: dict[str, Any]) -> list[str]:
         [member | {"votes": True}],
     )
     right = json.dumps([member])
-    return [*map(json.dumps, documents), right[:-1], right.replace("http", "raft", 1)]
+    texts = right[:-1], right.replace("http", "raft", 1), '["\xe9"]', "[" * 2000
+    return [*map(json.dumps, documents), *texts]

@@ -15,6 +15,7 @@ from hraftd.simulator.whole.operations.members import Members
 from hraftd.simulator.whole.operations.monitoring import Monitoring
 from hraftd.simulator.whole.operations.upgrades import Upgrades
 from hraftd.simulator.whole.operations.upkeep import POLL, Upkeep
+from hraftd.simulator.whole.operations.wrong_starts import WrongStarts
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -43,6 +44,7 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "botch recovery": lambda operator: operator.disasters.botch_recovery(),
     "race recovery": lambda operator: operator.disasters.race_recovery(),
     "remove running": lambda operator: operator.disasters.remove_running(),
+    "start wrongly": lambda operator: operator.start_wrongly(),
 }
 
 #: The actions in which the operator makes mistakes. They take most of a schedule.
@@ -129,6 +131,9 @@ class Operator:
             details = f"{machine.id} reports {taken}, and then {after}"
             self._user.verdict.fail(Promise.STATUS, details)
         return True
+
+    async def start_wrongly(self) -> bool:
+        return await WrongStarts(self._user).make()
 
     async def restore(self) -> bool:
         return await self.backups.ensure() and await self.backups.restore()

@@ -2,41 +2,20 @@
 
 from __future__ import annotations
 
-import json
-import re
-from dataclasses import dataclass, field
-from decimal import Decimal
+from contextlib import suppress
+from io import BytesIO
 from typing import TYPE_CHECKING
 
+from hraftd.client.errors import HraftdError
 from hraftd.common.tuning import SharedTuning
-from hraftd.replicated.upgrade_check import check_upgrade
-from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.operations.edits import try_edits
 from hraftd.simulator.whole.operations.inspection import get
-from hraftd.simulator.whole.situations import Situation
-from hraftd.simulator.whole.users.guestbook import (
-    VERSIONS,
-    Guestbook,
-    Second,
-    inconsistency,
-)
+from hraftd.simulator.whole.users.guestbook import VERSIONS, Second
 
 if TYPE_CHECKING:
     from hraftd.simulator.whole.machines import Machine
     from hraftd.simulator.whole.operations.upkeep import Upkeep
     from hraftd.simulator.whole.users.user import User
-
-
-_Prices = dict[str, Decimal]
-
-
-@dataclass
-class _OtherType(Second):
-    rooms: _Prices = field(default_factory=dict)  # type: ignore[assignment]
-
-
-@dataclass
-class _WithoutCommand(Second):
-    sign = None  # type: ignore[assignment]
 
 
 class Upgrades:
@@ -51,12 +30,14 @@ class Upgrades:
         if VERSIONS[cluster.class_version] is Second:
             for machine in cluster.members:
                 await self._until_retired(machine)
+        if self._wants_to_check(0.7):
+            await self._try_edits_on_backup()
         cluster.class_version += 1
         for machine in self._user.rng.sample(cluster.members, len(cluster.members)):
             with self._upkeep.working_on(machine):
                 await self._upkeep.stop(machine)
-                if self._user.rng.random() < 0.4:
-                    self._try_edits(machine)
+                if self._wants_to_check(0.4):
+                    try_edits(self._user, machine.data_dir)
                 machine.start()
                 while await self._status_if_ready(machine) is None:
                     await self._user.sleep(0.2)
@@ -75,36 +56,16 @@ class Upgrades:
                 return
             await self._user.sleep(0.2)
 
-    def _try_edits(self, machine: Machine) -> None:
-        """Check that a safe edit passes, and that no other changes the data unseen."""
+    def _wants_to_check(self, chance: float) -> bool:
         # The check reads the data with the limits of real nodes.
-        if machine.tuning().shared != SharedTuning():
-            return
-        try:
-            book = check_upgrade(
-                VERSIONS[self._cluster.class_version], machine.data_dir
+        is_possible = self._cluster.options.limits.shared == SharedTuning()
+        return is_possible and self._user.rng.random() < chance
+
+    async def _try_edits_on_backup(self) -> None:
+        backup, file = BytesIO(), self._cluster.directory / "backup"
+        with suppress(HraftdError):
+            await self._user.client.backup(
+                backup.write, level="linearizable", timeout=3
             )
-        except ValueError:
-            # It has no object yet.
-            return
-        self._check(book)
-        for edited in (_OtherType, _WithoutCommand):
-            try:
-                self._check(check_upgrade(edited, machine.data_dir))
-            except AssertionError as error:
-                self._user.count(Situation.REFUSED_EDIT)
-                if advice := re.search(
-                    r"hraftd_accept_changes = (.+\]) in", str(error)
-                ):
-                    switch = {"hraftd_accept_changes": json.loads(advice[1])}
-                    check_upgrade(type("Accepted", (edited,), switch), machine.data_dir)
-            else:
-                if edited is _WithoutCommand and book.entries:
-                    self._fail("a command that has been used can be removed")
-
-    def _check(self, book: Guestbook) -> None:
-        if details := inconsistency(book):
-            self._fail(f"check_upgrade passes, but {details}")
-
-    def _fail(self, details: str) -> None:
-        self._user.verdict.fail(Promise.EDITS, details)
+            file.write_bytes(backup.getvalue())
+            try_edits(self._user, file)

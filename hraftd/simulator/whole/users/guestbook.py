@@ -7,12 +7,14 @@ any copy can be checked against its own list of lines.
 
 from __future__ import annotations
 
+import errno
+from collections.abc import ItemsView  # noqa: TC003
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from functools import cache
-from typing import Annotated, Any, NamedTuple, NewType, TypedDict
+from typing import Annotated, Any, Literal, NamedTuple, NewType, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -69,6 +71,46 @@ class Entry:
     height: float = 1.5
 
 
+class Bed(msgspec.Struct, array_like=True, tag=True):
+    size: Literal["single", "double"]
+    corner: tuple[int, int]
+
+
+@attrs.define
+class Stay:
+    arrivals: list[datetime]
+    breakfast: time
+    mood: Mood
+    beds: tuple[Bed, ...]
+    _tip: Decimal = attrs.field(default=0, converter=Decimal)  # type: ignore[assignment]
+
+
+@attrs.frozen
+class _Tariff:
+    prices: dict[str, int]
+    tax: Decimal = attrs.field(converter=Decimal)
+
+
+_TARIFF = _Tariff({"single": 40, "double": 60}, "0.07")
+_EARLY_HOURS = frozenset((5, 6))
+_USUAL_MOOD = Mood.GLAD
+
+
+@cache
+def _price_of_bed(size: str) -> Decimal:
+    return _TARIFF.prices[size] * (1 + _TARIFF.tax)
+
+
+def price_of(stay: Stay) -> int:
+    """Use many kinds of code and constant, which a command's fingerprint covers."""
+    from math import ceil
+
+    price: Decimal = sum((_price_of_bed(bed.size) for bed in stay.beds), stay._tip)
+    if stay.breakfast.hour in _EARLY_HOURS or stay.mood is not _USUAL_MOOD:
+        price -= 5
+    return ceil(price)
+
+
 #: Earlier releases cannot look into this type, so checkpoints store it in another way.
 Pages = NewType("Pages", dict[int, list[float]])
 
@@ -77,6 +119,19 @@ class Unwelcome(Exception):
     def __init__(self, line: str, position: int) -> None:
         super().__init__(f"{line} is not welcome")
         self.position = position
+
+
+class Overbooked(Exception):
+    """Its text needs an attribute that JSON cannot carry."""
+
+    __slots__ = "beds", "day"
+
+    def __init__(self, beds: dict[str, int], day: date) -> None:
+        super().__init__()
+        self.beds, self.day = beds, day
+
+    def __str__(self) -> str:
+        return f"{self.day} has only {self.beds}"
 
 
 @dataclass
@@ -114,6 +169,10 @@ class Guestbook:
         return self._add(line), at
 
     @command
+    def reserve(self, line: str, stay: Stay) -> tuple[int, Stay, int]:
+        return self._add(line), stay, price_of(stay)
+
+    @command
     def complain(self, line: str) -> int:
         """Add a line, and then raise an exception, which does not undo that."""
         raise Unwelcome(line, self._add(line))
@@ -133,6 +192,28 @@ class Guestbook:
     @query
     def room_of(self, line: str) -> str:
         return self.rooms[line]
+
+    @query
+    def prices(self) -> ItemsView[str, int]:
+        return _TARIFF.prices.items()
+
+    @query
+    def ask_for(self, what: str) -> object:
+        """Raise an exception, or return something that cannot be sent."""
+
+        class Secret(Exception):
+            """A caller cannot import this class."""
+
+        match what:
+            case "room":
+                return self.room_of("nobody")
+            case "file":
+                raise FileNotFoundError(errno.ENOENT, "there is none", "menu")
+            case "beds":
+                raise Overbooked({"single": 0}, date(2027, 1, 1))
+            case "secret":
+                raise Secret
+        return object()
 
 
 @dataclass
@@ -198,6 +279,12 @@ def arrival_for(line: str) -> datetime:
     zone = zones[number % 4]
     fold = number // 4 % 2 if isinstance(zone, ZoneInfo) else 0
     return datetime(2027, 10, 31, 2, 30, 0, number, zone, fold=fold)
+
+
+def stay_for(line: str, at: datetime) -> Stay:
+    number = int(line.split()[1])
+    beds = Bed("single", (number, 0)), Bed("double", (0, -number))
+    return Stay([at], time(5 + number % 3), Mood(number % 2 + 1), beds, number)
 
 
 def is_arrival(line: str, at: datetime) -> bool:

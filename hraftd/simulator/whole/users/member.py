@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import maybeDeferred
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.task import deferLater
 
 from hraftd.replicated.callee import MemberCallee
 from hraftd.replicated.member import TwistedMember
 from hraftd.replicated.service import ReplicatedService
+from hraftd.simulator.whole.probes import after
 from hraftd.simulator.whole.users.guestbook import interface_of
 from hraftd.simulator.whole.users.user import TIMEOUT
 
@@ -55,6 +57,12 @@ class HostedMember(TwistedMember[Any]):
         node.hosted = self.service
         node.callee = MemberCallee(interface, self.service, node, self.reactor, rng)
         self.service.startService()
+        after(node, "stopService", lambda stopped: stopped.addCallback(self._close))
+
+    def _close(self, _: object) -> Deferred[None]:
+        """End the pending calls, and give the callers a moment to learn of it."""
+        self.service.close("the member has stopped")
+        return deferLater(self.reactor, 0.001)
 
     def _event_loop(self) -> tuple[object, CallSoon]:
         return self.reactor, self.reactor.callFromThread

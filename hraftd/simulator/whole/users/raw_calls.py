@@ -16,6 +16,14 @@ if TYPE_CHECKING:
     from hraftd.client.responses import Reply
     from hraftd.simulator.whole.users.user import User
 
+_STAY: dict[str, object] = {
+    "arrivals": [],
+    "breakfast": "07:00:00",
+    "mood": 1,
+    "beds": [],
+}
+_LONG_BED = "Bed", "single", (0, 0), "one field too many"
+
 #: Wrong calls, and the status with which a member must refuse each.
 _MISTAKES: tuple[tuple[str, object, int], ...] = (
     ("/call/sign", {}, 400),
@@ -23,6 +31,8 @@ _MISTAKES: tuple[tuple[str, object, int], ...] = (
     ("/call/sign", {"line": "wrong 0", "colour": "red"}, 400),
     ("/call/sign", {"line": "wrong 0", "entry": {"mood": 3}}, 400),
     ("/call/sign", ["wrong 0"], 400),
+    ("/call/reserve", {"line": "wrong 0", "stay": _STAY | {"colour": "red"}}, 400),
+    ("/call/reserve", {"line": "wrong 0", "stay": _STAY | {"beds": [_LONG_BED]}}, 400),
     ("/call/read", {}, 404),
     ("/call/_add", {"line": "wrong 0"}, 404),
     ("/query/sign", {"line": "wrong 0"}, 404),

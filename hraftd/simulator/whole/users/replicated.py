@@ -27,8 +27,11 @@ from hraftd.simulator.whole.users.guestbook import (
     entry_for,
     inconsistency,
     is_arrival,
+    price_of,
+    stay_for,
 )
 from hraftd.simulator.whole.users.member import HostedMember
+from hraftd.simulator.whole.users.odd_calls import ask_oddly, call_wrongly
 from hraftd.simulator.whole.users.raw_calls import make_mistake, sign_with_retries
 from hraftd.simulator.whole.users.user import TIMEOUT
 
@@ -54,7 +57,7 @@ class Guests:
         self._user, self._cluster = user, user.cluster
         self._numbers = count()
         self._has_zones = user.rng.random() < 0.5
-        self._kinds = (*_KINDS, "arrive", "arrive") if self._has_zones else _KINDS
+        self._kinds = (*_KINDS, "arrive", "reserve") if self._has_zones else _KINDS
         #: The position of each acknowledged line, and when its call began.
         self._signed: dict[str, tuple[int, Start]] = {}
         self._refused: set[str] = set()
@@ -93,6 +96,8 @@ class Guests:
                 if machine.timeline is user.history.timeline:
                     what = user.rng.choice(("read", "read", "wait", *kinds))
                     await self._act(machine, member, what)
+                    if user.rng.random() < 0.05:
+                        await call_wrongly(user, member)
 
     async def _act(self, machine: Machine, member: HostedMember, what: str) -> None:
         began, error = self._user.now, None
@@ -130,6 +135,8 @@ class Guests:
         waits = [
             Deferred.fromCoroutine(wait(*each)) for each in ((20, line), (0.2, ""))
         ]
+        for each in waits:
+            each.addErrback(lambda failure: failure.trap(Closed, CancelledError))
         try:
             await self._sign(member.call, line)
             await member.sleep(0.3)
@@ -140,7 +147,6 @@ class Guests:
                 self._fail(f"a wait on {machine.id} has not ended after {line}")
         finally:
             for each in waits:
-                each.addErrback(lambda failure: failure.trap(Closed, CancelledError))
                 each.cancel()
 
     # From elsewhere.
@@ -170,7 +176,7 @@ class Guests:
                     if what == "read":
                         await self._read(book.read, is_remote=True)
                     elif what == "look up":
-                        await self._look_up(book)
+                        await ask_oddly(user, book)
                     else:
                         await self._add(book.call, what)
                 with suppress(HraftdError):
@@ -180,15 +186,7 @@ class Guests:
                         await self._add(partial(sign_with_retries, user), "sign")
                     elif what == "look up":
                         await make_mistake(user)
-
-    async def _look_up(self, book: TwistedRemote[Guestbook]) -> None:
-        try:
-            room = await book.read(Guestbook.room_of, "nobody")
-        except KeyError as error:
-            if error.args != ("nobody",):
-                self._fail(f"a query has raised {error!r}")
-        else:
-            self._fail(f"a query has returned {room} instead of raising KeyError")
+                        await call_wrongly(user, book)
 
     async def _repeat(self, book: TwistedRemote[Guestbook]) -> None:
         """Use an idempotency key again: for the same call, and then for another."""
@@ -233,7 +231,7 @@ class Guests:
         match line.split()[0]:
             case "entry":
                 position = await call(Guestbook.sign, line, entry=entry_for(line))
-            case "arrive":
+            case "arrive" | "reserve":
                 position = await self._arrive(call, line)
             case "complain":
                 try:
@@ -261,7 +259,14 @@ class Guests:
         period = cluster.availability.current
         is_settled = cluster.availability.has_been_calm(1.0) and not period.impaired
         position: int
-        position, at = await call(Guestbook.arrive, line, given)
+        if line.startswith("arrive"):
+            position, at = await call(Guestbook.arrive, line, given)
+        else:
+            sent = stay_for(line, given)
+            position, stay, price = await call(Guestbook.reserve, line, sent)
+            [at] = stay.arrivals
+            if (repr(stay), price) != (repr(stay_for(line, at)), price_of(sent)):
+                self._fail(f"{sent} has become {stay}, for {price}")
         is_settled &= cluster.availability.current is period
         if not is_arrival(line, at) or (is_settled and repr(at) != repr(given)):
             self._fail(f"{given!r} has become {at!r}")
