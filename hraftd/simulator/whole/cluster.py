@@ -67,6 +67,8 @@ class Cluster:
     members: list[Machine] = field(factory=list)
     #: The programs of the users and of the operator.
     clients: list[Program] = field(factory=list)
+    #: The one of them that has last asked to renew a lock, until it has a response.
+    renewing: Program | None = None
     #: Whether the cluster would survive the loss of one member's disk.
     is_redundant: bool = False
     #: The member whose disk is lost, until the operator has replaced it.

@@ -257,7 +257,7 @@ class Faults:
         cluster = self._cluster
         if cluster.availability.user_paused_until == inf:
             return None
-        process = self._rng.choice(cluster.clients).process
+        process = (cluster.renewing or self._rng.choice(cluster.clients)).process
         cluster.world.pause(process)
         trouble.machine, cluster.availability.user_paused_until = None, inf
 

@@ -79,14 +79,18 @@ class User:
         after(self.client, "_renew", self._renewing)
 
     def _renewing(self, renewal: Deferred[_T]) -> Deferred[_T]:
-        began = self.now
+        began, self.cluster.renewing = self.now, self.reactor.program
+
+        def ended(result: Any) -> Any:
+            self.cluster.renewing = None
+            return result
 
         def answered(result: _T) -> _T:
             if self.now - began > _LATE:
                 self.count(Situation.LATE_RENEWAL)
             return result
 
-        return renewal.addCallback(answered)
+        return renewal.addCallback(answered).addBoth(ended)
 
     def count(self, situation: Situation) -> None:
         situation.count(self.cluster.transcript, self.name)
