@@ -36,7 +36,7 @@ from hraftd.simulator.whole.users.raw_calls import make_mistake, sign_with_retri
 from hraftd.simulator.whole.users.user import TIMEOUT
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Coroutine
 
     from hraftd.simulator.whole.checks.history import Start
     from hraftd.simulator.whole.machines import Machine, RunningNode
@@ -80,24 +80,35 @@ class Guests:
             if member.service.replica.checkpointer.is_encoding:
                 self._user.count(Situation.CALL_DURING_CHECKPOINT)
 
+        def encoding(*_: object, **__: object) -> None:
+            user = self._user
+            is_current = machine.timeline is user.history.timeline
+            if is_current and not user.is_done and user.rng.random() < 0.3:
+                self._start(self._act(machine, member, "sign"))
+
         before(member.service, "call", calling)
-        task = Deferred.fromCoroutine(self._use(machine, member, cls))
-        task.addErrback(lambda failure: self._fail(failure.getTraceback()))
+        before(member.service.replica, "_take_checkpoint", encoding)
+        self._start(self._use(machine, member, cls))
+
+    def _start(self, task: Coroutine[Any, Any, None]) -> None:
+        """Run a task until it ends, or its member has stopped."""
+        running = Deferred.fromCoroutine(task)
+        running.addErrback(lambda failure: failure.trap(Closed))
+        running.addErrback(lambda failure: self._fail(failure.getTraceback()))
 
     async def _use(self, machine: Machine, member: HostedMember, cls: type) -> None:
         user = self._user
         kinds = (*self._kinds, "stamp" if cls is First else "praise")
-        with suppress(Closed):
-            while True:
-                await member.sleep(user.rng.uniform(0, 2 * user.pause))
-                if user.is_done:
-                    return
-                # A former member belongs to another cluster.
-                if machine.timeline is user.history.timeline:
-                    what = user.rng.choice(("read", "read", "wait", *kinds))
-                    await self._act(machine, member, what)
-                    if user.rng.random() < 0.05:
-                        await call_wrongly(user, member)
+        while True:
+            await member.sleep(user.rng.uniform(0, 2 * user.pause))
+            if user.is_done:
+                return
+            # A former member belongs to another cluster.
+            if machine.timeline is user.history.timeline:
+                what = user.rng.choice(("read", "read", "wait", *kinds))
+                await self._act(machine, member, what)
+                if user.rng.random() < 0.05:
+                    await call_wrongly(user, member)
 
     async def _act(self, machine: Machine, member: HostedMember, what: str) -> None:
         began, error = self._user.now, None
