@@ -63,6 +63,8 @@ class Disasters:
         # A schedule is short, so one disaster would rarely meet the traces of another.
         if self._rng.random() < 0.5 and await self._backups.ensure():
             await self._backups.restore()
+        if self._cluster.lost:
+            return False
         with self._upkeep.working_on(None):
             members = await self._lose_all_members()
             count = min(self._rng.choice((1, 1, 2, 3)), len(members))
