@@ -48,6 +48,9 @@ _Caller: TypeAlias = "Callable[..., Awaitable[Any]]"
 #: The kinds of line that every version of the class can add.
 _KINDS = "sign", "entry", "entry", "complain", "borrow"
 
+#: How many more turns of the reactor a wait gets, once it should have ended.
+_TURNS_TO_END_A_WAIT = 10
+
 
 class Guests:
     """Hosts the class in each node that starts, and calls it."""
@@ -151,6 +154,10 @@ class Guests:
         try:
             await self._sign(member.call, line)
             await member.sleep(0.3)
+            # On an overloaded node, that may have been only a few turns of the reactor.
+            for _ in range(_TURNS_TO_END_A_WAIT):
+                if not all(each.called for each in waits):
+                    await member.sleep(0.001)
             availability = self._cluster.availability
             is_calm = availability.has_been_calm(self._user.now - began)
             is_healthy = is_calm and machine.host not in availability.current.impaired
