@@ -392,7 +392,9 @@ class RunningNode:
         alongside(storage, "read_entries", saved.reading)
 
     def _loaded(self, state: PersistentState) -> PersistentState:
-        self._machine.durable.loaded(state)
+        # If the power has failed during the start, a real node would not get this far.
+        if not self._machine.volume.is_frozen:
+            self._machine.durable.loaded(state)
         return state
 
     def _saving(
