@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
-from hraftd.client.errors import Closed, HraftdError
+from hraftd.client.errors import Closed, Compacted, HraftdError
 from hraftd.client.transactions import Delete, Set
 from hraftd.client.transport.waiters import sleep
 from hraftd.common.timeouts import with_timeout
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 
 #: The longest time between two renewals of a queue entry, in seconds.
 LONGEST_PAUSE = 5.0
+
+#: Seconds before a waiter tries for the lock after its watch has fallen behind.
+_COMPACTED_PAUSE = 0.05
 
 
 class QueueEntry:
@@ -116,6 +119,9 @@ class QueueEntry:
                         return
         except Closed:
             return
+        except Compacted:
+            # The change that it waits for may be among those that the watch has missed.
+            await sleep(self._reactor, _COMPACTED_PAUSE)
         except HraftdError:
             # The program tries for the lock again anyway, after a delay.
             await sleep(self._reactor, self._renewal_interval)
