@@ -73,6 +73,8 @@ class Cluster:
     is_redundant: bool = False
     #: The member whose disk is lost, until the operator has replaced it.
     lost: Machine | None = None
+    #: By host: until when its disk was last hung.
+    hung_until: dict[str, float] = field(factory=dict)
     #: Which version of the replicated class a node gets when it starts.
     class_version: int = 0
     listeners: list[Callable[[Moment, Machine], None]] = field(factory=list)

@@ -8,6 +8,7 @@ holds keeps the operator from finishing, which fails the schedule.
 from __future__ import annotations
 
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from hraftd.client.errors import HraftdError
@@ -92,6 +93,7 @@ class Drills:
             period, disk = cluster.availability.current, running.storage.disk
             is_only_fault = not any(map(cluster.is_troubled, cluster.members))
             disk.hang()
+            cluster.hung_until[machine.host] = inf
             await self._until_done(lambda: user.client.set(_KEY, "hung"))
             await user.sleep(_HUNG + _MARGIN)
             replies = await get(user, machine, "/healthz", "/readyz", "/status")
@@ -104,6 +106,7 @@ class Drills:
                 if "hung_disk" not in problems or status.content["role"] == "leader":
                     self._fail(f"with a hung disk, {machine.id} says {status.content}")
             disk.resume()
+            cluster.hung_until[machine.host] = user.now
             while [each.status for each in await get(user, machine, "/healthz")] != [
                 200
             ]:

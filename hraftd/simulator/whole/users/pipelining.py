@@ -7,6 +7,7 @@ an idempotency key, and never retries one without such a key.
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from attrs import evolve, frozen
@@ -203,7 +204,9 @@ class _Batch:
                 Call(self._who, exchange.name, request.invoked, error, host=host)
             )
         is_local_read = request.command is None and not request.is_fresh_read
-        if is_local_read and user.now - _first_of(request).invoked >= SEEN_SECONDS:
+        began = _first_of(request).invoked
+        was_hung = user.cluster.hung_until.get(host, -inf) >= began
+        if is_local_read and (was_hung or user.now - began >= SEEN_SECONDS):
             # A lagging node may have acknowledged a write that it has not applied yet.
             request.previous = None
         if reply is None or status == 504:
