@@ -5,7 +5,7 @@ from __future__ import annotations
 from hraftd.raft.lag import MAX_MARKS, Lag
 from hraftd.raft.messages import AppendEntries, AppendEntriesResponse
 from tests.raft.answers import accept, beat, fail, leading, only, respond_until_idle
-from tests.raft.one_server import save, server
+from tests.raft.one_server import lead, save, server
 
 
 def test_lag_is_the_time_since_the_replica_was_last_up_to_date() -> None:
@@ -72,3 +72,18 @@ def test_leader_staleness_grows_until_a_majority_responds() -> None:
     assert core.ticks_since_current(2) == core.timing.heartbeat_interval
     accept(core, calls[0])
     assert core.ticks_since_current(2) == 0
+
+
+def test_new_leader_is_not_current_until_it_has_committed_in_its_term() -> None:
+    core = server("a")
+    calls = lead(core)
+    assert core.ticks_since_current(core.commit_index) is None
+    accept(core, *calls)
+    respond_until_idle(core)
+    assert core.ticks_since_current(core.commit_index) == 0
+
+
+def test_follower_distrusts_the_commit_index_of_a_leader_that_is_too_new() -> None:
+    core = server("b", log=(1, 1))
+    core.handle(AppendEntries(2, "a", 2, 1, (), 1))
+    assert core.ticks_since_current(core.commit_index) is None
