@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 #: In seconds.
 _TTL = 1.5
 
+_QUEUE_ATTEMPTS = 3
+
 
 async def coordinate(round_: Round) -> None:
     scene = _Scene(round_)
@@ -53,7 +55,16 @@ class _Scene:
         self._round.require_if_calm(found == expected, details)
 
     async def queue(self) -> None:
-        """Check that waiters get a lock in order, even if one gives up."""
+        """Check that waiters get a lock in order, unless one is lucky."""
+        # A waiter tries for the lock whenever it wakes, which may be just after a
+        # release.
+        for _ in range(_QUEUE_ATTEMPTS):
+            if await self._pass_through_queue():
+                return
+        self._round.require_if_calm(False, "waiters keep jumping the queue")
+
+    async def _pass_through_queue(self) -> bool:
+        """Let waiters take turns, though one gives up; return whether in order."""
         round_, user = self._round, self._round.user
         first, *waiters = locks = [self._lock(name) for name in "abcd"]
         self._expect("a free lock", await first.acquire(blocking=False), True)
@@ -71,19 +82,25 @@ class _Scene:
         round_.user.count(Situation.ABANDONED_WAIT)
         del waiters[quitter]
         await user.sleep(round_.one_of(0.05, 0.05, _TTL))
-        for holder, successor in zip([first, *waiters], [*waiters, None], strict=True):
+        holder, is_in_order = first, True
+        while True:
             held = [lock.is_held for lock in locks]
             self._expect("is_held", held, [lock is holder for lock in locks])
             await holder.release()
-            if successor is not None:
-                # A waiter that missed the release would notice at its next renewal.
-                await round_.eventually(
-                    "take over", lambda: any(one.is_held for one in locks), 0.25
-                )
-                is_higher = not successor.is_held or successor.token > holder.token
-                round_.require_if_calm(
-                    is_higher, f"{successor.token} follows {holder.token}"
-                )
+            if not waiters:
+                return is_in_order
+            # A waiter that missed the release would notice at its next renewal.
+            await round_.eventually(
+                "take over", lambda: any(one.is_held for one in waiters), 0.25
+            )
+            successor = next(one for one in waiters if one.is_held)
+            round_.require_if_calm(
+                successor.token > holder.token,
+                f"{successor.token} follows {holder.token}",
+            )
+            is_in_order &= successor is waiters[0]
+            waiters.remove(successor)
+            holder = successor
 
     async def lose(self) -> None:
         """Delete a holder's key. It must notice, and leave the next holder alone."""
