@@ -96,10 +96,11 @@ class Recovery:
             with stopped_node(machine.data_dir, machine.tuning()) as node:
                 if not despite_leader:
                     node.check_leaderless(members, self._probe)
-                bump = 0
-                if self._clocks.was_warned and machine is file[0]:
-                    bump = self._clocks.sufficient_bump(node.client_index)
-                node.replace_members(members, machine.time_of_day(), self._rng, bump)
+                bump, clocks, time = 0, self._clocks, machine.time_of_day()
+                clocks.was_warned |= bool(node.index_warnings(members, time, bump))
+                if clocks.was_warned and machine is file[0]:
+                    bump = clocks.sufficient_bump(node.client_index)
+                node.replace_members(members, time, self._rng, bump)
         except CannotRecover as error:
             return str(error)
         state, self.files[machine] = recovered_state(machine, saved), file
