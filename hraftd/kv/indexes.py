@@ -62,6 +62,12 @@ def seconds_ahead(index: int, now: float) -> float:
     return index / clock.per_second - (now - clock.epoch)
 
 
+def _count(known: int, now: float) -> int:
+    """Return the index that the time of day stands for, in data with this index."""
+    clock = _clock_for(known)
+    return int((now - clock.epoch) * clock.per_second)
+
+
 def continue_index(known: int, now: float, bump: int = 0) -> int:
     """
     Return an index that is higher than any that clients may have seen.
@@ -77,8 +83,7 @@ def continue_index(known: int, now: float, bump: int = 0) -> int:
             f"programs need it to stay at or below {MAX_BUMPED_INDEX}; nothing was "
             "changed"
         )
-    clock = _clock_for(known)
-    by_clock = int((now - clock.epoch) * clock.per_second)
+    by_clock = _count(known, now)
     return max(by_clock if by_clock > known else known + MAY_BE_LOST, known + bump)
 
 
@@ -86,7 +91,7 @@ def index_warnings(known: int, now: float, bump: int = 0) -> list[str]:
     """Return what the operator must know about the result of :func:`continue_index`."""
     index, unbumped = continue_index(known, now, bump), continue_index(known, now)
     warnings = []
-    if seconds_ahead(known, now) >= 0:
+    if _count(known, now) <= known:
         warnings.append(
             "the clock is behind the indexes in this data, so they rise by only "
             f"{index - known}, from {known} to {index}. If this data is an old copy, "

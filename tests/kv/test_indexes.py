@@ -43,6 +43,13 @@ def test_no_index_is_repeated_whichever_copy_replaces_a_lost_cluster(
         assert index < 2**53, "JavaScript and jq can still read it exactly"
 
 
+@given(now=st.floats(NOW, 2 * NOW))
+def test_second_recovery_within_one_count_of_the_clock_warns(now: float) -> None:
+    first = continue_index(1, now)
+    assert continue_index(first, now) == first + MAY_BE_LOST
+    assert "the clock is behind" in index_warnings(first, now)[0]
+
+
 def test_indexes_have_at_most_14_digits_for_decades() -> None:
     assert continue_index(1, datetime(2057, 1, 1, tzinfo=UTC).timestamp()) < 10**14
 
