@@ -121,6 +121,7 @@ class DatabaseFile:
                 self._remove_mark()
             with suppress(sqlite3.Error):
                 connection.close()
+            self._mark.close_database()
 
     def wal_size(self) -> int:
         """Return the size of the write-ahead log on disk, in bytes."""

@@ -86,7 +86,7 @@ class Synced(msgspec.Struct, frozen=True):
     salts: _Salts
     frames: int
     page_size: int
-    #: The number of the page in the last of these frames, and the page's CRC-32.
+    #: The number of a page that these frames have changed, and its latest CRC-32.
     page_number: int
     page_crc: int
 

@@ -17,12 +17,12 @@ not cover can then be lost to damage that looks like a torn tail; see
 *When SQLite has reset the log*, the log's first salt has increased, and all frames that
 the marker covers are in the database. Those frames must also be in the database if the
 log is missing, as it is after the ``sqlite3`` shell has been used. To verify this,
-hraftd checks that the database contains the page from the last synced frame. Before
-hraftd itself empties or removes the log, it deletes the marker file and syncs the
-deletion.
+hraftd checks that the database contains the *witness*: the latest version of a page
+that those frames have changed. Before hraftd itself empties or removes the log, it
+deletes the marker file and syncs the deletion.
 
 The file holds these 32-bit fields: the two salts, the number of frames, the page size,
-the page number of the last frame, the CRC-32 of that page, and a CRC-32 of all the
+the page number of the witness, the CRC-32 of that page, and a CRC-32 of all the
 preceding fields. It fits into one disk sector. A marker with a wrong CRC-32 is ignored.
 """
 
@@ -35,7 +35,7 @@ from errno import ENOENT
 from mmap import ACCESS_READ, mmap
 from struct import Struct
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 from zlib import crc32
 
 from hraftd.storage.wal_damage import FRAME_HEADER, HEADER, Synced, read_salts
@@ -56,6 +56,9 @@ _CRC = Struct(">I")
 #: The position of the salts in the write-ahead log's header. In a frame's header they
 #: start at byte 8.
 _SALTS = slice(16, 24)
+
+#: A page's number, as it is in the write-ahead log, and its CRC-32.
+_Witness: TypeAlias = tuple[bytes, int]
 
 #: Without this flag Windows would convert line ends.
 _BINARY = getattr(os, "O_BINARY", 0)
@@ -81,6 +84,8 @@ class SyncMark:
         self.end = 0
         self.size = 0
         self._page_size = 0
+        #: Kept until its page is written again, so that few saves have to look for one.
+        self._witness: _Witness | None = None
         self._next_check = 0.0
         #: The descriptors of the write-ahead log and the mark; ``None`` before the
         #: first save.
@@ -89,6 +94,8 @@ class SyncMark:
         #: extra system call, during which the disk thread releases the interpreter
         #: lock.
         self._log: mmap | None = None
+        #: A descriptor of the database, once a page has been compared.
+        self._pages: int | None = None
 
     def read(self) -> Synced | None:
         """
@@ -117,7 +124,7 @@ class SyncMark:
 
     def is_in_database(self, synced: Synced) -> bool:
         """
-        Whether the last synced frame's page is in the database.
+        Whether the witness is in the database.
 
         This opens the database file directly, so call it only while this process has no
         SQLite connection to the file. On POSIX systems, closing the file would release
@@ -179,7 +186,7 @@ class SyncMark:
         """
         salts = log[_SALTS]
         if salts != self._salts:
-            self._salts, self.end = salts, HEADER.size
+            self._salts, self.end, self._witness = salts, HEADER.size, None
             self._page_size = HEADER.unpack_from(log)[2]
         size = FRAME_HEADER.size + self._page_size
         end, last = self.end, len(log) - size
@@ -188,15 +195,44 @@ class SyncMark:
             end += size
         if end == self.end:
             return None
-        self.end = end
-        frame = log[end - size : end]
-        return _COPIED_FIELDS.pack(
-            salts,
-            (end - HEADER.size) // size,
-            self._page_size,
-            frame[:4],
-            crc32(frame[FRAME_HEADER.size :]),
-        )
+        starts, self.end = range(self.end, end, size), end
+        latest = {log[start : start + 4]: start + FRAME_HEADER.size for start in starts}
+        if self._witness is None or self._witness[0] in latest:
+            self._witness = self._find_witness(log, latest)
+        # If the database lacks none of these pages, any of them will do.
+        number, crc = self._witness or self._identify(log, *latest.popitem())
+        frames = (end - HEADER.size) // size
+        return _COPIED_FIELDS.pack(salts, frames, self._page_size, number, crc)
+
+    def _find_witness(self, log: mmap, pages: dict[bytes, int]) -> _Witness | None:
+        """
+        Return a page that differs from the database, if there is one.
+
+        Not every page in the log does, because SQLite may rewrite one unchanged.
+
+        :param pages: the offset in the log of each new page, by its number.
+        """
+        for number, start in reversed(pages.items()):
+            _, crc = self._identify(log, number, start)
+            if crc != crc32(self._read_page(int.from_bytes(number))):
+                return number, crc
+        return None
+
+    def _identify(self, log: mmap, number: bytes, start: int) -> _Witness:
+        return number, crc32(log[start : start + self._page_size])
+
+    def _read_page(self, number: int) -> bytes:
+        if self._pages is None:
+            self._pages = os.open(self._database, os.O_RDONLY | _BINARY)
+        os.lseek(self._pages, (number - 1) * self._page_size, os.SEEK_SET)
+        return os.read(self._pages, self._page_size)
+
+    def close_database(self) -> None:
+        """Call this only after SQLite has closed the file, since it drops the lock."""
+        pages, self._pages = self._pages, None
+        if pages is not None:
+            with suppress(OSError):
+                os.close(pages)
 
     def _open(self) -> None:
         log = os.open(self._wal_path, os.O_RDONLY | _BINARY)

@@ -6,9 +6,14 @@ Its use at startup is tested with damaged logs, in :mod:`tests.storage.test_wal_
 
 from __future__ import annotations
 
+from contextlib import closing
+from shutil import copytree, ignore_patterns
 from typing import TYPE_CHECKING
 from zlib import crc32
 
+import pytest
+
+from hraftd.interfaces import StorageError
 from hraftd.raft.messages import Entry
 from hraftd.storage.database import Database
 from hraftd.storage.wal_mark import SyncMark
@@ -22,15 +27,18 @@ FRAME = 24 + 4096
 
 
 def check_mark(directory: Path) -> tuple[int, int]:
-    """Check that the mark refers to the last frame, and return the salts."""
+    """Check that the mark covers the last frame, and return the salts."""
     data = (directory / WAL).read_bytes()
     synced = SyncMark(directory / FILE).read()
     assert synced is not None
     end = HEADER + synced.frames * FRAME
     frame = data[end - FRAME : end]
     assert frame[8:16] == data[16:24] != data[end + 8 : end + 16]
-    assert synced.page_number == int.from_bytes(frame[:4])
-    assert synced.page_crc == crc32(frame[24:])
+    pages = {
+        int.from_bytes(data[start : start + 4]): data[start + 24 : start + FRAME]
+        for start in range(HEADER, end, FRAME)
+    }
+    assert synced.page_crc == crc32(pages[synced.page_number])
     return synced.salts
 
 
@@ -62,3 +70,24 @@ def test_sync_marker_is_correct_for_a_frame_beyond_the_memory_mapped_region(
         database.write(None, [Entry(3, 1, b"x" * 4092 * pages)], None)
         check_mark(directory)
         database.close()
+
+
+def test_deleted_wal_is_noticed_even_if_its_last_page_is_unchanged(
+    tmp_path: Path,
+) -> None:
+    """With entries of these sizes, SQLite rewrites a page as it was."""
+    sizes = [10, 10, *[2000] * 5, 10, 10, 10, 2000]
+    original = tmp_path / "original"
+    with closing(Database(original, NODE)) as database:
+        database.open()
+        for index, size in enumerate(sizes, 1):
+            database.write(None, [Entry(index, 2, bytes(size))], None)
+    for index in range(1, len(sizes) + 1):
+        running, killed = tmp_path / f"running{index}", tmp_path / f"killed{index}"
+        with closing(Database(copytree(original, running), NODE)) as database:
+            database.open()
+            # This replaces all later entries.
+            database.write(None, [Entry(index, 3, bytes(2000))], None)
+            copytree(running, killed, ignore=ignore_patterns(WAL))
+        with pytest.raises(StorageError, match="missing or has been replaced"):
+            Database(killed, NODE).open()
