@@ -65,8 +65,9 @@ class Monitoring:
         is_ready = replies["/readyz"].status == 200
         if is_ready and status["last_applied"] < committed.get(name, 0):
             yield f"is ready without entry {committed[name]}"
-        is_leader = status["role"] == "leader"
-        if status["failures_tolerated"] is not None and not is_leader:
+        # A leader that removes itself leads until the change is committed.
+        may_lead = status["role"] in ("leader", "removed")
+        if status["failures_tolerated"] is not None and not may_lead:
             yield "reports the failures tolerated, but is not the leader"
         leader, term = (status["leader"] or {}).get("id"), (name, status["term"])
         if leader and self._leaders.setdefault(term, leader) != leader:
