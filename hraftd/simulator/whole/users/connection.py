@@ -70,6 +70,7 @@ class Connection(Protocol):
 
     def __init__(self, user: User, host: str) -> None:
         self.host = host
+        self.opened_at = user.now
         self.is_lost = False
         self._reactor = user.reactor
         self._buffer = bytearray()

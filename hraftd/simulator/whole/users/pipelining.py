@@ -198,7 +198,10 @@ class _Batch:
         content = reply and reply.content
         user.say(self._who, f"{exchange.name} at {host}: {status} {content!r:.100}")
         may_be_refused = request.may_be_too_new or exchange.freshness is not None
-        if request.previous is None and not may_be_refused:
+        # A connection that has outlived a power cut is reset when it is next used.
+        age = user.now - self._connection.opened_at
+        was_broken = reply is None and not user.cluster.availability.has_been_calm(age)
+        if request.previous is None and not (may_be_refused or was_broken):
             error = None if is_definite else ErrorResponse(status, content)
             user.judge(
                 Call(self._who, exchange.name, request.invoked, error, host=host)
