@@ -174,6 +174,19 @@ def test_request_to_an_unresponsive_node_times_out(caller: Caller) -> None:
     assert "no response within" in str(error)
 
 
+@not_on_windows
+def test_abandoned_write_resets_its_connection(listener: Listener) -> None:
+    """After an orderly close, the system would keep trying to deliver the write."""
+    client = blocking.Client(listener.address, timeout=0.5)
+    with client, pytest.raises((OutcomeUnknown, Unavailable)) as raised:
+        client.set("key", "value")
+    if raised.type is Unavailable:
+        pytest.skip("this machine was too busy to send the write in time")
+    connection = listener.accept()
+    with pytest.raises(ConnectionResetError):
+        list(iter(partial(connection.recv, READ_BYTES), b""))
+
+
 def test_a_huge_timeout_does_not_overflow(caller: Caller, listener: Listener) -> None:
     """``poll`` takes at most 2**31 milliseconds."""
     reading = caller.start("status", listener.address, timeout=1e9)

@@ -102,6 +102,9 @@ class SocketTransport:
             response = await self._request(connection, request, began, timeout, waiter)
         except BaseException as error:
             if connection is not None:
+                if request.is_mutating and not isinstance(error, NotSent):
+                    # It must not arrive once its idempotency key has been forgotten.
+                    connection.discard_on_close()
                 connection.close()
             if isinstance(error, NotSent | ResponseLost):
                 peer.record_failure()

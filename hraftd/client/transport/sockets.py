@@ -10,6 +10,8 @@ although by only one of them at a time.
 from __future__ import annotations
 
 import socket
+import struct
+import sys
 from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -40,6 +42,9 @@ _MAX_QUEUED_BYTES = 64 * 1024
 
 #: The longest single wait in seconds. A timeout may be too large for ``poll``.
 _LONGEST_WAIT = 60.0
+
+#: A ``struct linger`` that is turned on, with a time of zero.
+_NO_LINGER = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 
 
 async def open_socket(endpoint: IStreamClientEndpoint) -> socket.socket:
@@ -108,6 +113,15 @@ class Connection:
         """
         self._group.discard(id(self))
         self._socket.close()
+
+    def discard_on_close(self) -> None:
+        """
+        Make :meth:`close` reset the connection, and discard what has not arrived.
+
+        Otherwise the system keeps sending it for a minute or more.
+        """
+        with suppress(OSError):
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
 
     def __del__(self) -> None:
         """

@@ -81,6 +81,8 @@ class Endpoint:
         #: The packets on their way to the peer, each with its time of arrival.
         self._in_transit: deque[tuple[float, _Packet, bytes]] = deque()
         self._last_arrival = 0.0
+        #: Whether packets were due while the link was down.
+        self._must_resend = False
         self._has_finished = self._peer_has_finished = False
 
     # System calls.
@@ -200,11 +202,17 @@ class Endpoint:
         """Hand the packets that are due to the other end, unless the link is down."""
         packets, now = self._in_transit, self._network.world.now
         if not self._network.admits(self.link, self.deliver):
+            self._must_resend = True
             return
+        # An aborted socket does not send again what the network has lost.
+        drops_data = self._must_resend and self.is_closed and self.aborts
+        self._must_resend = False
         while packets and packets[0][0] <= now:
             _, packet, data = packets.popleft()
             if packet is _Packet.CONNECT:
                 self._reach_listener()
+            elif drops_data and packet is _Packet.DATA:
+                self._must_resend = True
             elif self.peer is not None:
                 self.peer._handle(packet, data)
 
