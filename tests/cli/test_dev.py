@@ -12,7 +12,7 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
@@ -206,8 +206,9 @@ def test_ctrl_c_during_a_write_reports_an_unknown_outcome(
             with connection:
                 assert connection.recv(10)
                 asked.set()
-                while connection.recv(1000):
-                    pass
+                with suppress(ConnectionResetError):
+                    while connection.recv(1000):
+                        pass
 
         threading.Thread(target=take, daemon=True).start()
         address = f"localhost:{silent.getsockname()[1]}"
