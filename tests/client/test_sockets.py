@@ -13,7 +13,7 @@ import signal
 import socket
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from unittest.mock import AsyncMock, Mock
@@ -208,7 +208,9 @@ def test_closing_the_client_unblocks_a_caller_in_another_thread(
     read_head(connection)
     caller.start("close").result(DEADLINE)
     assert type(waiting.exception(DEADLINE)) is error
-    assert connection.recv(1) == b""
+    # An abandoned write resets the connection, unless ``close`` has ended it first.
+    with suppress(ConnectionResetError):
+        assert connection.recv(1) == b""
     assert type(caller.start(method).exception(DEADLINE)) is Closed
 
 
