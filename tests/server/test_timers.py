@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.server.timers import TICK, Ticker
+from hraftd.server.timers import MAX_PAUSES, TICK, TickAges, Ticker
 
 #: A pause of this many ticks counts as long.
 LONGEST = 20
@@ -24,9 +26,12 @@ class Ticked:
         self.ticker = Ticker(
             self.clock, tick=self.tick, slept=self.slept, longest=LONGEST
         )
+        self.ages = TickAges(self.clock.seconds)
+        self.ages.start()
         self.ticker.start()
 
     def tick(self) -> None:
+        self.ages.tick()
         self.ticks.append(self.clock.seconds() / TICK)
         if self.stops:
             self.ticker.stop()
@@ -74,6 +79,28 @@ def test_long_pause_triggers_the_pause_callback_instead_of_a_tick() -> None:
     ticked.run(1)
     assert ticked.sleeps == at(LONGEST + 1.5)
     assert ticked.ticks == at(1, LONGEST + 2)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_age_of_a_tick_is_its_real_age_whatever_the_pauses(seed: int) -> None:
+    rng, ticked = Random(seed), Ticked()
+    for _ in range(30):
+        ticked.run(rng.uniform(1, 3))
+        # After a pause, a process can handle requests before its overdue timers.
+        ticked.clock.rightNow += TICK * rng.choice([0, 3, LONGEST, 10 * LONGEST])
+        now = ticked.clock.seconds()
+        for ago, began in enumerate(reversed(ticked.ticks)):
+            real = now - began * TICK
+            assert ticked.ages.age(ago) == pytest.approx(real, abs=1.01 * TICK)
+        ticked.suspend(0)
+
+
+def test_forgotten_pauses_still_count() -> None:
+    ticked = Ticked()
+    for _ in range(MAX_PAUSES + 10):
+        ticked.suspend(3)
+    since_first_tick = ticked.clock.seconds() - ticked.ticks[0] * TICK
+    assert ticked.ages.age(len(ticked.ticks) - 1) >= since_first_tick
 
 
 def test_no_tick_fires_after_the_ticker_is_stopped() -> None:
