@@ -258,6 +258,14 @@ def test_a_follower_whose_disk_hangs_counts_as_failed(logged) -> None:
     assert follower.staleness < 0.2
 
 
+@pytest.mark.parametrize("name", "ac")
+def test_data_of_a_paused_server_keeps_aging(name: str) -> None:
+    group, seconds = cluster(), 3
+    group.world.pause(group.machines[name].running.process)
+    group.ticks(round(seconds / TICK))
+    assert group.servers[name].staleness >= seconds - TICK
+
+
 def test_follower_that_lost_acknowledged_entries_is_reported_and_repaired(
     logged,
 ) -> None:
