@@ -82,8 +82,18 @@ class Monitoring:
             if reply.status != 200:
                 yield f"responds to {path} with {reply.content}"
                 return
+        impaired = cluster.availability.current.impaired
+        learners = {
+            each["id"] for each in status["members"] if each["suffrage"] == "learner"
+        }
+        # The leader may demote a member that does not respond, but no other.
+        voters = [
+            each
+            for each in cluster.members
+            if each.id not in learners or each.host not in impaired
+        ]
         expected = {
-            (each.id, each.as_member.raft, each.as_member.http, "voter")
+            _entry(each, "voter" if each in voters else "learner")
             for each in cluster.members
         }
         if set(map(_listed, status["members"])) != expected:
@@ -99,11 +109,14 @@ class Monitoring:
         if any(each["problem"] == "hung_disk" for each in status["slow"]):
             yield "claims that a disk is hung"
         if (tolerated := status["failures_tolerated"]) is not None:
-            spare = (len(expected) - 1) // 2
-            impaired = cluster.availability.current.impaired
-            down = [each for each in cluster.members if each.running is None]
+            spare = (len(voters) - 1) // 2
+            down = [each for each in voters if each.running is None]
             if not spare - len(impaired) <= tolerated <= spare - len(down):
                 yield f"is wrong about the failures tolerated, with {len(down)} down"
+
+
+def _entry(machine: Machine, suffrage: str) -> tuple[str, ...]:
+    return machine.id, machine.as_member.raft, machine.as_member.http, suffrage
 
 
 def _listed(member: Mapping[str, Any]) -> tuple[str, ...]:
