@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
@@ -65,15 +66,20 @@ class MemberCallee:
         if key is not None and self._service.suspensions.backlog_since() is not None:
             # The caller may have repeated this call elsewhere in the meantime.
             return self.retry(name, body, key, None)
+        began = inf if key is None else self._clock.seconds() - REPEATED_FOR
         if len(body) > _SMALL_BYTES:
-            return Pending.run(self._call_later(name, body, key))
-        return self._call(name, body, key)
+            later = partial(self._call, name, body, key, began)
+            return Pending.run(self._call_later(later))
+        return self._call(name, body, key, began)
 
-    async def _call_later(self, name: str, body: bytes, key: str | None) -> bytes:
-        pending = await self._in_turn(partial(self._call, name, body, key))
+    async def _call_later(self, call: Callable[[], Pending[bytes]]) -> bytes:
+        pending = await self._in_turn(call)
         return await pending.as_deferred()
 
-    def _call(self, name: str, body: bytes, key: str | None) -> Pending[bytes]:
+    def _call(
+        self, name: str, body: bytes, key: str | None, began: float
+    ) -> Pending[bytes]:
+        """Queue a call. Any other attempt of it has run no earlier than ``began``."""
         self._check_served()
         if key is None:
             # No caller's key begins with a space.
@@ -92,7 +98,7 @@ class MemberCallee:
         self._check_available()
         if reason := self._service.remote_call_obstacle(invocation):
             raise unavailable(ErrorCode.MEMBER_OUTDATED, reason)
-        self._service.call(invocation, finished, lambda: pending.is_done, tag)
+        self._service.call(invocation, finished, lambda: pending.is_done, tag, began)
         return pending
 
     def retry(
@@ -125,7 +131,7 @@ class MemberCallee:
         earlier = remote_calls.find(_tag(name, body, key))
         if earlier is None:
             if remote_calls.remembers_since(began):
-                return self._call(name, body, key)
+                return self._call(name, body, key, began)
             if not has_age:
                 # A caller that is still waiting just tries again.
                 raise unavailable(

@@ -163,6 +163,24 @@ def test_attempt_that_waited_for_a_suspended_member_does_not_run_again(ran_befor
     assert cluster.state("a").runs["repeated"] == 1
 
 
+@pytest.mark.parametrize("cut_off", "ac")
+@pytest.mark.parametrize("later_calls", [0, TABLE_KEYS])
+def test_attempt_that_a_cut_off_member_held_does_not_run_again(cut_off, later_calls):
+    callers = Callers()
+    cluster = callers.cluster
+    cluster.lead("a")
+    cluster.isolate(cut_off)
+    held = callers.send(cut_off, "repeated")
+    cluster.run(2)
+    assert callers.ask("b", "repeated") == 1
+    callers.fill("b", later_calls)
+    cluster.heal()
+    cluster.until(lambda: held)
+    cluster.run(2)
+    assert held == ["outcome_unknown" if later_calls else 1]
+    assert cluster.state("b").runs["repeated"] == 1
+
+
 def test_suspended_member_takes_calls_at_once_if_none_has_been_forgotten():
     callers = Callers()
     cluster = callers.cluster

@@ -92,6 +92,14 @@ class VirtualCluster:
     def resume(self, name):
         self._world.resume(self.machines[name].running.process)
 
+    def isolate(self, name):
+        for other in self.machines.keys() - {name}:
+            self._cluster.network.block(name, other)
+            self._cluster.network.block(other, name)
+
+    def heal(self):
+        self._cluster.network.heal()
+
     def stop(self, name):
         """Stop a member cleanly, so that it saves a checkpoint."""
         self._await(self.services[name].prepare_to_stop())

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from hraftd.client.errors import Closed, Failed, HraftdError, Refused
+from hraftd.client.errors import Closed, Failed, HraftdError, OutcomeUnknown, Refused
 from hraftd.replicated.remote import TwistedRemote
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.promises import Promise
@@ -59,6 +59,9 @@ class Guests:
         """:param user: supplies the random numbers, and says when to stop."""
         self._user, self._cluster = user, user.cluster
         self._numbers = count()
+        shared = user.cluster.options.limits.shared
+        #: Whether the members remember more remote calls than a schedule makes.
+        self._keeps_keys = shared.segment_keys * shared.segments > 500
         self._has_zones = user.rng.random() < 0.5
         self._kinds = (*_KINDS, "arrive", "reserve") if self._has_zones else _KINDS
         #: The position of each acknowledged line, and when its call began.
@@ -129,7 +132,11 @@ class Guests:
         # A new command has to wait until all members are upgraded.
         if what != "praise":
             name = f"{'read' if what == 'read' else 'call'} a replicated class"
-            call = Call(machine.id, name, began, error, host=machine.host)
+            # The call may have shared a batch with a remote call that had to wait.
+            is_excused = isinstance(error, OutcomeUnknown) and not self._keeps_keys
+            call = Call(
+                machine.id, name, began, error, host=machine.host, is_excused=is_excused
+            )
             self._user.judge(call)
 
     async def _wait(self, machine: Machine, member: HostedMember) -> None:
@@ -180,10 +187,8 @@ class Guests:
             timeout=TIMEOUT,
         ) as book:
             # With small limits, members may forget a result or a key at once.
-            limits = self._cluster.options.limits
-            remembers = limits.shared.segment_keys * limits.shared.segments > 500
-            may_forget = "outcome_bytes" in limits.names
-            remembers &= not may_forget
+            may_forget = "outcome_bytes" in self._cluster.options.limits.names
+            remembers = self._keeps_keys and not may_forget
             while await user.continues():
                 what = user.rng.choice(
                     ("read", "look up", "repeat", "repeat", *self._kinds)
