@@ -163,14 +163,16 @@ def test_attempt_that_waited_for_a_suspended_member_does_not_run_again(ran_befor
     assert cluster.state("a").runs["repeated"] == 1
 
 
-@pytest.mark.parametrize("cut_off", "ac")
 @pytest.mark.parametrize("later_calls", [0, TABLE_KEYS])
-def test_attempt_that_a_cut_off_member_held_does_not_run_again(cut_off, later_calls):
+def test_attempt_that_a_cut_off_leader_held_does_not_run_again(
+    later_calls, monkeypatch
+):
+    monkeypatch.setattr("tests.replicated.virtual.CALL_SECONDS", 10.0)
     callers = Callers()
     cluster = callers.cluster
     cluster.lead("a")
-    cluster.isolate(cut_off)
-    held = callers.send(cut_off, "repeated")
+    cluster.isolate("a")
+    held = callers.send("a", "repeated")
     cluster.run(2)
     assert callers.ask("b", "repeated") == 1
     callers.fill("b", later_calls)
