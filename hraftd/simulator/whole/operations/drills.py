@@ -30,6 +30,9 @@ _KEY = "drill"
 #: Seconds after which a disk counts as hung, and a margin for the node to notice.
 _HUNG, _MARGIN = 5.0, 1.0
 
+#: After this many status requests, a node has had time to notice a full disk.
+_DENIALS = 10
+
 
 class Drills:
     def __init__(self, user: User, upkeep: Upkeep) -> None:
@@ -43,13 +46,34 @@ class Drills:
         replies = await get(self._user, machine, "/status")
         return replies[0].content if replies else None
 
-    async def _until_reported(self, machines: list[Machine], *, is_full: bool) -> None:
+    async def _reports_full(self, machine: Machine) -> bool | None:
+        """Return whether a node reports a full disk; ``None`` if it is silent."""
+        if status := await self._status(machine):
+            return "the disk is full" in " ".join(status["weaknesses"])
+        return None
+
+    async def _fill(self, machines: list[Machine]) -> None:
+        """Fill these disks, and wait until their nodes say so."""
+        filled_during = {machine.id: machine.running for machine in machines}
         for machine in machines:
-            while True:
-                if status := await self._status(machine):
-                    warnings = " ".join(status["weaknesses"])
-                    if ("the disk is full" in warnings) is is_full:
-                        break
+            machine.fill_disk()
+        for machine in machines:
+            denials = 0
+            while not (is_full := await self._reports_full(machine)):
+                denials += is_full is False
+                has_restarted = machine.running is not filled_during[machine.id]
+                if has_restarted and denials >= _DENIALS:
+                    # A restart frees the space of the write-ahead log.
+                    filled_during[machine.id] = machine.running
+                    machine.fill_disk()
+                await self._user.sleep(0.3)
+
+    async def _enlarge(self, machines: list[Machine]) -> None:
+        """Enlarge these disks, and wait until their nodes have noticed."""
+        for machine in machines:
+            machine.volume.enlarge()
+        for machine in machines:
+            while await self._reports_full(machine) is not False:
                 await self._user.sleep(0.3)
 
     async def _until_done(self, call: Callable[[], Awaitable[object]]) -> None:
@@ -64,9 +88,7 @@ class Drills:
         user, members = self._user, list(self._cluster.members)
         with self._upkeep.working_on(None):
             await self._until_done(lambda: user.client.set(_KEY, "before"))
-            for machine in members:
-                machine.fill_disk()
-            await self._until_reported(members, is_full=True)
+            await self._fill(members)
             user.count(Situation.ALL_DISKS_FULL)
             body = b'{"%b": "during"}' % _KEY.encode()
             write = Request(RequestKind.WRITE, "POST", "/key", body=body)
@@ -75,9 +97,7 @@ class Drills:
             await self._until_done(lambda: user.client.delete(_KEY))
             with suppress(HraftdError):
                 await user.client.snapshot(self._rng.choice(members).address)
-            for machine in members:
-                machine.volume.enlarge()
-            await self._until_reported(members, is_full=False)
+            await self._enlarge(members)
             await self._until_done(lambda: user.client.set(_KEY, "after"))
         return True
 
