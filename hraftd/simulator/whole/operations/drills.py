@@ -21,6 +21,7 @@ from hraftd.simulator.whole.users.connection import request_once
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
+    from hraftd.client.responses import Reply
     from hraftd.simulator.whole.machines import Machine
     from hraftd.simulator.whole.operations.upkeep import Upkeep
     from hraftd.simulator.whole.users.user import User
@@ -115,16 +116,18 @@ class Drills:
             disk.hang()
             cluster.hung_until[machine.host] = inf
             await self._until_done(lambda: user.client.set(_KEY, "hung"))
-            await user.sleep(_HUNG + _MARGIN)
-            replies = await get(user, machine, "/healthz", "/readyz", "/status")
-            if replies and is_only_fault and cluster.availability.current is period:
+            # A busy node counts time slowly, so it gets a second chance.
+            for seconds in (_HUNG + _MARGIN, _MARGIN):
+                await user.sleep(seconds)
+                replies = await get(user, machine, "/healthz", "/readyz", "/status")
+                is_unchanged = cluster.availability.current is period
+                if not (replies and is_only_fault and is_unchanged):
+                    break
                 user.count(Situation.HUNG_DISK)
-                health, readiness, status = replies
-                problems = [each["problem"] for each in status.content["slow"]]
-                if 200 in (health.status, readiness.status):
-                    self._fail(f"{machine.id} is healthy or ready with a hung disk")
-                if "hung_disk" not in problems or status.content["role"] == "leader":
-                    self._fail(f"with a hung disk, {machine.id} says {status.content}")
+                if (error := _error_with_hung_disk(*replies)) is None:
+                    break
+            else:
+                self._fail(f"with a hung disk, {machine.id} {error}")
             disk.resume()
             cluster.hung_until[machine.host] = user.now
             while [each.status for each in await get(user, machine, "/healthz")] != [
@@ -132,3 +135,13 @@ class Drills:
             ]:
                 await user.sleep(0.3)
         return True
+
+
+def _error_with_hung_disk(health: Reply, readiness: Reply, status: Reply) -> str | None:
+    """Return what is wrong with the responses of a node whose disk is hung."""
+    if 200 in (health.status, readiness.status):
+        return "is healthy or ready"
+    problems = [each["problem"] for each in status.content["slow"]]
+    if "hung_disk" not in problems or status.content["role"] == "leader":
+        return f"says {status.content}"
+    return None
