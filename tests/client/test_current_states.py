@@ -233,6 +233,20 @@ def test_backlog_of_a_suspended_program_is_old_however_many_reads_it_takes() -> 
     assert mirror.is_current
 
 
+def test_heartbeat_in_a_backlog_dates_from_when_it_was_due() -> None:
+    world = World(A)
+    mirror = started_mirror(world)
+    tell(world[A], heartbeat(1))
+    world.pass_time(1.9)
+    # The program reads something else just before the next heartbeat is due.
+    tell(world[A], "id: 2\n\n")
+    world.pass_time()
+    world.clock.advance(BOUND + 0.5)
+    tell(world[A], heartbeat(2))
+    world.pass_time()
+    assert not mirror.is_current
+
+
 @pytest.mark.parametrize("index", [1, None], ids=["idle", "with a backlog"])
 def test_watch_stays_with_a_node_that_sends_heartbeats(index: int | None) -> None:
     world = World(A, B)

@@ -109,6 +109,8 @@ class EventStream:
         self.cluster = _header(response, _CLUSTER) or cluster
         self._parser = EventStreamParser()
         self.opened_at = self._read_at = session.seconds()
+        #: When the node's next periodic heartbeat should arrive.
+        self._heartbeat_due = self.opened_at + HEARTBEAT_SECONDS
         #: How late the chunks of the latest backlog are, and when it has been read.
         self._backlog_delay, self._backlog_until = 0.0, -inf
         self.has_heartbeats = _header(response, _HEARTBEAT) == "true"
@@ -217,12 +219,16 @@ class EventStream:
         Record that a chunk was read, and return how long it may have been waiting.
 
         If the program was busy or suspended, there is a backlog in the buffers. It may
-        take many chunks to read, and all of them are late.
+        take many chunks to read, and all of them are late. A heartbeat among them may
+        have been waiting since it was due.
         """
         if now >= self._backlog_until:
             self._backlog_delay = 0.0
-        delay, self._read_at = now - self._read_at - HEARTBEAT_SECONDS, now
-        if delay > 0:
+        delay = now - max(self._read_at, self._heartbeat_due)
+        self._read_at = now
+        if self._parser.heartbeats:
+            self._heartbeat_due = now + HEARTBEAT_SECONDS
+        if delay > self._backlog_delay:
             self._backlog_delay, self._backlog_until = delay, now + _BACKLOG_SECONDS
         return self._backlog_delay
 
