@@ -83,6 +83,8 @@ class Cluster:
     #: When a trouble last ended.
     repaired_at: float = -inf
     _troubles: list[Trouble] = field(factory=list)
+    #: How many candidates have met a rival in their term since the last election.
+    _split_votes: int = 0
     _counts: Counter[str] = field(factory=Counter)
 
     def __attrs_post_init__(self) -> None:
@@ -160,8 +162,22 @@ class Cluster:
             self.transcript.count(moment.value, machine.id, moment.value)
         if moment is Moment.RESTORE:
             self.disturb()
+        elif moment is Moment.ELECTION:
+            self._split_votes = 0
+        elif moment is Moment.CANDIDACY and self._is_vote_split():
+            self._split_votes += 1
+            # Random timeouts make a series of split votes unlikely, not impossible.
+            if self._split_votes > 1:
+                self.disturb()
         for listener in self.listeners:
             listener(moment, machine)
+
+    def _is_vote_split(self) -> bool:
+        """Return whether two members are candidates in the same term."""
+        runs = (each.running for each in self.members)
+        cores = (run.node.server.consensus for run in runs if run and run.node.running)
+        terms = [one.current_term for one in cores if isinstance(one.role, Candidate)]
+        return len(set(terms)) < len(terms)
 
     # Health.
 
