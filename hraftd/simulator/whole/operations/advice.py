@@ -140,10 +140,14 @@ class AdviceFollower:
 
     def _is_in_another_cluster(self, machine: Machine, message: str) -> str | None:
         steps = "move their data directories aside, and start them with --join"
-        if machine is self._source or not self._recovery.members:
+        if machine is self._source or steps not in message:
             return None
-        if steps not in message:
-            return None
+        if not self._recovery.members:
+            # If the old cluster has come back, no other message will give advice, and
+            # the operator turns to the manual's procedure for any slip.
+            server = server_of(self._source)
+            has_leader = server is not None and server.status().leader is not None
+            return self._start_over(_START_OVER) if has_leader else None
         named = map(self._machines.get, re.findall(r"[\w.]+:\d+", message))
         for each in dict.fromkeys(filter(None, named)):
             self._join_empty(each)
