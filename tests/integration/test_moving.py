@@ -165,7 +165,9 @@ def test_copy_of_a_running_member_cannot_be_elected(processes: Processes) -> Non
     # With these timeouts, the copy campaigns first.
     member.options = lagging.options = ("--election-timeout", "2s")
     member.start()
-    write([leader], acknowledged="1")
+    # The leader has been without a majority, so either node may have been elected.
+    write([leader, member], acknowledged="1")
+    transfer_leadership_to(leader, [leader, member])
     leader.kill()
     lagging.start()
     until(lambda: f"connected to {member.id}" in lagging.log, "they are connected")
