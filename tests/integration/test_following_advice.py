@@ -138,7 +138,8 @@ def test_advice_about_stopped_members(processes: Processes, tmp_path: Path) -> N
     down.join = re.findall(r"with --join (\S+)\. ", recover(down, members).stderr)
     assert down.join
 
-    until(lambda: f"with {down.id} not responding" in leader.log, "it is missed")
+    missed = f"with {down.id} not responding"
+    until(lambda: missed in leader.log + other.log, "it is missed")
     refused = real.run("remove", "--endpoints", leader.http, other.id)
     assert f"start or remove {down.id} first" in refused.stderr
     until_healthy(down.start(), other, leader)
