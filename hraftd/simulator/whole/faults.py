@@ -181,11 +181,13 @@ class Faults:
 
     def _stop(self, machine: Machine, running: RunningNode, _: Trouble) -> _Repair:
         def check() -> None:
-            if machine.running is running:
+            # A real process exits without waiting for a bad disk; see hraftd.cli.tap.
+            is_excused = running.has_had_late_disk_since(began)
+            if machine.running is running and not is_excused:
                 details = f"{machine.id} has not stopped within {seconds:g} s"
                 self._cluster.verdict.fail(Promise.CLEAN, details)
 
-        seconds = self._cluster.options.stop_seconds
+        began, seconds = self._cluster.world.now, self._cluster.options.stop_seconds
         machine.stop()
         self._cluster.world.after(seconds + 0.1, None, check)
         # If it has not finished by then, its supervisor loses patience.

@@ -367,6 +367,11 @@ class RunningNode:
     def leads(self) -> bool:
         return bool(self.node.running) and self.node.server.leads
 
+    def has_had_late_disk_since(self, time: float) -> bool:
+        """Return whether the node's disk has been hung or slow since then."""
+        has_disk = not self._cluster.options.is_in_memory
+        return has_disk and self.storage.disk.was_late_since(time)
+
     def _leaders(self) -> list[Node]:
         runs = (member.running for member in self._cluster.members)
         return [run.node for run in runs if run is not None and run.leads]

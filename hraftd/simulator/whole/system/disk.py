@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -58,6 +59,8 @@ class Disk:
         self._others: deque[tuple[Callable[[], Any], Deferred[Any]]] = deque()
         self._last_job: Callable[[], Any] | None = None
         self._is_busy = self._is_hung = False
+        #: When the disk was last hung, or at work on a slow job.
+        self._late_until = -inf
 
     def attach(self, idle_work: Callable[[], bool]) -> Disk:
         self._idle_work = idle_work
@@ -87,7 +90,15 @@ class Disk:
 
     def resume(self) -> None:
         self._is_hung = False
+        self._record_lateness(self._reactor.program.network.world.now)
         self._begin_next()
+
+    def was_late_since(self, time: float) -> bool:
+        """Return whether the disk has been hung or slow at any moment since then."""
+        return self._is_hung or self._late_until >= time
+
+    def _record_lateness(self, until: float) -> None:
+        self._late_until = max(self._late_until, until)
 
     def _begin_next(self) -> None:
         queue = self._urgent or self._others
@@ -105,6 +116,8 @@ class Disk:
         program = self._reactor.program
         began = max(program.now, program.network.world.now)
         seconds = self.slowest * self._rng.uniform(0.05, 0.5)
+        if self.slowest > FAST:
+            self._record_lateness(began + seconds)
         program.network.world.at(began + seconds, program.process, step, *arguments)
 
     def _work(self, work: Callable[[], Any], done: Deferred[Any]) -> None:
