@@ -258,8 +258,8 @@ WHOLE_MUTANTS = (
     _bug(
         "keys do not expire under a leader that joined as a non-voter",
         "node.node",
-        "Expiry(server, store, reactor),",
-        "*([Expiry(server, store, reactor)] if settings.me.is_voter else []),",
+        "yield Expiry(server, self.requests.store, reactor)",
+        "if settings.me.is_voter: yield Expiry(server, self.requests.store, reactor)",
         only="add nonvoter",
     ),
     _bug(
