@@ -39,6 +39,7 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+from hraftd.kv.records import Versioned
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -79,6 +80,21 @@ class FullDisk(Enum):
 _WITH_TTL, _ALWAYS = Clock.WITH_TTL, Clock.ALWAYS
 
 
+class Syntax(msgspec.Struct, frozen=True):
+    """
+    How an operation and its result are written in JSON.
+
+    The operation has its ``key`` under :attr:`name`, and its other fields under their
+    own names. The HTTP API's parser, responses and schemas are derived from this.
+    """
+
+    name: str
+    #: The type of the result. A ``Versioned`` is reported as a value and an index.
+    result_type: type
+    #: The field of the response that holds any other result.
+    result_field: str = ""
+
+
 class Declaration(msgspec.Struct, Generic[_Part], frozen=True):
     """The properties of one class of command or part, regardless of its parts."""
 
@@ -93,6 +109,8 @@ class Declaration(msgspec.Struct, Generic[_Part], frozen=True):
     parts: Callable[[_Part], Sequence[Part]] | None = None
     #: The letter of a command whose class has no MessagePack tag (:func:`letter_of`).
     letter: str | None = None
+    #: For each operation but those of ``set``, whose fields select one of two classes.
+    syntax: Syntax | None = None
 
 
 class _HasKey(Protocol):
@@ -145,12 +163,28 @@ def _in_etcd_txn(txn: etcd.Txn) -> Sequence[Part]:
 
 
 _ROWS: tuple[Declaration[Any], ...] = (
-    # Operations. The first two are commands as well.
+    # Operations. Set and Delete are commands as well.
     Declaration(Set, 1, Clock.WITH_TTL, FullDisk.REFUSE, _changes_pairs),
-    Declaration(Delete, 1, Clock.NEVER, FullDisk.ALLOW, _changes_key),
-    Declaration(Get, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
     Declaration(SetKeepingTTL, TTL_VERSION, Clock.NEVER, FullDisk.REFUSE, _changes_key),
-    Declaration(Expire, TTL_VERSION, Clock.WITH_TTL, FullDisk.REFUSE, _changes_key),
+    Declaration(
+        Expire,
+        TTL_VERSION,
+        Clock.WITH_TTL,
+        FullDisk.REFUSE,
+        _changes_key,
+        syntax=Syntax("expire", bool, "exists"),
+    ),
+    Declaration(
+        Delete,
+        1,
+        Clock.NEVER,
+        FullDisk.ALLOW,
+        _changes_key,
+        syntax=Syntax("delete", bool, "deleted"),
+    ),
+    Declaration(
+        Get, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key, syntax=Syntax("get", Versioned)
+    ),
     # Conditions.
     Declaration(Exists, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
     Declaration(Absent, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
@@ -203,6 +237,11 @@ _ROWS: tuple[Declaration[Any], ...] = (
 
 #: The declaration of each class that can appear in the log.
 DECLARATIONS: dict[type, Declaration[Any]] = {row.kind: row for row in _ROWS}
+
+#: The syntax of each operation that declares one.
+SYNTAXES: dict[type[msgspec.Struct], Syntax] = {
+    row.kind: row.syntax for row in _ROWS if row.syntax is not None
+}
 
 # The functions below run for every write, so they look up what they can in these.
 _KEYS = {row.kind: row.keys for row in _ROWS if row.keys is not None}
@@ -274,7 +313,7 @@ def adds_data(command: Part) -> bool:
     return parts is not None and any(map(adds_data, parts(command)))
 
 
-def keys_of(write: Write) -> Keys:
+def keys_of(write: Write | Operation) -> Keys:
     """
     Return the keys that a write may change, and those that it may read.
 

@@ -15,7 +15,7 @@ from hraftd.kv.records import INDEX_BYTES, index_and_value, versioned
 from hraftd.kv.results import Removed, TransactionResult
 from hraftd.server.error_codes import ErrorCode
 from hraftd.web.parsing.headers import NO_PRECONDITIONS, are_satisfied
-from hraftd.web.parsing.transactions import value_and_index
+from hraftd.web.parsing.operations import value_and_index
 from hraftd.web.responses import (
     answer,
     json_answer,

@@ -15,6 +15,7 @@ from hraftd.common.tuning import Tuning
 from hraftd.encoding.entries import CodecError
 from hraftd.etcd.commands import EtcdCommand
 from hraftd.etcd.requests import Ping
+from hraftd.gateway.limits import Limits
 from hraftd.interfaces import ClientRequest
 from hraftd.kv.codec import (
     allowed_when_full,
@@ -36,7 +37,11 @@ from hraftd.kv.commands import (
 )
 from hraftd.kv.conditions import IsEmpty
 from hraftd.kv.declarations import needs_time
+from hraftd.kv.results import result_of
 from hraftd.kv.store import KeyValueStore
+from hraftd.web.openapi.schemas import SCHEMAS
+from hraftd.web.parsing.transactions import format_result, transaction
+from hraftd.web.responses import Refusal
 from tests.gateway.test_batching import put
 from tests.gateway.test_version_gate import GatedCluster
 from tests.kv.stores import restored
@@ -122,6 +127,31 @@ def error_of(function: Any, argument: object) -> str | None:
     return None
 
 
+def count_over_http() -> dict[str, Any]:
+    """Parse requests with the operation ``count``, and respond to the valid one."""
+
+    def parse(request: object) -> Transaction:
+        return transaction(json.dumps(request).encode(), Limits())
+
+    def refusal(operation: object) -> str | None:
+        try:
+            parse({"then": [operation]})
+        except Refusal as error:
+            return error.message
+        return None
+
+    request = {"then": [{"set": "k", "value": "xyx"}, {"count": "k", "letter": "x"}]}
+    command = parse(request)
+    outcome = result_of(KeyValueStore().apply(1, encode_command(command)))
+    return {
+        "request": request,
+        "response": format_result(command, 1, outcome),
+        "too long": refusal({"count": "k", "letter": "xy"}),
+        "incomplete": refusal({"count": "k"}),
+        "schemas": SCHEMAS,
+    }
+
+
 def main() -> None:
     marked = encode_command(COMMANDS["batch"])
     old_batch = encode_command(Batch((BatchedWrite(Delete("l")),), 9))
@@ -130,6 +160,7 @@ def main() -> None:
         "follower": write_concurrently("b", "b"),
         "forwarded": write_concurrently("b", "a"),
         "upgraded": write_concurrently("b", ""),
+        "http": count_over_http(),
         "commands": {name: describe(each) for name, each in COMMANDS.items()},
         "errors": {
             "unmarked": error_of(decode_command, marked[2:]),

@@ -1,8 +1,8 @@
 """
 Whatever the next wire version adds stays out of the log while a member is too old.
 
-These tests follow ``docs/contributing.rst`` in a copy of the package. They add an
-operation, a condition, an etcd request and a command, without touching the codec.
+These tests follow ``docs/contributing.rst`` in a copy of the package. They add two
+operations, a condition, an etcd request and a command, without touching the codec.
 :mod:`tests.gateway.next_version` runs against that copy, and this process, with the
 unchanged package, plays the old member.
 """
@@ -16,6 +16,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import jsonschema
 import pytest
 
 import hraftd
@@ -23,15 +24,14 @@ from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec import decode_command, version_of
 from hraftd.kv.commands import NEWEST_VERSION
 from hraftd.kv.store import KeyValueStore
-from hraftd.peers.hello import WIRE_VERSION
 
 NEXT = NEWEST_VERSION + 1
 
 #: A file, a text that occurs once in it, and what to insert after that text.
 INSERTIONS = [
-    ("peers/hello.py", "\nRELEASES = {", f'{NEXT}: "9.9.9", '),
+    ("common/wire_versions.py", "\nRELEASES = {", f'{NEXT}: "9.9.9", '),
     # An operation.
-    ("kv/commands.py", "\nOperation: TypeAlias = ", "FutureAppend | "),
+    ("kv/commands.py", "\nOperation: TypeAlias = ", "FutureAppend | Count | "),
     (
         "kv/commands.py",
         "le=MAX_MILLISECONDS)]\n",
@@ -40,9 +40,13 @@ class FutureAppend(msgspec.Struct, frozen=True, array_like=True, tag="z"):
     key: str
     value: str
     ttl: _TTL | None
+
+class Count(msgspec.Struct, frozen=True, array_like=True, tag="y"):
+    key: str
+    letter: Annotated[str, msgspec.Meta(max_length=1)]
 """,
     ),
-    ("kv/state.py", "from hraftd.kv.commands import (", "FutureAppend,"),
+    ("kv/state.py", "from hraftd.kv.commands import (", "Count, FutureAppend,"),
     (
         "kv/state.py",
         "        match operation:\n",
@@ -51,8 +55,12 @@ class FutureAppend(msgspec.Struct, frozen=True, array_like=True, tag="z"):
                 record = _latest(key, changes, look_up) or record_of(index, "")
                 changes[key] = record_of(index, versioned(record).value + value), ttl
                 results.append(None)
+            case Count(key, letter):
+                record = _latest(key, changes, look_up) or record_of(index, "")
+                results.append(versioned(record).value.count(letter))
 """,
     ),
+    ("kv/results.py", "\nOperationResult: TypeAlias = ", "int | "),
     # A condition.
     ("kv/conditions.py", "\nCondition: TypeAlias = ", "IsEmpty | "),
     (
@@ -91,7 +99,7 @@ class IsEmpty(msgspec.Struct, frozen=True, array_like=True, tag="e"):
     (
         "kv/declarations.py",
         "import EtcdCommand\n",
-        "from hraftd.kv.commands import FutureAppend, Pause\n"
+        "from hraftd.kv.commands import Count, FutureAppend, Pause\n"
         "from hraftd.kv.conditions import IsEmpty\n",
     ),
     (
@@ -99,6 +107,10 @@ class IsEmpty(msgspec.Struct, frozen=True, array_like=True, tag="e"):
         "_ROWS: tuple[Declaration[Any], ...] = (",
         f"""
     Declaration(FutureAppend, {NEXT}, Clock.WITH_TTL, FullDisk.REFUSE, _changes_key),
+    Declaration(
+        Count, {NEXT}, Clock.NEVER, FullDisk.ALLOW, _reads_key,
+        syntax=Syntax("count", int, "times"),
+    ),
     Declaration(IsEmpty, {NEXT}, Clock.NEVER, FullDisk.ALLOW, _reads_key),
     Declaration(etcd.Ping, {NEXT}, Clock.ALWAYS, FullDisk.ALLOW),
     Declaration(Pause, {NEXT}, Clock.NEVER, FullDisk.REFUSE, letter="p"),
@@ -111,19 +123,10 @@ def plant(directory: Path) -> None:
     """Copy hraftd into a directory, and turn the copy into the next wire version."""
     package = directory / "hraftd"
     shutil.copytree(Path(hraftd.__file__).parent, package)
-    edits = [
-        (
-            "peers/hello.py",
-            f"\nWIRE_VERSION = {WIRE_VERSION}",
-            f"\nWIRE_VERSION = {NEXT}",
-        ),
-        ("kv/commands.py", f"NEWEST_VERSION = {NEXT - 1}", f"NEWEST_VERSION = {NEXT}"),
-        *((name, text, text + more) for name, text, more in INSERTIONS),
-    ]
-    for name, old, new in edits:
+    for name, text, more in INSERTIONS:
         source = (package / name).read_text("utf-8")
-        assert source.count(old) == 1, f"{old!r} must occur once in {name}"
-        (package / name).write_text(source.replace(old, new), "utf-8")
+        assert source.count(text) == 1, f"{text!r} must occur once in {name}"
+        (package / name).write_text(source.replace(text, text + more), "utf-8")
 
 
 @pytest.fixture(scope="module")
@@ -220,6 +223,19 @@ def test_long_transaction_with_new_operations_is_applied_in_steps(
 ) -> None:
     found = report["commands"]["long"]
     assert (found["in steps"], found["keys"]) == (True, 50)
+
+
+def test_new_operation_is_served_over_http_from_its_declaration_alone(
+    report: dict[str, Any],
+) -> None:
+    found = report["http"]
+    assert found["response"]["results"][1:] == [{"count": "k", "times": 2}]
+    assert found["too long"].startswith("invalid letter for 'k'")
+    assert "or 'count' and 'letter', or 'expire'" in found["incomplete"]
+    for name, document in ("Transaction", found["request"]), ("Ran", found["response"]):
+        components = {"schemas": found["schemas"]}
+        schema = {"$ref": f"#/components/schemas/{name}", "components": components}
+        jsonschema.validate(document, schema)
 
 
 def test_encoding_of_new_operations_is_stable(report: dict[str, Any]) -> None:

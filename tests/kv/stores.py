@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, get_args
 
+import msgspec
 from hypothesis import strategies as st
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv.commands import (
     Delete,
     DeletePrefix,
-    Expire,
-    Get,
     Idempotent,
+    Operation,
     Set,
-    SetKeepingTTL,
     Timestamped,
     Transaction,
 )
@@ -43,7 +42,8 @@ def restored(pieces: Iterable[bytes], tuning: Tuning = DEFAULT_TUNING) -> KeyVal
 _KEYS = st.sampled_from([*"abcdefgh", "", "ключ", "😀", "a/b", "a" * 300])
 _VALUES = st.text("xж\n", max_size=3)
 PAIRS = st.lists(st.tuples(_KEYS, _VALUES), max_size=5).map(tuple)
-SETS = st.builds(Set, PAIRS, st.none() | st.integers(1, 20))
+_TTLS = st.none() | st.integers(1, 20)
+SETS = st.builds(Set, PAIRS, _TTLS)
 _DELETES = st.builds(Delete, _KEYS)
 _INDEXES = st.lists(st.integers(0, 20), max_size=3).map(tuple)
 _CONDITIONS = st.one_of(
@@ -51,13 +51,21 @@ _CONDITIONS = st.one_of(
     *(st.builds(condition, _KEYS, _INDEXES) for condition in (ChangedAt, NotChangedAt)),
     st.builds(HasValue, _KEYS, _VALUES),
 )
-_OPERATION = st.one_of(
-    SETS,
-    _DELETES,
-    st.builds(Get, _KEYS),
-    st.builds(SetKeepingTTL, _KEYS, _VALUES),
-    st.builds(Expire, _KEYS, st.none() | st.integers(1, 20)),
-)
+
+
+def _instances(kind: type) -> st.SearchStrategy[object]:
+    """Generate an operation, with few enough keys and values that they often meet."""
+    usual = {"key": _KEYS, "value": _VALUES, "pairs": PAIRS, "ttl": _TTLS}
+    fields = {
+        field.name: usual[field.name]
+        if field.name in usual
+        else st.from_type(field.type)
+        for field in msgspec.structs.fields(kind)
+    }
+    return st.builds(kind, **fields)
+
+
+_OPERATION = st.one_of(*map(_instances, get_args(Operation)))
 _OPERATIONS = st.lists(_OPERATION, max_size=4).map(tuple)
 _PREFIXES = st.builds(DeletePrefix, _KEYS)
 WRITES = st.one_of(
