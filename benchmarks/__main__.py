@@ -1,9 +1,8 @@
 """
 Measure hraftd and its alternatives, and write the tables and the plot.
 
-Without names, all loads and clients are measured, and the figures in the documentation
-and the README are replaced. A partial run writes to build/benchmarks instead. Scenarios
-only run if they are named.
+Without names, everything is measured. The results go to build/benchmarks, and --publish
+combines those of several runs into the figures of the manual and the README.
 """
 
 from __future__ import annotations
@@ -18,12 +17,11 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from benchmarks.headline import update_readme
-from benchmarks.library_page import update_page
 from benchmarks.load import Load
-from benchmarks.loads import GROUPS, MEASUREMENTS, PUBLISHED
+from benchmarks.loads import GROUPS, MEASUREMENTS
 from benchmarks.measurements import Trial
 from benchmarks.processes import ROOT, allow_many_files
+from benchmarks.publishing import publish
 from benchmarks.report import as_text, write_report
 from benchmarks.results import Results
 from benchmarks.runner import Plan, run_plan, without_missing
@@ -38,8 +36,6 @@ if TYPE_CHECKING:
 
 __all__ = ["main"]
 
-_DOCS = ROOT / "docs" / "benchmarks"
-
 
 def _count(text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
@@ -53,6 +49,7 @@ def _parser() -> argparse.ArgumentParser:
     add("names", nargs="*", metavar="NAME", help="measurements or groups; see --list")
     add("--systems", nargs="+", metavar="SYSTEM", help=f"any of: {', '.join(SYSTEMS)}")
     add("--rounds", type=_count, default=5, help="turns per cluster [5]")
+    add("--scenario-rounds", type=_count, default=1, help="turns per scenario [1]")
     add("--seconds", type=_count, default=1, help="seconds per turn [1]")
     add("--beside", type=Path, metavar="DIR", help="also measure this other checkout")
     add(
@@ -65,8 +62,10 @@ def _parser() -> argparse.ArgumentParser:
     add("--output", type=Path, metavar="DIR", help="where to write the results")
     add(
         "--publish",
-        action="store_true",
-        help="replace the table of the library scenario in the documentation",
+        nargs="+",
+        type=Path,
+        metavar="JSON",
+        help="measure nothing; publish the combined results of three or more full runs",
     )
     add("--list", action="store_true", help="print the names and exit")
     add(
@@ -94,7 +93,7 @@ def _list() -> str:
 
 
 def _plan(given: argparse.Namespace) -> Plan:
-    names = given.names or list(PUBLISHED)
+    names = given.names or list(GROUPS)
     systems = given.systems or list(SYSTEMS)
     _check("measurement", names, [*GROUPS, *MEASUREMENTS])
     _check("system", systems, SYSTEMS)
@@ -106,7 +105,7 @@ def _plan(given: argparse.Namespace) -> Plan:
             if heading in names or each.name in names
         ),
         tuple(each for name, each in SYSTEMS.items() if name in systems),
-        Trial(given.seconds, given.data, given.rounds),
+        Trial(given.seconds, given.data, given.rounds, given.scenario_rounds),
     )
     if given.beside is None:
         return plan
@@ -140,20 +139,14 @@ def _report(results: Results, folder: Path) -> None:
     print(as_text(results))
     write_report(results, folder)
     print(f"\nwritten to {folder}")
-    if folder.resolve() == _DOCS.resolve():
-        try:
-            update_readme(results, ROOT / "README.rst")
-        except (LookupError, OSError) as error:
-            print(f"the README was not updated: {error}")
 
 
-def _publish(results: Results) -> None:
-    page = _DOCS / "index.rst"
+def _publish(files: Sequence[Path]) -> None:
     try:
-        update_page(results, page)
-    except (LookupError, OSError) as error:
-        sys.exit(f"benchmarks: the documentation was not updated: {error}")
-    print(f"updated {page}")
+        publish([_read(file) for file in files], ROOT)
+    except (LookupError, ValueError, OSError) as error:
+        sys.exit(f"benchmarks: the figures were not published: {error}")
+    print("updated docs/benchmarks and README.rst")
 
 
 def _read(file: Path) -> Results:
@@ -174,8 +167,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if given.report_only is not None:
         results = _read(given.report_only)
         _report(results, given.output or given.report_only.parent)
-        if given.publish:
-            _publish(results)
+        return 0
+    if given.publish:
+        _publish(given.publish)
         return 0
     if not given.data.is_dir():
         sys.exit(f"benchmarks: --data {given.data} is not a directory")
@@ -188,8 +182,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     allow_many_files()
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _end)
-    is_partial = given.names or given.systems
-    folder = given.output or (ROOT / "build" / "benchmarks" if is_partial else _DOCS)
+    folder = given.output or ROOT / "build" / "benchmarks"
     # Only a complete run replaces the saved results.
     file = folder / "results.partial.json"
     try:
@@ -200,8 +193,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     file.replace(folder / "results.json")
     print()
     _report(results, folder)
-    if given.publish:
-        _publish(results)
     return 0
 
 

@@ -2,7 +2,8 @@
 Latency, stability and catch-up time of three nodes on a slow network.
 
 Nodes reach each other through a relay, while clients connect to them directly. Each
-cluster is set up at full speed, and the link is slowed down afterwards.
+cluster is set up at full speed, and the link is slowed down afterwards. The nodes
+keep their data in memory.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ class Latency(Scenario):
         schedule = poisson_schedule(self.rate, _WARM_UP + _DURATION)
         with (
             running_relay(trial) as relay,
-            three_nodes(system, trial, relay.routes) as cluster,
+            three_nodes(system, trial.in_memory(), relay.routes) as cluster,
         ):
             rtt = relay.set_link(self.link)
             leader, (follower, _) = roles(cluster)
@@ -91,7 +92,7 @@ class LargeWrites(Scenario):
         schedule = [number * self.interval for number in range(self.writes)]
         with (
             running_relay(trial) as relay,
-            three_nodes(system, trial, relay.routes) as cluster,
+            three_nodes(system, trial.in_memory(), relay.routes) as cluster,
         ):
             relay.set_link(self.link)
             term = cluster.term()
@@ -119,7 +120,7 @@ class CatchUp(Scenario):
         marker = pattern_for(system, Kind.WRITE).with_keys([_MARKER])
         with (
             running_relay(trial) as relay,
-            three_nodes(system, trial, relay.routes, options) as cluster,
+            three_nodes(system, trial.in_memory(), relay.routes, options) as cluster,
         ):
             leader, (follower, _) = roles(cluster)
             follower.child.kill()

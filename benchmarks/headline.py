@@ -1,4 +1,4 @@
-"""The README's paragraph of headline figures, which is generated from a full run."""
+"""The README's paragraph of headline figures, which is generated from full runs."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING
 from benchmarks.loads import LOADS
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from pathlib import Path
 
+    from benchmarks.load import Load
     from benchmarks.results import Results
 
 __all__ = ["headline", "update_readme"]
@@ -21,6 +23,13 @@ _OPENING = "On one machine with"
 _WIDTH = 100
 
 
+def _median(results: Results, name: str, contender: str, figure: str) -> float:
+    summary = results.summary(name, contender, figure)
+    if summary is None:
+        raise LookupError(f"{name} was not measured")
+    return summary.median
+
+
 def headline(results: Results) -> str:
     """
     Return the paragraph, with its figures rounded to two digits.
@@ -29,42 +38,55 @@ def headline(results: Results) -> str:
     """
 
     def rate(name: str, contender: str = "hraftd") -> str:
-        summary = results.summary(name, contender, "rate")
-        if summary is None:
-            raise LookupError(f"{name} was not measured")
-        return f"{float(f'{summary.median:.2g}'):,.0f}"
+        rounded = float(f"{_median(results, name, contender, 'rate'):.2g}")
+        return f"{rounded:,.0f}"
 
     text = (
         f"{_OPENING} {results.record['machine']['cores']} cores and 64 clients, a "
         f"three-node cluster handles {rate('post')} plain writes a second, or "
-        f"{rate('put-if-absent')} conditional writes with an idempotency key. It "
-        f"serves {rate('get')} local reads or {rate('get-linearizable')} linearizable "
-        "reads a second. A single thread using the Python client makes "
-        f"{rate('client-get', 'blocking')} reads or "
-        f"{rate('client-set', 'blocking')} writes a second."
-        f"{_beside_etcd(results)}"
+        f"{rate('get-linearizable')} linearizable reads. A single thread using the "
+        f"Python client makes {rate('client-get', 'blocking')} reads or "
+        f"{rate('client-set', 'blocking')} writes a second. Writes resume about "
+        f"{_median(results, 'failover', 'hraftd', 'failover_s'):.1f} s after the "
+        f"leader is killed. {_beside_etcd(results)}"
     )
-    return fill(text, _WIDTH)
+    return fill(text, _WIDTH, break_on_hyphens=False)
+
+
+def _ratios(results: Results, loads: Iterable[Load]) -> dict[str, float]:
+    """Return hraftd's throughput divided by etcd's, by the title of each load."""
+    found = {it.title: results.ratio(it.name, "hraftd", "etcd") for it in loads}
+    return {title: ratio.median for title, ratio in found.items() if ratio}
 
 
 def _beside_etcd(results: Results) -> str:
-    """Return the sentences that compare hraftd with etcd, if that was measured."""
-
-    def ratios(*groups: str) -> dict[str, float]:
-        loads = [load for group in groups for load in LOADS[group] if load.clients > 1]
-        found = {it.title: results.ratio(it.name, "hraftd", "etcd") for it in loads}
-        return {title: ratio.median for title, ratio in found.items() if ratio}
-
-    if not (native := ratios("requests").values()):
-        return ""
+    """Return the sentences that compare hraftd with etcd, and say where etcd wins."""
+    own = _ratios(results, (load for load in LOADS["requests"] if load.clients > 1))
+    grpc = _ratios(results, (load for load in LOADS["grpc"] if load.features.grpc))
     version = results.record["versions"]["etcd"].partition(" ")[0]
     text = (
-        f" Depending on the request, the cluster has {min(native):.1f} to "
-        f"{max(native):.1f} times the throughput of etcd {version} over gRPC."
+        f"With each system's own API, hraftd has {min(own.values()):.1f} to "
+        f"{max(own.values()):.1f} times the throughput of etcd {version}, depending on "
+        f"the request. For programs that use etcd's gRPC API, etcd is "
+        f"{1 / max(grpc.values()):.1f} to {1 / min(grpc.values()):.1f} times as fast."
     )
-    everything = ratios("requests", "http", "gateway")
-    slower = [title.replace(" *", "") for title, it in everything.items() if it <= 1]
-    return f"{text} etcd is faster for {' and '.join(slower)}." if slower else text
+    others = [it for group in LOADS.values() for it in group if not it.features.grpc]
+    wins = [
+        title.replace(" *", "")
+        for title, ratio in _ratios(results, others).items()
+        if ratio <= 1
+    ]
+    ours, theirs = (
+        _median(results, "wan-snapshot", system, "catch_up_s")
+        for system in ("hraftd", "etcd")
+    )
+    if theirs < ours:
+        wins.append("catching up from a large snapshot")
+    if not wins:
+        return text
+    *first, last = wins
+    listed = f"{', '.join(first)} and {last}" if first else last
+    return f"{text} etcd is also faster for {listed}."
 
 
 def update_readme(results: Results, readme: Path) -> None:

@@ -28,7 +28,6 @@ __all__ = [
     "LIBRARY",
     "LOADS",
     "MEASUREMENTS",
-    "PUBLISHED",
     "SCENARIOS",
 ]
 
@@ -135,7 +134,7 @@ LOADS: dict[str, tuple[Load, ...]] = {
         evolve(
             _POST,
             name="single-client",
-            title="POST /key, one client",
+            title="POST /key with one client",
             clients=1,
         ),
     ),
@@ -209,7 +208,7 @@ CLIENTS = (
     ClientCalls("client-set-16", "set, 16 callers", _DURABLE, method="set", callers=16),
 )
 
-#: Groups of scenarios. They are slow, and only run when they are named.
+#: Groups of scenarios, in which something goes wrong or the network is slow.
 SCENARIOS: dict[str, tuple[Scenario, ...]] = {
     "crashes": (
         Failover("failover", "leader killed", _STORES),
@@ -292,7 +291,6 @@ def _library_calls(role: str, callers: int, targets: dict[str, float]) -> Librar
     )
 
 
-#: Like the scenarios, these only run when they are named.
 LIBRARY = (
     _library_calls("leader", 1, {"pysyncobj": 5}),
     _library_calls("leader", 32, {"pysyncobj": 5, TUNED: 1}),
@@ -300,17 +298,12 @@ LIBRARY = (
     _library_calls("follower", 32, {"pysyncobj": 5, TUNED: 1}),
 )
 
-#: The groups of a full run, whose figures are written to the documentation.
-PUBLISHED: dict[str, tuple[Measurement, ...]] = {
-    **{name: group for name, group in LOADS.items() if name != "grpc"},
-    "clients": CLIENTS,
-}
-
+#: A full run measures all of these.
 GROUPS: dict[str, tuple[Measurement, ...]] = {
-    **PUBLISHED,
-    "grpc": LOADS["grpc"],
-    **SCENARIOS,
+    **LOADS,
+    "clients": CLIENTS,
     "library": LIBRARY,
+    **SCENARIOS,
 }
 
 MEASUREMENTS: dict[str, Measurement] = {

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from benchmarks.asking import fill
 from benchmarks.requests import value_of
@@ -36,6 +36,8 @@ NEVER = "never"
 #: Keys per request when a cluster is filled; etcd accepts at most 128.
 _FILL_KEYS = 100
 
+_MEMORY = Path("/dev/shm")
+
 
 @frozen
 class Trial:
@@ -47,6 +49,12 @@ class Trial:
     folder: Path
     #: In each round, every contender of a measurement has one turn.
     rounds: int = 1
+    #: The same for a scenario, in which each turn needs a new cluster.
+    scenario_rounds: int = 1
+
+    def in_memory(self) -> Trial:
+        """Return this trial with its data in memory, so that the disk has no effect."""
+        return evolve(self, folder=_MEMORY)
 
     @contextmanager
     def own_folder(self) -> Iterator[Path]:

@@ -30,6 +30,7 @@ def _facts(results: Results) -> dict[str, str]:
     record = results.record
     return {
         "date": record["date"],
+        "runs": str(results.runs),
         "rounds": f"{record['rounds']}, with turns of {record['seconds']} s",
         **record["machine"],
         **record["versions"],
@@ -67,11 +68,11 @@ def as_rst(results: Results, with_plot: bool = True) -> str:
     parts = [_HEAD]
     if with_plot and has_plot(results):
         parts.append(f".. image:: {_PLOT}\n   :alt: {TITLE}")
-    parts += [table.as_rst() for table in tables(results)]
+    parts += [table.as_rst() for table in tables(results) if table.is_for_users]
     if problems := [f"- {_escaped(line)}" for line in _problems(results)]:
-        parts += ["The run had these problems:", "\n".join(problems)]
+        parts += ["There were these problems:", "\n".join(problems)]
     else:
-        parts.append("No request failed, and no cluster changed its leader.")
+        parts.append("Under load, no request failed and no leader changed.")
     facts = [f":{name}: {_escaped(fact)}" for name, fact in _facts(results).items()]
     return "\n\n".join([*parts, "\n".join(facts)]) + "\n"
 

@@ -1,8 +1,9 @@
-"""The saved figures of a run, with their medians and ratios."""
+"""The saved figures of one or more runs, with their medians and ratios."""
 
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from statistics import median
 from typing import TYPE_CHECKING, Any, Self
 
@@ -11,7 +12,7 @@ from attrs import frozen
 from benchmarks.measurements import NEVER
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from benchmarks.measurements import Figures
 
@@ -34,9 +35,41 @@ class Summary:
 
 @frozen
 class Results:
-    """The contents of results.json."""
+    """
+    The contents of results.json: one run, or several that were combined.
+
+    One run is summarized over its rounds. Several are summarized over the median of
+    each, because rounds that follow each other vary less than separate runs do.
+    """
 
     record: dict[str, Any]
+
+    @classmethod
+    def combine(cls, runs: Sequence[Results]) -> Self:
+        """
+        Combine separate runs, and describe the machine as the first one found it.
+
+        :raises ValueError: if they did not measure the same versions in the same way.
+        """
+        records = [run.record for run in runs]
+        for name in ("versions", "rounds", "seconds"):
+            if any(record[name] != records[0][name] for record in records):
+                raise ValueError(f"the runs have different {name}")
+        combined = {
+            "date": ", ".join(sorted({record["date"] for record in records})),
+            "problems": [line for record in records for line in record["problems"]],
+            "turns": [
+                {"run": number, **turn}
+                for number, record in enumerate(records, 1)
+                for turn in record["turns"]
+            ],
+        }
+        return cls(records[0] | combined)
+
+    @property
+    def runs(self) -> int:
+        """The number of separate runs."""
+        return max((_run_of(turn) for turn in self.record["turns"]), default=1)
 
     def contenders(self, measurement: str) -> list[str]:
         """Return the contenders that had a turn, in the order they first ran."""
@@ -44,17 +77,17 @@ class Results:
         return list(dict.fromkeys(turn["contender"] for turn in turns))
 
     def summary(self, measurement: str, contender: str, figure: str) -> Summary | None:
-        """Summarize a figure over all rounds, flattening any lists of values."""
-        values: list[float] = []
-        for figures in self._rounds(measurement, contender).values():
+        """Summarize a figure, flattening any lists of values."""
+        by_run: dict[int, list[float]] = defaultdict(list)
+        for (run, _), figures in self._rounds(measurement, contender).items():
             match figures.get(figure):
                 case None:
                     pass
                 case list(several):
-                    values += several
+                    by_run[run] += several
                 case value:
-                    values.append(math.inf if value == NEVER else value)
-        return Summary.of(values)
+                    by_run[run].append(math.inf if value == NEVER else value)
+        return self._summarize(by_run.values())
 
     def ratio(
         self, measurement: str, contender: str, other: str, figure: str = "rate"
@@ -62,13 +95,11 @@ class Results:
         """Summarize a contender's figure divided by another's in the same round."""
         ours = self._rounds(measurement, contender)
         theirs = self._rounds(measurement, other)
-        return Summary.of(
-            [
-                ours[number][figure] / theirs[number][figure]
-                for number in ours.keys() & theirs.keys()
-                if theirs[number][figure]
-            ]
-        )
+        by_run: dict[int, list[float]] = defaultdict(list)
+        for run, number in ours.keys() & theirs.keys():
+            if divisor := theirs[run, number][figure]:
+                by_run[run].append(ours[run, number][figure] / divisor)
+        return self._summarize(by_run.values())
 
     def total(self, measurement: str, contender: str, figure: str) -> int:
         """Add up a count over all rounds."""
@@ -82,13 +113,26 @@ class Results:
         versions.pop(contender, None)
         return Results(self.record | {"turns": turns, "versions": versions})
 
+    def _summarize(self, by_run: Iterable[Sequence[float]]) -> Summary | None:
+        if self.runs == 1:
+            return Summary.of([value for values in by_run for value in values])
+        return Summary.of([median(values) for values in by_run])
+
     def _turns(self, measurement: str) -> list[dict[str, Any]]:
         turns = self.record["turns"]
         return [turn for turn in turns if turn["measurement"] == measurement]
 
-    def _rounds(self, measurement: str, contender: str) -> dict[int, Figures]:
+    def _rounds(
+        self, measurement: str, contender: str
+    ) -> dict[tuple[int, int], Figures]:
+        """Return a contender's figures by the numbers of the run and of the round."""
         return {
-            turn["round"]: turn["figures"]
+            (_run_of(turn), turn["round"]): turn["figures"]
             for turn in self._turns(measurement)
             if turn["contender"] == contender
         }
+
+
+def _run_of(turn: dict[str, Any]) -> int:
+    run: int = turn.get("run", 1)
+    return run

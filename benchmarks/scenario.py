@@ -30,7 +30,7 @@ class Scenario(Measurement):
 
     def measure(self, systems: Sequence[System], trial: Trial) -> Iterator[Turn]:
         """Run the scenario, replacing infinite figures, which JSON cannot hold."""
-        for number in range(1, trial.rounds + 1):
+        for number in range(1, trial.scenario_rounds + 1):
             for system in systems:
                 figures = {
                     name: NEVER if value == math.inf else value

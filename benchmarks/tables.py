@@ -37,6 +37,8 @@ class Table:
 
     title: str
     rows: Sequence[Sequence[str]]
+    #: Otherwise it only serves to check the project's own targets.
+    is_for_users: bool = True
 
     def as_text(self) -> str:
         """Format the table for a terminal."""
@@ -160,7 +162,7 @@ def _beside_post(results: Results) -> Table:
     for load, ratio in _compared(results, LOADS["requests"], BASELINE):
         rate = _medians(results, load.name, "hraftd", "rate")
         rows.append([load.title, *rate, _range(ratio), _at_least(load.target, ratio)])
-    return Table("Requests, compared with a plain POST /key", rows)
+    return Table("Requests, compared with a plain POST /key", rows, is_for_users=False)
 
 
 def _variants(results: Results) -> Table:
@@ -267,7 +269,10 @@ def tables(results: Results) -> list[Table]:
         _clients(results),
         _beside_other_checkout(results),
         _beside_pysyncobj(results),
-        *(_scenarios(results, name, group) for name, group in SCENARIOS.items()),
         library_table(results),
+        *(
+            _scenarios(results, name.replace("-", " ").capitalize(), group)
+            for name, group in SCENARIOS.items()
+        ),
     ]
     return [table for table in found if len(table.rows) > 1]

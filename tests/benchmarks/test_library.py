@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import shutil
 import sys
 from itertools import count
 from typing import TYPE_CHECKING
@@ -13,12 +11,10 @@ import pytest
 if not sys.platform.startswith("linux"):
     pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
-from benchmarks import __main__ as command_line
 from benchmarks.library import TUNED, CounterCluster
 from benchmarks.library_node import time_calls
-from benchmarks.loads import LIBRARY, MEASUREMENTS
+from benchmarks.loads import MEASUREMENTS
 from benchmarks.measurements import Trial
-from benchmarks.processes import ROOT
 from benchmarks.systems import SYSTEMS
 from benchmarks.tables import library_table
 from tests.benchmarks.test_report import results, turn
@@ -26,22 +22,8 @@ from tests.benchmarks.test_report import results, turn
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from benchmarks.results import Results
 
 RATES = {"hraftd": 900.0, "pysyncobj": 100.0, TUNED: 1000.0}
-
-
-def complete_run() -> Results:
-    run = results(
-        *(
-            turn(calls.name, contender, rate=rate, p50_ms=2.0)
-            for calls in LIBRARY
-            for contender, rate in RATES.items()
-        )
-    )
-    run.record["machine"].update(Python="3.11", processor="Z80", disk="tape")
-    run.record["versions"].update(pysyncobj="0.3")
-    return run
 
 
 def test_failed_calls_count_as_errors_and_not_towards_the_rate() -> None:
@@ -71,34 +53,6 @@ def test_library_table_compares_the_per_round_speedup_with_its_target() -> None:
         ["pysyncobj", "150", "2.00", "7.50 (6.00 to 9.00)", "5, met"],
         [TUNED, "1,500", "2.00", "0.75 (0.50 to 1.00)", "1, **missed**"],
     ]
-
-
-def test_publishing_refuses_a_failed_or_incomplete_run(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(command_line, "_DOCS", tmp_path)
-    page = tmp_path / "index.rst"
-    shutil.copy(ROOT / "docs" / "benchmarks" / "index.rst", page)
-    before = page.read_text("utf-8")
-    file = tmp_path / "run" / "results.json"
-    file.parent.mkdir()
-
-    def publish(run: Results) -> None:
-        file.write_text(json.dumps(run.record))
-        command_line.main(["--report-only", str(file), "--publish"])
-
-    failed, partial = complete_run(), complete_run()
-    failed.record["problems"].append("the counters differ")
-    del partial.record["turns"][-3:]
-    for run, reason in ((failed, "counters differ"), (partial, "was not measured")):
-        with pytest.raises(SystemExit, match=reason):
-            publish(run)
-    assert page.read_text("utf-8") == before
-
-    publish(complete_run())
-    after = page.read_text("utf-8")
-    assert library_table(complete_run()).as_rst() in after
-    assert after.count("csv-table") == before.count("csv-table")
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ if not sys.platform.startswith("linux"):
     pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
 from benchmarks.headline import headline
-from benchmarks.loads import PUBLISHED
+from benchmarks.loads import GROUPS
 from benchmarks.report import as_rst
 from benchmarks.results import Results
 from tests.project.pages import ROOT
@@ -30,7 +30,7 @@ def test_published_results_are_complete_and_free_of_errors(
     saved: Results,
 ) -> None:
     assert saved.record["problems"] == []
-    for group in PUBLISHED.values():
+    for group in GROUPS.values():
         for measurement in group:
             assert saved.contenders(measurement.name), measurement.name
 

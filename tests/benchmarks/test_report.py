@@ -15,7 +15,7 @@ if not sys.platform.startswith("linux"):
 from benchmarks.clients import REFERENCE
 from benchmarks.headline import headline, update_readme
 from benchmarks.load import BASELINE
-from benchmarks.loads import PUBLISHED
+from benchmarks.loads import GROUPS
 from benchmarks.report import as_rst, as_text, write_report
 from benchmarks.results import Results, Summary
 from benchmarks.systems.hraftd import OTHER_CHECKOUT
@@ -57,10 +57,11 @@ def results(*turns: dict[str, Any], problems: Sequence[str] = ()) -> Results:
 
 def everything() -> Results:
     """Return a run in which every contender has the same figures."""
+    figures = {"rate": 1000.0, "cpu_us": 100.0, "failover_s": [1.0], "catch_up_s": 1.0}
     return results(
         *(
-            turn(each.name, contender, rate=1000.0, cpu_us=100.0)
-            for group in PUBLISHED.values()
+            turn(each.name, contender, **figures)
+            for group in GROUPS.values()
             for each in group
             for contender in (*each.systems, BASELINE, OTHER_CHECKOUT, "blocking")
         )
@@ -77,6 +78,21 @@ def test_ratios_compare_results_from_the_same_round() -> None:
     )
     assert found.ratio("post", "hraftd", "etcd") == Summary(3, 2, 3)
     assert found.ratio("post", "hraftd", "pysyncobj") is None
+
+
+def test_separate_runs_are_summarized_by_the_median_of_each() -> None:
+    """An outlier within a run does not widen the range, but a slow run does."""
+    rates_by_run = (1, 20, 900), (30, 30, 30), (10, 10, 900)
+    runs = [
+        results(
+            *(turn("post", "hraftd", n, rate=rate) for n, rate in enumerate(rates)),
+            *(turn("post", "etcd", n, rate=10) for n in range(len(rates))),
+        )
+        for rates in rates_by_run
+    ]
+    found = Results.combine(runs)
+    assert found.summary("post", "hraftd", "rate") == Summary(20, 10, 30)
+    assert found.ratio("post", "hraftd", "etcd") == Summary(2, 1, 3)
 
 
 @pytest.mark.parametrize(
@@ -137,7 +153,7 @@ def test_report_lists_errors_elections_and_skipped_systems() -> None:
         assert "errors in post (hraftd): 12" in text
         assert "elections in post (etcd): 1" in text
         assert "skipped pysyncobj" in text
-        assert "No request failed" not in text
+        assert "no request failed" not in text
 
 
 @pytest.mark.parametrize(
@@ -155,7 +171,7 @@ def test_every_published_measurement_has_a_row() -> None:
     for table in found:
         assert {len(row) for row in table.rows} == {len(table.rows[0])}
     titles = {row[0] for table in found for row in table.rows}
-    assert {each.title for group in PUBLISHED.values() for each in group} <= titles
+    assert {each.title for group in GROUPS.values() for each in group} <= titles
 
 
 def test_the_report_is_valid_rst_even_without_matplotlib(
@@ -170,7 +186,8 @@ def test_the_report_is_valid_rst_even_without_matplotlib(
         settings_overrides={"output_encoding": "unicode", "halt_level": 2},
     )
     # The machine and the versions become a table too.
-    assert page.count("<table") == len(tables(everything().without(OTHER_CHECKOUT))) + 1
+    shown = tables(everything().without(OTHER_CHECKOUT))
+    assert page.count("<table") == sum(table.is_for_users for table in shown) + 1
     # A lone dash in a cell would start a list.
     assert "<td><ul" not in re.sub(r">\s+<", "><", page)
     assert "Linux_6 *" in page
@@ -195,11 +212,12 @@ def test_readme_summary_names_the_requests_for_which_etcd_is_faster() -> None:
     run = everything()
     for each in run.record["turns"]:
         if each["contender"] == "etcd":
-            is_faster = each["measurement"] == "gateway-put"
-            each["figures"]["rate"] = 2000.0 if is_faster else 500.0
+            is_faster = each["measurement"].startswith(("gateway-put", "grpc"))
+            each["figures"].update(rate=4000.0 if is_faster else 500.0, catch_up_s=0.5)
     assert " ".join(headline(run).split()).endswith(
-        "2.0 to 2.0 times the throughput of etcd 3.5.1 over gRPC. "
-        "etcd is faster for /v3/kv/put."
+        "2.0 to 2.0 times the throughput of etcd 3.5.1, depending on the request. "
+        "For programs that use etcd's gRPC API, etcd is 4.0 to 4.0 times as fast. "
+        "etcd is also faster for /v3/kv/put and catching up from a large snapshot."
     )
 
 

@@ -20,7 +20,7 @@ from attrs import define, frozen
 
 from benchmarks import __main__ as command_line
 from benchmarks.__main__ import main
-from benchmarks.loads import GROUPS, MEASUREMENTS, PUBLISHED, SCENARIOS
+from benchmarks.loads import GROUPS, MEASUREMENTS, SCENARIOS
 from benchmarks.measurements import Measurement, Trial, Turn
 from benchmarks.processes import ROOT, Child
 from benchmarks.runner import Plan, run_plan, without_missing
@@ -113,7 +113,7 @@ def test_full_run_uses_the_second_checkout_only_for_regression_checks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     found = planned(monkeypatch, "--beside", str(ROOT))
-    assert list(found) == [each.name for group in PUBLISHED.values() for each in group]
+    assert list(found) == [each.name for group in GROUPS.values() for each in group]
     compared = [name for name, systems in found.items() if OTHER_CHECKOUT in systems]
     assert {"post", "gateway-put", "tls"} <= set(compared)
     assert {"get-proxy", "remote-call", "client-get"}.isdisjoint(compared)

@@ -1,0 +1,63 @@
+"""Only several complete runs of the same code may replace the published figures."""
+
+from __future__ import annotations
+
+import json
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+
+if not sys.platform.startswith("linux"):
+    pytest.skip("the benchmarks need Linux", allow_module_level=True)
+
+from benchmarks.publishing import LEAST_RUNS, publish
+from benchmarks.results import Results
+from tests.benchmarks.test_report import everything
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+OLD_README = "On one machine with\na core.\n"
+
+
+@pytest.fixture
+def runs() -> list[Results]:
+    runs = [everything() for _ in range(LEAST_RUNS)]
+    for day, run in enumerate(runs, 1):
+        run.record["date"] = f"2026-12-0{day}"
+    return runs
+
+
+@pytest.fixture
+def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    # Drawing the plot takes seconds, and has its own test.
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    (tmp_path / "README.rst").write_text(OLD_README)
+    return tmp_path
+
+
+def test_complete_runs_replace_the_figures(runs: list[Results], root: Path) -> None:
+    publish(runs, root)
+    folder = root / "docs" / "benchmarks"
+    saved = Results(json.loads((folder / "results.json").read_text("utf-8")))
+    assert saved.runs == LEAST_RUNS
+    assert f":runs: {LEAST_RUNS}" in (folder / "figures.rst").read_text("utf-8")
+    assert "1,000 plain writes" in (root / "README.rst").read_text("utf-8")
+
+
+@pytest.mark.parametrize(
+    ("spoil", "reason"),
+    [
+        (lambda runs: runs.pop(), "separate runs are needed"),
+        (lambda runs: runs.append(runs[0]), "given twice"),
+        (lambda runs: runs[1].record["problems"].append("no leader"), "no leader"),
+        (lambda runs: runs[1].record["turns"].clear(), "post was not measured"),
+        (lambda runs: runs[1].record["versions"].update(etcd="9"), "different vers"),
+    ],
+)
+def test_unfit_runs_change_nothing(runs, root: Path, spoil, reason: str) -> None:
+    spoil(runs)
+    with pytest.raises(ValueError, match=reason):
+        publish(runs, root)
+    assert [file.read_text() for file in root.iterdir()] == [OLD_README]
