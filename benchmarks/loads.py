@@ -57,7 +57,11 @@ def _request(name: str, title: str, kind: Kind, target: float, **fields: Any) ->
 
 
 def _grpc(name: str, title: str, kind: Kind) -> Load:
-    """Return a load that both systems get through gRPC, which 0.5.0 lacks."""
+    """
+    Return a load that is sent to both hraftd and etcd through etcd's gRPC API.
+
+    It has no regression target, because hraftd 0.5.0 does not serve that API.
+    """
     features = Features(grpc=True)
     return Load(
         name, title, _DURABLE, kind=kind, features=features, regression_target=None

@@ -20,7 +20,11 @@ if TYPE_CHECKING:
 async def query_endpoints(
     client: Client, endpoints: Sequence[str], timeout: float
 ) -> dict[str, Mapping[str, Any]]:
-    """Return the status of each endpoint that responds, if there are several."""
+    """
+    Return the status of each endpoint that responds, by address.
+
+    A single endpoint is not queried, because the caller already has its status.
+    """
     statuses = {}
 
     async def query(endpoint: str) -> None:

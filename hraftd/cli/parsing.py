@@ -1,7 +1,7 @@
 """
 The argument parser and help text for each command.
 
-The options of a node are in :mod:`hraftd.cli.node_options`.
+The options of a node are declared in :mod:`hraftd.cli.node_usage`.
 """
 
 from __future__ import annotations

@@ -165,7 +165,7 @@ def _skip(function: object, busy: NotAcquired) -> None:
 
 
 def _fail(function: object, busy: NotAcquired) -> None:
-    """Report a busy lock when the call has already run, and so cannot be skipped."""
+    """Raise ``busy``, because the call has already run and so cannot be skipped."""
     raise busy
 
 
@@ -210,7 +210,13 @@ class _BlockingGuard:
         return call
 
     def _guarded(self, function: object, result: Any) -> Any:
-        """Return what the caller gets for a result. The lock is still held."""
+        """
+        Return a call's result, wrapped so that its remaining code runs under the lock.
+
+        The lock is still held when this is called.
+
+        :raises TypeError: if the result cannot be wrapped. It is stopped first.
+        """
         match kind := kind_of_result(result):
             case Kind.VALUE | Kind.FINISHED_FUTURE:
                 return result
@@ -335,7 +341,7 @@ class _AsyncGuard:
         return (self._guarded(result),)
 
     def _guarded(self, result: Any) -> Any:
-        """Return what the caller gets for the result of a finished call."""
+        """Return a result, wrapped so that its asynchronous code takes the lock."""
         match kind_of_result(result):
             case Kind.COROUTINE:
                 return self._calling(lambda: result, _fail)()

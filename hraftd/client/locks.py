@@ -159,6 +159,7 @@ class Lock:
             timeout. After :exc:`~hraftd.client.errors.OutcomeUnknown` or a
             cancellation, the lock may stay unavailable to everyone until its TTL runs
             out.
+        :raises RuntimeError: if this object is already in use.
         """
         if self._turn.locked:
             raise RuntimeError(

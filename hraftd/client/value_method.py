@@ -47,7 +47,7 @@ class _Value(Protocol[_WithDefault_co, _WithoutDefault_co]):
 
 
 class ValueMethod(RequestMethod[..., str | None]):
-    """The decorator of ``value``, which never returns ``None`` if given a string."""
+    """Decorates ``value``, so that its type excludes ``None`` if it has a default."""
 
     @overload
     def __get__(self, client: None, kind: type) -> Callable[..., Any]: ...

@@ -1,10 +1,11 @@
 """
-The internal size limits beyond which other code runs: pages, chunks, steps and tables.
+The internal size limits of pages, chunks, steps and tables.
 
-They are not options, and real nodes always use :data:`DEFAULT_TUNING`. They are passed
-as an argument so that tests and the simulator can shrink them, and reach that code with
-little data. The limits on users' requests are :class:`hraftd.gateway.limits.Limits`,
-and those of the algorithm are :class:`hraftd.raft.ready.Timing`.
+They are not options, and real nodes always use :data:`DEFAULT_TUNING`. Some code runs
+only when data exceeds a limit, so the limits are passed as an argument: tests and the
+simulator can then shrink them, and reach that code with little data. The limits on
+users' requests are :class:`hraftd.gateway.limits.Limits`, and those of the algorithm
+are :class:`hraftd.raft.ready.Timing`.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ class Credentials:
         return cls(**made).accepting_users()
 
     def accepting_users(self) -> Credentials:
-        """Return credentials whose HTTP port accepts these users' certificates."""
+        """Return credentials whose HTTP port accepts the certificates in ``users``."""
         old, of_users = self.certificates, frozenset(self.users.by_certificate)
         if of_users == old.of_users:
             return self

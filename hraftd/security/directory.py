@@ -283,7 +283,12 @@ def listed_users(directory: Path) -> list[UserEntry]:
 
 
 def listed_certificates(directory: Path) -> list[UserEntry]:
-    """Return the valid client certificates, each with its own SHA-256."""
+    """
+    Return an entry for each valid client certificate in the ``users`` file.
+
+    It has the rights of the user's newest password, but its ``sha256`` is the beginning
+    of the certificate's digest.
+    """
     newest = {entry.name: entry for entry in listed_users(directory)}
     return [
         evolve(newest[user.name], sha256=sha256(der).hexdigest()[:8])

@@ -111,7 +111,12 @@ async def _apply(client: Client, options: Namespace) -> tuple[Plan, int | None]:
 
 
 def _refuse_doubled_prefix(plan: Plan, options: Namespace) -> None:
-    """Raise :exc:`InvalidFile` if ``--prune`` seems to double the file's prefix."""
+    """
+    Raise :exc:`InvalidFile` if the file's keys seem to have the prefix already.
+
+    Without ``--full-keys`` the prefix is added again, and ``--prune`` would then delete
+    the original keys. Nothing is raised unless the plan deletes such a key.
+    """
     from hraftd.cli.config_files.tree import InvalidFile, quoted
 
     prefix, doubled = options.prefix, 2 * options.prefix

@@ -49,7 +49,11 @@ def parse(text: str) -> list[Document]:
 
 
 def _documents(lines: list[str]) -> Iterator[list[tuple[str, int]]]:
-    """Yield each document's entries, with continued lines joined, and their lines."""
+    """
+    Yield each document as a list of its entries and their first line numbers.
+
+    An entry that is continued over several lines is joined into one string.
+    """
     entries: list[tuple[str, int]] = []
     parts: list[str] = []
     # The extra line ends an entry that is continued at the end of the file.

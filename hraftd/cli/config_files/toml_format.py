@@ -116,7 +116,12 @@ def _section(root: Table, header: Table) -> Table:
 
 
 def _check_outline(outline: str) -> None:
-    """Check a file whose values, which may need TOML 1.1, have been replaced with 0."""
+    """
+    Raise :exc:`InvalidFile` if a file breaks a rule that spans statements.
+
+    :param outline: the file with every value replaced by 0, because :mod:`tomllib` may
+        not support the TOML 1.1 syntax in a value.
+    """
     try:
         tomllib.loads(outline)
     except tomllib.TOMLDecodeError as error:

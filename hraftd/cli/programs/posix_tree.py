@@ -228,7 +228,13 @@ class PosixTree:
         return status if status >= 0 else 128 - status
 
     def _resume(self, number: int) -> None:
-        """Continue a program that job control has stopped, which no shell would do."""
+        """
+        Continue the program after a job control signal has stopped it.
+
+        No shell would continue it, because no shell knows its process group. If it was
+        stopped for using the terminal, it gets the terminal first. It stays stopped
+        after SIGSTOP, in the background, or if it shares hraftd's process group.
+        """
         if self._shares_group or number == signal.SIGSTOP:
             return
         with suppress(OSError):

@@ -282,7 +282,12 @@ class RetryingRequest(Generic[_T]):
         await self._waiter.run_in_reactor(partial(sleep, session.reactor, delay))
 
     async def _follow(self, round_: Round, follower: str, leader: str) -> None:
-        """Follow a redirect, and probe the leader if that takes a detour."""
+        """
+        Choose the round's next target after a redirect to the leader.
+
+        If the leader seems unreachable, the follower is asked to forward the request,
+        and the leader is probed so that this detour ends once it responds again.
+        """
         session = self._session
         if self._leads_nowhere(leader) or leader in session.endpoints.suspects:
             round_.follow(follower, leader, is_reachable=False)
@@ -291,7 +296,7 @@ class RetryingRequest(Generic[_T]):
             round_.follow(follower, leader, is_reachable=True)
 
     def _leads_nowhere(self, address: str) -> bool:
-        """Return whether the latest attempt at an address did not reach a node."""
+        """Return whether an address's latest attempt got no response or a refusal."""
         return address in self._unreached or address in self._refusals
 
     def _is_permanent_failure(self, address: str) -> bool:
@@ -532,7 +537,8 @@ class RetryingRequest(Generic[_T]):
         Stop retrying, and raise an error that lists why the attempts failed.
 
         :raises OutcomeUnknown: if the request may have taken effect.
-        :raises Refused: if a proxy has refused it, before the timeout.
+        :raises Refused: if a node or a proxy has refused it, and there is no other
+            ``reason``, such as a timeout.
         :raises Unavailable: if it certainly did not take effect for another reason.
         """
         reasons = "; ".join(f"{node}: {why}" for node, why in self._reasons.items())

@@ -128,7 +128,7 @@ class EventStream:
 
     @property
     def is_up_to_date(self) -> bool:
-        """Whether a recent heartbeat has shown that the node is worth staying with."""
+        """Whether a heartbeat shows that the stream lags by under ``STALE_SECONDS``."""
         seconds_left = self.current_until - self._session.seconds()
         return self.has_heartbeats and seconds_left > CURRENT_SECONDS - STALE_SECONDS
 
@@ -185,7 +185,11 @@ class EventStream:
             reading.errback(timed_out(seconds, is_unsent=False))
 
     def _translate(self, failure: Failure) -> Failure:
-        """Blame the node's IP address for a failed read, unless it was cancelled."""
+        """
+        Turn a failed read into ``ResponseLost``, and blame the node's IP address.
+
+        A cancellation is passed on unchanged.
+        """
         if failure.check(CancelledError):
             return failure
         self._body.peer.record_failure()
@@ -256,7 +260,7 @@ class StreamRequest:
         self, timeout: float, endpoint: str | None = None
     ) -> Deferred[EventStream]:
         """
-        Open a stream at any node, or else make a single attempt at ``endpoint``.
+        Open a stream at any node or, if ``endpoint`` is given, try only that one, once.
 
         :return: fails like any other call, or with ``Compacted`` as soon as a node
             lacks the changes.

@@ -108,7 +108,7 @@ class Feed:
         self._search, self._expected = None, 0
 
     def abandon_node(self, reason: str) -> None:
-        """Treat the stream as lost, so that the next backs off and tries elsewhere."""
+        """Close the stream as lost, so that the feed backs off and tries elsewhere."""
         if self._stream is not None:
             self._record_loss(self._stream, ResponseLost(reason))
 

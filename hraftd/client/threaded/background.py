@@ -1,10 +1,9 @@
 """
 A reactor in a background thread, for programs that do not run a reactor.
 
-Each process has at most one :class:`Background`, which starts on first use. All clients
-of :mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio` share it. Its reactor is
-separate from Twisted's global reactor, which a program remains free to run in any
-thread.
+All clients of :mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio` in a process
+share one :class:`Background`, which starts on first use. Its reactor is separate from
+Twisted's global reactor, which a program remains free to run in any thread.
 
 The thread opens connections, and runs locks, watches, backups and anything else that
 takes more than one request. Methods that make a single request, such as ``get``, run in
@@ -126,8 +125,8 @@ class Background:
         Create the reactor. The thread starts on first use.
 
         :param needs_thread: whether it is an error if the thread cannot start because
-            the program is exiting. Otherwise see
-            :mod:`hraftd.client.threaded.threadless`.
+            the program is exiting. If not, the callers' threads then run the reactor
+            (:mod:`hraftd.client.threaded.threadless`).
         """
         self.reactor = _new_reactor()
         use_monotonic_time(self.reactor)

@@ -50,7 +50,7 @@ class ThreadlessRunner:
             self._iterate(_STEP_SECONDS)
 
     def run_on_event_loop(self, is_done: Callable[[], bool]) -> None:
-        """Make this thread's asyncio loop, if any, run the reactor until then."""
+        """Run the reactor on this thread's asyncio loop, if any, until ``is_done``."""
 
         def step() -> None:
             self._iterate(0)

@@ -135,7 +135,7 @@ class SecretHeaders(Headers):
 
 
 class Stream(proxyForInterface(IResponse)):  # type: ignore[misc]
-    """A streamed response, which tells its body where it comes from."""
+    """A streamed response that sets its body's ``peer``, to record failed reads."""
 
     def __init__(self, response: IResponse, peer: Peer) -> None:
         super().__init__(response)
@@ -148,7 +148,7 @@ class Stream(proxyForInterface(IResponse)):  # type: ignore[misc]
 
 @frozen
 class PoolView:
-    """One request's use of a pool; tells its peer where a reused connection leads."""
+    """A pool wrapper for one request; sets ``peer.ip`` if a connection is reused."""
 
     pool: Any
     #: The IP address of each of the pool's connections.

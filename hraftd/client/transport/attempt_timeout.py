@@ -45,7 +45,7 @@ class AttemptTimeout:
     Decides how long an attempt may take. All times are seconds since it began.
 
     :ivar seconds: when the attempt times out, unless it makes progress. It only grows.
-    :ivar limit: as passed to the constructor.
+    :ivar limit: the most that ``seconds`` can grow to.
     :ivar own_delay: how much of the time so far the client has spent itself.
     """
 

@@ -1,5 +1,5 @@
 """
-hraftd's only HTTP client: sends a single request to a single node.
+The low-level HTTP client: sends a single request to a single node.
 
 A request either returns a :class:`~hraftd.client.responses.Reply`, whatever the status
 code, or fails with :exc:`NotSent` or :exc:`ResponseLost`

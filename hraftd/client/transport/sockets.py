@@ -70,7 +70,7 @@ class Connection:
     A byte stream to one node.
 
     :ivar host: the value of the ``Host`` header for its requests.
-    :ivar peer: where it leads.
+    :ivar peer: records how the IP address at its far end behaves.
     :ivar sent_at: when the system last accepted bytes for sending.
     :ivar is_reused: whether it has carried a request before.
     """
@@ -116,7 +116,7 @@ class Connection:
 
     def discard_on_close(self) -> None:
         """
-        Make :meth:`close` reset the connection, and discard what has not arrived.
+        Make :meth:`close` reset the connection, and discard data not yet delivered.
 
         Otherwise the system keeps sending it for a minute or more.
         """

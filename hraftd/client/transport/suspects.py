@@ -65,7 +65,7 @@ class Suspects(dict[str, Suspect]):
         return previous is None
 
     def split(self, addresses: Sequence[str]) -> tuple[list[str], list[str]]:
-        """Return the other addresses in their order, and the suspects, oldest first."""
+        """Split addresses into non-suspects, in order, and suspects, oldest first."""
         suspects = [address for address in list(self) if address in addresses]
         return [address for address in addresses if address not in suspects], suspects
 
