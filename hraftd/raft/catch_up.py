@@ -13,7 +13,7 @@ from attrs import define
 @define
 class CatchUp:
     """
-    A learner's way to the end of the leader's log, in passes.
+    Tracks a learner's progress towards the end of the leader's log, in passes.
 
     In each pass, the learner receives the entries that the leader's log held when the
     pass began. If a pass takes less than an election timeout, the learner counts as

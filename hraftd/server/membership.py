@@ -206,7 +206,7 @@ class MembershipChanges:
         return True
 
     async def _objects(self, rival: Server, claimant: Server) -> bool:
-        """Whether a member is running, and may be using one of the given addresses."""
+        """Whether a member is running, and may be using an address of ``claimant``."""
         try:
             advertised = await self._probe(rival)
         except UnreachableServer:

@@ -69,7 +69,12 @@ class PendingRecovery:
             self._earliest = max(self._earliest, theirs.start)
 
     def accepts(self, cluster_id: str, sender: str) -> bool:
-        """Apply the rules in the module's docstring; :attr:`reason` explains a no."""
+        """
+        Return whether this server may take its cluster id and data from a peer.
+
+        The rules are in the module's docstring. If the source itself is refused for
+        rule 2 or 3, :attr:`reason` is updated to say why.
+        """
         me, theirs = self._server_id, ClusterId.parse(cluster_id)
         if (
             sender != self._source

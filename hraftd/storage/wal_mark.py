@@ -228,7 +228,12 @@ class SyncMark:
         return os.read(self._pages, self._page_size)
 
     def close_database(self) -> None:
-        """Call this only after SQLite has closed the file, since it drops the lock."""
+        """
+        Close the descriptor with which the database's pages were read, if any.
+
+        Call this only after SQLite has closed the file, because closing any descriptor
+        releases this process's lock on it.
+        """
         pages, self._pages = self._pages, None
         if pages is not None:
             with suppress(OSError):

@@ -14,6 +14,6 @@ Suggested reading order:
 4. :mod:`.users`: the programs that use the cluster.
 5. :mod:`.checks`: the manual's promises, and how each is checked.
 
-What is not simulated: TLS, users, the blocking and asyncio clients, the command line,
-signals, forks, and races between threads.
+What is not simulated: TLS, authentication, the blocking and asyncio clients, the
+command line, signals, forks, and races between threads.
 """

@@ -135,7 +135,12 @@ class Cluster:
                     return
 
     def disk_usage(self, data_dir: Path) -> Usage:
-        """Replace :func:`shutil.disk_usage`: the real disk must not affect the run."""
+        """
+        Return the simulated usage of the disk that holds a data directory.
+
+        This replaces :func:`shutil.disk_usage`, because the real disk must not affect
+        the run.
+        """
         volumes = (each.volume for each in self.machines if each.data_dir == data_dir)
         return next((volume.usage() for volume in volumes), Usage(SIZE, SIZE))
 
@@ -145,7 +150,7 @@ class Cluster:
         return [f"n{number}.test:{HTTP_PORT}" for number in range(self.size)]
 
     def set_members(self, members: Iterable[Machine]) -> None:
-        """Point the host names at these machines."""
+        """Make these machines the members, and point the host names at them."""
         self.members = list(members)
         hosts = [member.host for member in self.members]
         names = self.network.names

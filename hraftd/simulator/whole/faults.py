@@ -232,7 +232,7 @@ class Faults:
     def _damaged_disk(
         self, machine: Machine, running: RunningNode, _: Trouble
     ) -> _Repair | None:
-        """Kill a node, and try out what damage to its files would do."""
+        """Kill a node, and check that damage to copies of its files is noticed."""
         # After a power cut, damage at the end of the log can look like a torn write.
         if machine.volume.is_frozen or not running.node.running:
             return None

@@ -524,7 +524,7 @@ class _ObservedStore(KeyValueStore):
     def _prolonged(
         self, steps: Generator[None, None, object]
     ) -> Generator[None, None, object]:
-        """Let a fault add idle steps to a command, after its first."""
+        """Run a command's steps, adding idle ones after the first during a fault."""
         machine = self._machine
         with closing(steps):
             try:

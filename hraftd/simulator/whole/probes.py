@@ -64,7 +64,11 @@ class Probes:
         transcript: Transcript,
         leaders: Callable[[], list[Node]],
     ) -> None:
-        """:param leaders: returns the nodes that believe that they are the leader."""
+        """
+        Create the probes, without attaching them yet.
+
+        :param leaders: returns the nodes that believe that they are the leader.
+        """
         self._name, self._transcript, self._leaders = name, transcript, leaders
         self._row_bytes = tuning.row_bytes
         self._is_in_long_command = False

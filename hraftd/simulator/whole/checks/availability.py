@@ -105,7 +105,7 @@ class _Ended:
 
 
 def _outlasts_its_timeout(ended: _Ended) -> bool:
-    """Every call ends by its timeout, whatever the faults."""
+    """Return whether a call ended after its timeout, which no fault excuses."""
     call = ended.call
     if call.timeout is None or call.may_wait or ended.was_paused:
         return False
@@ -114,9 +114,10 @@ def _outlasts_its_timeout(ended: _Ended) -> bool:
 
 def _gives_up_early(ended: _Ended) -> bool:
     """
-    With a healthy majority, no call fails before its timeout.
+    Return whether a call failed before its timeout, when it should have retried.
 
-    Even without one, a client keeps retrying while the cluster is unavailable.
+    With a healthy majority, no call may fail early. Even without one, a client must
+    keep retrying while the cluster is unavailable.
     """
     call = ended.call
     if call.timeout is None or ended.seconds >= call.timeout - _TOLERANCE:
@@ -127,12 +128,12 @@ def _gives_up_early(ended: _Ended) -> bool:
 
 
 def _fails_in_a_calm_cluster(ended: _Ended) -> bool:
-    """With a healthy majority and no change in the faults, every call succeeds."""
+    """Return whether a call failed despite a healthy majority and unchanged faults."""
     return ended.was_calm and ended.call.error is not None
 
 
 def _hangs(ended: _Ended) -> bool:
-    """With a healthy majority, no call waits long while the faults stay the same."""
+    """Return whether a call waited too long in one period with a healthy majority."""
     call = ended.call
     is_merely_slow = ended.was_slow and call.error is None
     if not ended.was_healthy or call.may_wait or is_merely_slow:
@@ -143,13 +144,13 @@ def _hangs(ended: _Ended) -> bool:
 
 
 def _is_delayed(ended: _Ended) -> bool:
-    """Return whether a call has waited for a bad node, which may happen rarely."""
+    """Return whether a call in a calm cluster was slow, as if it met a bad node."""
     return ended.was_calm and not ended.call.may_wait and ended.seconds > _DELAY
 
 
 @define(eq=False)
 class Availability:
-    """The health of the cluster over time."""
+    """Records the cluster's health over time, and judges calls against it."""
 
     _world: World
     _verdict: Verdict

@@ -81,7 +81,11 @@ class Request(Operation):
 
     @property
     def has_failed(self) -> bool:
-        """An unknown outcome is not recorded, so any refusal is definite."""
+        """
+        Whether the request was refused, and so must have had no effect.
+
+        An unknown outcome is not recorded, so any refusal is definite.
+        """
         return isinstance(self.outcome, Refusal)
 
     @property
@@ -174,7 +178,11 @@ class History:
             self.judge_restore()
 
     def judge_restore(self) -> None:
-        """Require that the latest restore, and all that follows, repeats no index."""
+        """
+        Fail the schedule if the latest restore has repeated an index.
+
+        After a replacement of the cluster, this also resumes the checks of new indexes.
+        """
         self.awaits_warning = False
         if self._replacing_until == inf:
             self._replacing_until = self.undone_at
@@ -243,7 +251,7 @@ class History:
     def _record_failed_condition(
         self, request: Request, found: Versioned | None
     ) -> None:
-        """Check the value that a failed condition reports, which is a read of sorts."""
+        """Check the value that a failed condition reports, and record it as a read."""
         assert isinstance(request.request, Transaction)
         model = Model.of({} if found is None else {request.key: found})
         if all(map(model.holds, request.request.conditions)):

@@ -44,7 +44,11 @@ class SentRead:
 
     @classmethod
     def to(cls, cluster: Cluster, host: str) -> SentRead | None:
-        """Return ``None`` unless a node of the current cluster runs on the host."""
+        """
+        Record the circumstances of a read that is being sent to a host.
+
+        :return: ``None`` unless a node of the current cluster runs on the host.
+        """
         for machine in cluster.members:
             running = machine.running
             is_there = machine.host == host and running and running.node.running
@@ -55,7 +59,11 @@ class SentRead:
         return None
 
     def sees_writes_until(self, level: ReadLevel, freshness: float | None) -> float:
-        """Return the bound for the read, whose response has just arrived."""
+        """
+        Return the time before which the read must see all acknowledged writes.
+
+        Call this when its response has just arrived.
+        """
         if level is ReadLevel.NONE:
             return -inf
         is_at_voter = self._had_vote and _votes(self._running)
@@ -67,7 +75,12 @@ class SentRead:
         return max(since_start, self._ago(freshness))
 
     def _ago(self, seconds: float) -> float:
-        """Return a bound that relies on timers, which pauses and delays can defeat."""
+        """
+        Return the time ``seconds`` and a grace period before the read was sent.
+
+        This bound relies on timers, which pauses and delays can defeat. So the result
+        is minus infinity after a recent fault, or while something is slow.
+        """
         time, cluster = self._time - seconds - _GRACE, self._cluster
         is_timely = cluster.repaired_at < time - _LATE_MESSAGES
         return time if is_timely and not cluster.availability.current.is_slow else -inf

@@ -150,7 +150,11 @@ def check_clock(timeline: Timeline, verdict: Verdict) -> None:
 
 
 def overdue_key(timeline: Timeline, since: float, now: float) -> str | None:
-    """Describe a key that should have expired in a cluster settled since a time."""
+    """
+    Describe a key that has outlived its TTL, or return ``None``.
+
+    :param since: the time since which the cluster has been settled.
+    """
     then, latest = timeline.since(since)[0].state, timeline.latest.state
     for key, deadline in then.deadlines.items():
         late = now - since - max(deadline - then.clock, 0) / 1000

@@ -45,7 +45,11 @@ class Watched:
     resumed_at: float = inf
 
     def _expected(self, time: float = inf) -> tuple[list[Change], bool]:
-        """Return the changes until a time or a restore, and whether there is one."""
+        """
+        Return the changes that the watch must yield up to a time.
+
+        :return: the changes, and whether a restore has cut them short.
+        """
         expected: list[Change] = []
         for before, step in self.timeline.transitions():
             if step.index <= self.after or step.time > time:

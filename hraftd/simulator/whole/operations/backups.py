@@ -85,7 +85,11 @@ class Backups:
             verdict.fail(Promise.BACKUPS, details)
 
     def _is_worth_saving(self) -> bool:
-        """Until its first call, a replicated class is not a part of the data."""
+        """
+        Return whether a backup would include the replicated class, if there is one.
+
+        Until its first call, a replicated class is not a part of the data.
+        """
         cluster = self._user.cluster
         return cluster.options.application is None or any(
             each.running.node.requests.store.journal.application

@@ -28,7 +28,7 @@ _FROM_CLOCK = 10**12
 @define(eq=False)
 class Clocks:
     """
-    The operator's dealings with clocks.
+    Sets clocks back during disasters, and chooses the operator's index bumps.
 
     :ivar was_warned: whether a warning has ever said that indexes are ahead of a clock.
         Older data does not show that, so the operator bumps the index from then on.

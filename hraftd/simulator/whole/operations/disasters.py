@@ -193,7 +193,11 @@ class Disasters:
         await self._upkeep.until_whole()
 
     async def _until_writable(self) -> None:
-        """Try out the recovered cluster, which the former members must not disturb."""
+        """
+        Retry a write until the recovered cluster accepts it, and check its index.
+
+        Former members may be running meanwhile, and must not disturb the cluster.
+        """
         while True:
             start = self._user.history.start()
             with suppress(HraftdError):

@@ -22,9 +22,12 @@ _FORMER_MEMBER = re.compile("this node was removed from|^the cluster was recover
 
 async def get(user: User, machine: Machine, *paths: str) -> list[Reply]:
     """
-    Return the responses of one run of a node: either all of them, or none.
+    Send requests to a node on one connection, and return their responses.
 
-    :param paths: each may begin with another method than ``GET``.
+    The result is empty if any response is missing, so all responses come from the same
+    run of the node.
+
+    :param paths: each may begin with a method other than ``GET``.
     """
     # The operator logs in to the machine, even if it is out of the clients' reach.
     logins = user.cluster.network.logins

@@ -65,7 +65,11 @@ class Operator:
     upgrades: Upgrades
 
     def __init__(self, user: User, *, expects: bool) -> None:
-        """:param expects: whether new clusters are created with ``--expect``."""
+        """
+        Create an operator who works from a user's machine.
+
+        :param expects: whether new clusters are created with ``--expect``.
+        """
         self._user, self._cluster, self._rng = user, user.cluster, user.rng
         self._upkeep = Upkeep(user, expects=expects)
         self.members = Members(user, self._upkeep)

@@ -173,7 +173,7 @@ class Recovery:
 
 
 class Slips:
-    """Carries out the steps of a recovery, badly."""
+    """Carries out the steps of a recovery with an operator's typical mistakes."""
 
     def __init__(self, user: User, recovery: Recovery) -> None:
         self._user, self._rng, self._recovery = user, user.rng, recovery
@@ -203,7 +203,7 @@ class Slips:
             await self._user.sleep(rng.choice((0.0, 0.0, 1.5)))
 
     async def start_emptied_nodes_first(self) -> None:
-        """Recover the source alone, but start it after the others have ``--expect``."""
+        """Recover the source alone, but first start the others with ``--expect``."""
         recovery = self._recovery
         source, *others = recovery.survivors
         names = self._user.cluster.network.names

@@ -28,7 +28,11 @@ class Upkeep:
     """Starts and stops nodes, and keeps the cluster whole."""
 
     def __init__(self, user: User, *, expects: bool) -> None:
-        """:param expects: whether new clusters are created with ``--expect``."""
+        """
+        Prepare to work on a user's cluster, and watch for its first write.
+
+        :param expects: whether new clusters are created with ``--expect``.
+        """
         self._user, self._cluster, self._rng = user, user.cluster, user.rng
         self._client = user.client
         self._expects = expects
@@ -49,7 +53,11 @@ class Upkeep:
         self._is_creating = False
 
     def _notice_first_write(self, moment: Moment, machine: Machine) -> None:
-        """With ``--expect``, a cluster must be redundant before it takes any write."""
+        """
+        Check that a new cluster has its expected voters at its first write.
+
+        With ``--expect``, a cluster must be redundant before it takes any write.
+        """
         is_first = moment is Moment.FIRST_WRITE and self._is_creating
         if not is_first or machine.expects < 3 or machine.running is None:
             return
@@ -115,7 +123,7 @@ class Upkeep:
 
     @contextmanager
     def working_on(self, machine: Machine | None) -> Iterator[None]:
-        """Expect nothing of a machine meanwhile; with ``None``, of the cluster."""
+        """Count a machine as faulty during the block; ``None`` means the cluster."""
         self._cluster.is_redundant = False
         trouble = self._cluster.begin_trouble(Trouble(machine))
         yield

@@ -38,7 +38,7 @@ class SimulatedStorage(SqliteStorage):
         super().__init__(data_dir, node_id, reactor, self.disk.attach, tuning=tuning)
 
     def crash(self) -> None:
-        """Release the files at once."""
+        """Close the database at once, without waiting for the queued jobs."""
         self.close()
         self.disk.run_last_job()
 

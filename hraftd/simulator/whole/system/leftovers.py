@@ -28,7 +28,7 @@ def _deferreds() -> set[Deferred[Any]]:
 
 @contextmanager
 def pausing_leftovers() -> Iterator[None]:
-    """When the block ends, pause the Deferreds that it has created, for good."""
+    """When the block ends, permanently pause the Deferreds that it has created."""
     earlier = _deferreds()
     try:
         yield

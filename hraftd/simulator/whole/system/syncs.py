@@ -80,7 +80,11 @@ class _File:
 
 
 class _Shim:
-    """Changes the files that SQLite opens. It must live as long as any of them."""
+    """
+    Intercepts the writes and syncs of the files that SQLite opens.
+
+    It must live as long as any of those files.
+    """
 
     def __init__(self, vfs: _Vfs) -> None:
         self._vfs = vfs

@@ -139,7 +139,11 @@ class Volume:
             self._sync(inode)
 
     def cut_power(self, rng: Random) -> None:
-        """Decide what survives. It appears at the end of :meth:`releasing_files`."""
+        """
+        Freeze the disk, and choose which unsynced changes survive.
+
+        The files change only at the end of :meth:`releasing_files`.
+        """
         # The number of choices depends on the version of SQLite.
         own_rng = Random(rng.random())
         if not self.is_frozen:
@@ -184,7 +188,11 @@ class Volume:
 
 
 def allocate(descriptor: int, offset: int, size: int) -> None:
-    """Replace :func:`os.posix_fallocate`, which not every system has."""
+    """
+    Fill a range of a file with zeros.
+
+    This replaces :func:`os.posix_fallocate`, which not every system has.
+    """
     os.pwrite(descriptor, bytes(size), offset)
 
 

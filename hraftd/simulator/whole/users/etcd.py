@@ -93,7 +93,11 @@ async def use_etcd(user: User, who: str) -> None:
 
 
 async def poll_etcd(user: User, who: str) -> None:
-    """Read after writes of other keys, which the revisions must reflect."""
+    """
+    Keep reading etcd's keys between writes through hraftd's own API.
+
+    The revisions in the responses must reflect those writes.
+    """
     exchanges = _Exchanges(user, Actions(user, who))
     await poll(user, who, user.rng.choice(KEYS), exchanges.choose_read)
 
@@ -265,7 +269,11 @@ class _Memory:
             self._forgotten_at = self._user.now
 
     async def check(self, revision: int) -> None:
-        """Read at a revision whose keys only etcd's API has ever written."""
+        """
+        Read at a revision, and check that the node has not forgotten it early.
+
+        Only etcd's API has ever written the keys that are read.
+        """
         user = self._user
         step, limits = user.history.timeline.at(revision), user.cluster.options.limits
         if not _HISTORY_LIMITS.isdisjoint(limits.names):

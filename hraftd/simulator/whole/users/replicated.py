@@ -56,7 +56,11 @@ class Guests:
     """Hosts the class in each node that starts, and calls it."""
 
     def __init__(self, user: User) -> None:
-        """:param user: supplies the random numbers, and says when to stop."""
+        """
+        Begin to host the class in nodes that start, and to call it remotely.
+
+        :param user: supplies the random numbers, and says when to stop.
+        """
         self._user, self._cluster = user, user.cluster
         self._numbers = count()
         shared = user.cluster.options.limits.shared

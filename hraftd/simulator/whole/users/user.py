@@ -157,7 +157,7 @@ class User:
         self.reactor.callFromThread(end_pauses)
 
     def judge(self, call: Call) -> None:
-        """Report a call that has just ended."""
+        """Count a call that has just ended, and check it for availability."""
         outcome = "Succeeded" if call.error is None else type(call.error).__name__
         seen = self.cluster.transcript.seen
         seen[f"to {call.what}"] += 1

@@ -62,7 +62,12 @@ async def watch_keys(user: User, who: str) -> None:
 
 
 def _lag(user: User, watched: Watched, time: float) -> str | None:
-    """Return what a watch lacks. A search for discarded changes has no deadline."""
+    """
+    Describe a change up to ``time`` that a watch has yet to yield, if any.
+
+    If a member has discarded changes that the watch needs, the watch may be searching
+    for them. That search has no deadline, so only an infinite ``time`` is judged then.
+    """
     reached = watched.changes[-1].index - 1 if watched.changes else watched.after
     for member in user.cluster.members:
         if time < inf and member.running is not None and member.running.node.running:

@@ -56,7 +56,7 @@ class ModelMirror:
 
 
 async def check_watch(round_: Round, model: KeyModel) -> None:
-    """Watch from an earlier index, or from an index of another cluster."""
+    """Check a watch from an earlier index, or from an index of another cluster."""
     prefix = round_.one_of(round_.prefix, model.any_prefix())
     after = round_.rng.choice(model.events).at - round_.one_of(0, 1)
     resyncs, is_foreign = round_.chance(0.6), round_.chance(0.3)

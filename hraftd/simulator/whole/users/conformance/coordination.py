@@ -55,7 +55,7 @@ class _Scene:
         self._round.require_if_calm(found == expected, details)
 
     async def queue(self) -> None:
-        """Check that waiters get a lock in order, unless one is lucky."""
+        """Check that waiters get a lock in order, in at least one of a few attempts."""
         # A waiter tries for the lock whenever it wakes, which may be just after a
         # release.
         for _ in range(_QUEUE_ATTEMPTS):
@@ -64,7 +64,11 @@ class _Scene:
         self._round.require_if_calm(False, "waiters keep jumping the queue")
 
     async def _pass_through_queue(self) -> bool:
-        """Let waiters take turns, though one gives up; return whether in order."""
+        """
+        Pass a lock along a queue that one waiter leaves.
+
+        :return: whether the other waiters got the lock in the order of their requests.
+        """
         round_, user = self._round, self._round.user
         first, *waiters = locks = [self._lock(name) for name in "abcd"]
         self._expect("a free lock", await first.acquire(blocking=False), True)

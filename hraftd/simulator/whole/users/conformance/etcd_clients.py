@@ -111,7 +111,11 @@ class GrpcClient(Protocol):
     transport: Any
 
     def __init__(self, round_: Round) -> None:
-        """Raise ``ImportError`` if the ``grpc`` extra is not installed."""
+        """
+        Choose a random member, without connecting to it yet.
+
+        :raises ImportError: if the ``grpc`` extra is not installed.
+        """
         # The node needs protobuf, although this client does not.
         import google.protobuf  # noqa: F401
         from h2.connection import H2Connection

@@ -50,7 +50,7 @@ def field_of(message: Message, target: str) -> Any:
 
 
 def _check_valid(kind: str, request: Message) -> None:
-    """Refuse a request for what is wrong with it whatever the keys are."""
+    """Raise ``Refused`` if a request is invalid regardless of the stored keys."""
     if kind != "txn" and not request.get("key"):
         raise Refused(INVALID_ARGUMENT, "key is not provided")
     if request.get("ignore_value") and request.get("value"):
@@ -68,7 +68,11 @@ def _operations(txn: Message, branch: str) -> list[tuple[str, Message]]:
 
 
 def _writes(kind: str, request: Message) -> list[tuple[str, Message]]:
-    """Return the puts and deletes that a request may make, if they do not conflict."""
+    """
+    Return the puts and deletes that a request may make.
+
+    :raises Refused: if one branch puts a key twice, or both puts and deletes it.
+    """
     if kind != "txn":
         return [] if kind == "range" else [(kind, request)]
     writes: list[tuple[str, Message]] = []
@@ -203,7 +207,11 @@ class EtcdModel:
 
 
 def _branch(txn: Message, keys: dict[bytes, Message]) -> str:
-    """Choose a branch. Even a nested transaction compares the keys before any write."""
+    """
+    Return the branch that a transaction takes: ``success`` or ``failure``.
+
+    :param keys: the keys before any write, which even a nested transaction compares.
+    """
     for compare in txn.get("compare", ()):
         target, relation = compare["target"], _RELATIONS[compare["result"]]
         found = [each for key, each in keys.items() if covers(compare, key)]

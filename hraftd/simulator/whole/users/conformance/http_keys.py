@@ -108,7 +108,12 @@ class _HttpKeys:
         return self._round.one_of(f"{ttl:g}", f"{ttl:g}s", _DURATIONS[ttl])
 
     def _conditions(self, key: str) -> tuple[Json, bool, bool]:
-        """Return conditional headers, and whether each of the two kinds holds."""
+        """
+        Choose random conditional headers for a key.
+
+        :return: the headers, whether ``If-Match`` holds, and whether ``If-None-Match``
+            holds. A missing header holds.
+        """
         round_, model = self._round, self._model
         entry, headers, matches = model.keys.get(key), {}, {}
         for name in ("If-Match", "If-None-Match"):

@@ -115,7 +115,11 @@ class _Node:
             await self._require_write(query, index, "a fresh read")
 
     async def snapshot(self) -> None:
-        """Check a snapshot, which may be one that the node had already begun."""
+        """
+        Ask for a snapshot, and check its index against the node's status.
+
+        The snapshot may be one that the node had already begun.
+        """
         earlier = (await self._json("GET /status"))["snapshot_index"]
         taken = await self._ask("POST /snapshot", body=b"")
         if taken.status == 200:

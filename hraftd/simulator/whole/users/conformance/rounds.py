@@ -107,7 +107,15 @@ class Round:
         self._valid_until = min(self._valid_until, time)
 
     def require(self, holds: object, details: str) -> None:
-        """Fail the schedule unless something holds, or the round has been disturbed."""
+        """
+        Fail the schedule unless a condition holds.
+
+        A round whose keys may have been changed by an expiry, a restore, a recovery or
+        a late retry does not fail the schedule.
+
+        :raises Inconclusive: if the condition does not hold, or the keys may have
+            expired or their writes been undone.
+        """
         user = self.user
         if user.now >= self._valid_until or user.history.is_undone_since(self.start):
             raise Inconclusive
@@ -151,7 +159,7 @@ class Round:
         raise Inconclusive
 
     def judge_error(self, error: HraftdError) -> None:
-        """End the round after a call of the client has failed."""
+        """End the round after a failed call; fail the schedule if it has no excuse."""
         if error.code not in _EXCUSES:
             details = f"a call failed with {error!r}"
             self.require(not isinstance(error, Refused), details)
