@@ -63,7 +63,7 @@ def seconds_ahead(index: int, now: float) -> float:
 
 
 def _count(known: int, now: float) -> int:
-    """Return the index that the time of day stands for, in data with this index."""
+    """Convert the time of day to an index, on the clock that ``known`` belongs to."""
     clock = _clock_for(known)
     return int((now - clock.epoch) * clock.per_second)
 

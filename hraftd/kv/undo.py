@@ -85,11 +85,11 @@ class UndoLog:
         return None if record is None else (index_in(record), record[INDEX_BYTES:])
 
     def size_before(self, index: int, name: str) -> int:
-        """Return the size of what :meth:`before` returns, or 0 if it is not known."""
+        """Return a record's size before a change; 0 if it was absent or is unknown."""
         return len(self._records.get((index, name)) or b"")
 
     def past(self, revision: int) -> Past:
-        """Return the states that precede the current one, which has this revision."""
+        """Return a reader of earlier states; ``revision`` is the current revision."""
         history = self._history
         # After a reset, the history counts as complete from the first time it is asked.
         history.complete_after(revision)

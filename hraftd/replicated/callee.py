@@ -104,7 +104,11 @@ class MemberCallee:
     def retry(
         self, name: str, body: bytes, key: str, age: float | None
     ) -> Pending[bytes]:
-        """:param age: ``None`` if the caller has stated none, so it is still young."""
+        """
+        Make a call that may have run already, unless its key may have been forgotten.
+
+        :param age: ``None`` if the caller has stated none, so it is still young.
+        """
         self._check_served()
         arrived = self._service.suspensions.backlog_since()
         if arrived is None:
@@ -169,7 +173,11 @@ class MemberCallee:
         return encode_outcome(self._service.replica.application, command, outcome)
 
     async def _in_turn(self, work: Callable[[], _T]) -> _T:
-        """Do slow work when it is its turn, so that a burst cannot delay heartbeats."""
+        """
+        Run slow work once the time slicer allows it, and return its result.
+
+        A burst of calls therefore cannot delay heartbeats.
+        """
         if not self._time_slicer.has_time():
             turn: Deferred[None] = Deferred()
             self._time_slicer.add(partial(turn.callback, None))
@@ -207,7 +215,11 @@ class MemberCallee:
             raise Refusal(ErrorCode.PATH_NOT_FOUND, self._interface.not_served)
 
     def _check_available(self) -> None:
-        """Refuse at once what would have to wait, so that the caller goes elsewhere."""
+        """
+        Raise a ``Refusal`` if this member cannot serve a call without waiting.
+
+        The caller can then try another member at once.
+        """
         requests = self._requests
         requests.check_write(OnFollower.FORWARD)
         try:

@@ -38,7 +38,7 @@ class ChangeNotifier:
         self._timer: IDelayedCall | None = None
 
     def until_changed(self, version: int, queries: int) -> Deferred[int]:
-        """Wait until :attr:`version` differs from the argument, and return it."""
+        """Wait until :attr:`version` differs from the argument; return its value."""
         if version != self.version:
             self._extend_pause(queries)
             return succeed(self.version)

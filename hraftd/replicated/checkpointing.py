@@ -50,7 +50,7 @@ _PART = Decoder(Part)
 
 @frozen
 class Contents(Generic[_State]):
-    """What applying the journal builds, and so what a checkpoint holds."""
+    """The state that results from applying the journal, and that a checkpoint holds."""
 
     state: _State
     ledger: Ledger
@@ -110,7 +110,7 @@ class Checkpointer(Generic[_State]):
         self.bytes_since += size
 
     def may_need(self, line: str) -> bool:
-        """Return whether loading the journal's checkpoint may need a layout's line."""
+        """Return whether loading the stored checkpoint may require a layout line."""
         stored = self._store.journal.checkpoint
         is_known = stored is self._chunks or not (stored or self._chunks)
         return not is_known or line in self._used
@@ -135,7 +135,11 @@ class Checkpointer(Generic[_State]):
     def inspect(
         self, contents: Contents[_State], position: int
     ) -> Generator[None, None, Report | None]:
-        """Return a report on an object that cannot be stored, if even that works."""
+        """
+        Return a report on an object that cannot be stored in a checkpoint.
+
+        The result is ``None`` if the object's inventory cannot be taken either.
+        """
         application = self._application
         self.is_encoding = True
         try:
@@ -201,7 +205,11 @@ class Checkpointer(Generic[_State]):
         return chunks, recipes, zoned
 
     def store(self, checkpoint: Checkpoint, epoch: int) -> None:
-        """Replace the entries before a checkpoint, if every member could load it."""
+        """
+        Store a checkpoint in the journal, in place of the entries that it covers.
+
+        If another member could not load it, set :attr:`error` instead.
+        """
         journal, header = self._store.journal, checkpoint.header
         self.error = self._versions.checkpoint_obstacle(header)
         if has_zones(checkpoint.chunks) and (

@@ -48,7 +48,11 @@ class ClassVersion(msgspec.Struct, array_like=True, frozen=True):
     accepted: list[str] = []
 
     def _token(self, path: str, earlier: ClassVersion) -> str | None:
-        """Return ``None`` if no edit of the types can have changed the path."""
+        """
+        Return the token for the edit of a path's type since an earlier version.
+
+        The result is ``None`` if no edit of the types can have changed the path.
+        """
         root = root_of(path)
         edit = earlier.types.get(root), self.types.get(root)
         if edit[0] is None or edit[0] == edit[1]:
@@ -64,7 +68,7 @@ class ClassVersion(msgspec.Struct, array_like=True, frozen=True):
         return False
 
     def excuses(self, path: str, other: ClassVersion) -> bool:
-        """Return whether either of two versions deliberately changes the other's."""
+        """Return whether either version accepts a change of a path from the other."""
         return self.accepts(path, other) or other.accepts(path, self)
 
     def changed_from(self, earlier: ClassVersion) -> list[str]:
@@ -73,7 +77,11 @@ class ClassVersion(msgspec.Struct, array_like=True, frozen=True):
         return [path for path in paths if self.accepts(path, earlier)]
 
     def advice(self, paths: Iterable[str], earlier: ClassVersion) -> str:
-        """Return the end of a message, which says how to accept changes if one can."""
+        """
+        Return the end of an error message, which explains how to accept these changes.
+
+        It is empty if no edit of a type accounts for any of them.
+        """
         tokens = {path: self._token(path, earlier) for path in paths}
         entries = [f"{path}@{token}" for path, token in tokens.items() if token]
         if not entries:
@@ -124,7 +132,7 @@ def _is_within(path: str, outer: str) -> bool:
 
 
 def dropped_fields(in_use: Iterable[str], now: Report) -> list[str]:
-    """Return those of some fields that a report lacks, although it has their record."""
+    """Return the paths in ``in_use`` that a report lacks, but whose record it has."""
     present = {"", *now.checksums}
     return sorted(
         path

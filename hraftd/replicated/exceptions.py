@@ -165,7 +165,11 @@ def _printable(kind: Any) -> type[Exception]:
 
 
 def _imported_class(name: str, module: str) -> type[Exception] | None:
-    """Look a name up without ``getattr``, which may import lazily."""
+    """
+    Return the exception class with this name, if it is imported and safe to raise.
+
+    The lookup avoids ``getattr``, which may import lazily.
+    """
     module_name, _, qualified = name.partition(":")
     found: object = sys.modules.get(module_name or module)
     for step in qualified.split("."):

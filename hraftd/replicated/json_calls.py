@@ -52,7 +52,7 @@ class RemoteMethod:
     """
 
     def __init__(self, command: Command) -> None:
-        """Raise :exc:`TypeError` if JSON cannot carry one of the parameters."""
+        """Wrap a method; raise :exc:`TypeError` if JSON cannot carry a parameter."""
         self.command = command
         self._where = command.method.__qualname__
         self._hints = get_type_hints(command.method, include_extras=True)

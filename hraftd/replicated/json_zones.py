@@ -69,7 +69,11 @@ def tree_writer(classes: Iterable[type] | None) -> Callable[[Any], bytes | None]
 
 
 def _is_plain(builtins: Any) -> bool:
-    """Look for zones a level at a time, which keeps most of the loop in C."""
+    """
+    Return whether JSON keeps the zone and fold of every moment in a value.
+
+    The search goes one level at a time, which keeps most of the loop in C.
+    """
     level = [builtins]
     while level:
         moments = compress(level, map(MOMENTS.__contains__, map(type, level)))
@@ -95,7 +99,9 @@ def _read_moment(cls: type[Moment], data: bytes | Raw) -> Moment:
 
 def with_zones(value: Any, tree: object) -> Any:
     """
-    Return a decoded value with the moments of a parsed tree; it may change in place.
+    Replace the moments in a decoded value with those of a parsed zone tree.
+
+    The value is returned, and may have been changed in place.
 
     This raises an exception if the tree does not fit, or has an unknown zone.
     """

@@ -49,7 +49,11 @@ def result_type(command: Command) -> Any:
 def _encoders_of(
     application: Application[Any], command: Command
 ) -> tuple[Callable[[Any], bytes], Callable[[Any], bytes | None] | None]:
-    """Return an encoder of a result, and one of its zone tree if it may need that."""
+    """
+    Return the encoders for a command's result and for the result's zone tree.
+
+    The second is ``None`` if the result cannot contain a datetime or a time.
+    """
     classes = [*application.checkpoints.description.classes, *command.classes]
     try:
         described = TypeDescription(result_type(command), command.name)

@@ -134,7 +134,12 @@ class _BaseRemote(Generic[_State]):
         return Call(request, read_reply, None, late_retry=partial(_with_age, request))
 
     def _outcome(self, method: RemoteMethod, reply: Reply) -> _Outcome:
-        """Read a response. The client must not see the method's own exception."""
+        """
+        Convert a response to the method's result or exception.
+
+        The exception is returned, so that the client does not take it for its own
+        error.
+        """
         if reply.status != 200:
             raised = read(reply.content.get("exception"), Raised)
             return None, rebuild_exception(raised, self._cls.__module__)
@@ -148,7 +153,11 @@ class _BaseRemote(Generic[_State]):
 
 
 def _with_age(request: Request, age: float) -> Request:
-    """Return a retry that cannot run twice. Release 0.5.0 refuses it with a 400."""
+    """
+    Return a retry that states its age, so that the command cannot run twice.
+
+    Release 0.5.0 refuses such a request with a 400.
+    """
     return evolve(request, query={**request.query, "age": str(ceil(age))})
 
 
@@ -338,6 +347,10 @@ class TwistedRemote(AsyncRemote[_State]):
         rng: Random | None = None,
         **options: Unpack[_ClientOptions],
     ) -> None:
-        """``reactor`` and ``rng`` are as for :class:`hraftd.client.Client`."""
+        """
+        Create a caller, as for :class:`Remote`.
+
+        ``reactor`` and ``rng`` are as for :class:`hraftd.client.Client`.
+        """
         _BaseRemote.__init__(self, cls, options)
         self._client = Client(endpoints, reactor=reactor, rng=rng, **options)

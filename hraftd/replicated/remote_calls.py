@@ -156,7 +156,11 @@ class RemoteCalls:
             self.record(key + record[:_DIGEST_BYTES], record[_DIGEST_BYTES:])
 
     def ages(self) -> list[float]:
-        """Return the least age in seconds of the forgotten calls, and each segment."""
+        """
+        Return lower bounds on the ages of the recorded calls, in seconds.
+
+        The first is for the forgotten calls, and the others are for each segment.
+        """
         if not self._segments:
             return []
         now = self._seconds()
@@ -165,7 +169,7 @@ class RemoteCalls:
 
     def finish_loading(self, ages: Sequence[float]) -> None:
         """
-        Date the segments that have been loaded, as if their checkpoint were new.
+        Set when the calls in the loaded segments ran, as if their checkpoint were new.
 
         :param ages: from :meth:`ages`; empty if release 0.5.0 took the checkpoint.
         """

@@ -60,8 +60,8 @@ def check_upgrade(cls: type[_State], path: str | PathLike[str]) -> _State:
     Check that a member could take over some stored data with this version of a class.
 
     The check runs the stored calls in this process, and never changes the data. It
-    gives a :exc:`UserWarning` if it passes on data from hraftd 0.5.0 or earlier, which
-    lacks the checksums for a full check.
+    gives a :exc:`UserWarning` if it succeeds but the data is from hraftd 0.5.0 or
+    earlier, which lacks the checksums for a full check.
 
     :param path: a backup file, or the data directory of a stopped member. The database
         in a directory is copied to a temporary directory first.

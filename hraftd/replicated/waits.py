@@ -37,7 +37,9 @@ def last_attempt(
     peek: Callable[[Callable[[_State], _T]], _T], query: Callable[[_State], _T]
 ) -> _T:
     """
-    End a wait whose time is up. The latest change may not have been announced yet.
+    Run the query of a wait once more, after its timeout has expired.
+
+    The latest change may not have been announced yet.
 
     :return: the query's result, if it is true.
     :raises TimeoutError: otherwise.

@@ -158,7 +158,7 @@ class OutputBudget:
         output.granted(size)
 
     def release(self, size: int) -> None:
-        """Record that the work for a reservation has ended."""
+        """Return a reservation's bytes to the budget, now that its work has ended."""
         self._time_slicer.done()
         self._reserved -= size
         self.add(-size)

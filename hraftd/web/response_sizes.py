@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 
 
 def transaction_size(store: KeyValueStore, command: Transaction) -> int:
-    """Return the size of the values that either branch of a transaction reads."""
+    """Estimate a response's size from the values that both branches would read."""
     operations = command.then + command.otherwise
     keys = (each.key for each in operations if isinstance(each, Get))
     return min(sum(len(store.record(key) or b"") for key in keys), MAX_RESULT_BYTES)
 
 
 def etcd_size(store: KeyValueStore, request: KeyRequest) -> int:
-    """Return the size of the values that an etcd request returns, in base64."""
+    """Estimate the size of the values that an etcd request returns, in base64."""
     # The most common requests need at most one lookup.
     if isinstance(request, Put) and not request.prev_kv:
         return 0

@@ -1,4 +1,4 @@
-"""Keeps retries idempotent while members disagree on how to store their keys."""
+"""Keeps retries safe while members disagree on how to store idempotency keys."""
 
 from __future__ import annotations
 

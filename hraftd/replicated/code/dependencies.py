@@ -161,7 +161,11 @@ class _Search:
                 self.add(name, value)
 
     def add_calls(self, function: FunctionType, definition: Definition) -> None:
-        """Add how a function's calls meet the classes and functions that it names."""
+        """
+        Record how the arguments of each call in a function bind to their callee.
+
+        Method calls are only collected here; see :meth:`_add_method_calls`.
+        """
         for name, count, keywords in calls_in(definition):
             if name.startswith("."):
                 self._method_calls[name[1:]].append((count, keywords))
@@ -173,7 +177,7 @@ class _Search:
                 self._parts[f"{name}{count, keywords}", CALL].add(ascii(binding))
 
     def _add_method_calls(self) -> None:
-        """Add how the calls of methods meet each known method of that name."""
+        """Record how each method call binds to each known method of that name."""
         for cls in self._classes:
             label = getattr(cls, "hraftd_name", cls.__name__)
             for name, member in self._members(cls):
@@ -219,7 +223,11 @@ class _Search:
                 yield from vars(base).items()
 
     def _defined_members(self) -> Iterator[str]:
-        """Yield a key for each class that has a name. A class may be renamed freely."""
+        """
+        Yield a key for each class member whose name the code mentions.
+
+        The key has a number instead of the class's name, so classes may be renamed.
+        """
         counts: Counter[str] = Counter()
         for cls in self._classes:
             names = {*fields_of(cls), *field_defaults(cls), *dict(self._members(cls))}

@@ -59,7 +59,7 @@ def parameter_defaults(function: FunctionType) -> dict[str, object]:
 
 
 def _last(names: Sequence[str], defaults: Sequence[object]) -> dict[str, object]:
-    """Pair some defaults with the last of some names."""
+    """Pair defaults with the names at the end of a list, as in a signature."""
     return dict(zip(reversed(names), reversed(defaults), strict=False))
 
 
@@ -69,7 +69,7 @@ def fields_of(cls: Any) -> tuple[str, ...]:
 
 def binding_of(callee: Any, count: int, keywords: list[str]) -> list[object]:
     """
-    Describe how a call meets the parameters of a function, or the fields of a record.
+    Describe how a call's arguments bind to a callee's parameters or fields.
 
     The result has the names that the call fills by position, those that it lacks, those
     that the callee lacks, and whether the callee makes a dict or a tuple.
@@ -126,7 +126,7 @@ def state_of(value: object) -> dict[str, object]:
 
 
 def attributes_of(value: object, names: Iterable[str]) -> dict[str, Any]:
-    """Return those of some attributes that an object has, ignoring ``__getattr__``."""
+    """Return the named attributes that an object has, ignoring ``__getattr__``."""
     found = {}
     for name in names:
         with suppress(Exception):

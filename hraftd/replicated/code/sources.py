@@ -91,7 +91,7 @@ def _starts_like(node: Definition, code: CodeType) -> bool:
 
 def _fit(node: Definition, code: CodeType) -> tuple[int, int]:
     """
-    Rank the lambdas that start on one line.
+    Return a sort key for choosing among the lambdas that start on one line.
 
     The best is the innermost of those whose body holds most of the code's instructions.
     """

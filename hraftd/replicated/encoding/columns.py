@@ -78,7 +78,11 @@ class Walk:
     def _columns(
         self, values: Iterable[Any], path: str, parents: dict[type, str], depth: int
     ) -> Iterator[Column]:
-        """:param parents: the enclosing classes, whose paths a recursion reuses."""
+        """
+        Yield the columns at a path, and recursively those inside them.
+
+        :param parents: the enclosing classes, whose paths a recursion reuses.
+        """
         rest = iter(values)
         while some := [*islice(rest, _COLUMN_VALUES)]:
             if depth > MAX_DEPTH + 1:
@@ -133,7 +137,7 @@ def field_path(path: str, name: str) -> str:
 
 @cache
 def is_record(cls: Any) -> bool:
-    """Return whether a program reaches the contents of a class through its fields."""
+    """Return whether a class is a dataclass, attrs class, struct or named tuple."""
     marks = "__attrs_attrs__", "__dataclass_fields__", "__struct_fields__"
     is_marked = any(hasattr(cls, mark) for mark in marks) or _is_named_tuple(cls)
     return is_marked and not issubclass(cls, Enum)
@@ -150,7 +154,11 @@ def record_fields(cls: Any) -> tuple[str, ...]:
 
 
 def visible(cls: Any, values: list[Any]) -> tuple[str, list[Any]]:
-    """Return a name for a kind, and what its values show apart from their insides."""
+    """
+    Return the name of a class's kind, and what a program can see of its values.
+
+    The fields of records and the items of containers are left to their own columns.
+    """
     if is_record(cls):
         return "named tuple" if issubclass(cls, tuple) else "record", [len(values)]
     if cls is UnsetType:

@@ -33,13 +33,19 @@ Readers: TypeAlias = "Mapping[type, Callable[[bytes | Raw], Any]]"
 
 
 def restore_integers(value: Any, data: bytes | Raw) -> Any:
-    """Return a value that was decoded from ``data``, which may be changed in place."""
+    """
+    Turn the floats that ``data`` stores as integers back into integers.
+
+    :param value: the value that was decoded from ``data``. It may be changed in place.
+    """
     return reread({float: decode}, value, data)
 
 
 def reread(readers: Readers, value: Any, data: bytes | Raw) -> Any:
     """
-    Read some types within a value again, from data of the same structure.
+    Replace each part of a value that has a reader with what it reads from ``data``.
+
+    The data must have the same structure as the value.
 
     :return: the value, which may have been changed in place.
     """

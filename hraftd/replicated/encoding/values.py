@@ -60,7 +60,11 @@ def field_names(cls: Any) -> tuple[str, ...]:
 
 
 def explain(error: BaseException) -> str:
-    """Return the message of an exception from a user's code, which may be unusable."""
+    """
+    Return an exception's message, or its class name if it has no usable message.
+
+    The exception comes from a user's code, so even ``str`` may fail.
+    """
     try:
         message = str(error).encode(errors="replace").decode()
     except BaseException:
@@ -156,7 +160,11 @@ def assign(record: Any, name: str, value: object) -> None:
 
 @cache
 def converted_defaults(cls: Any) -> dict[str, tuple[Any, Callable[[Any], Any]]]:
-    """Return each default that an attrs converter gives another type, and converter."""
+    """
+    Return the attrs fields whose converter changes the type of their default.
+
+    The result maps each field's name to its default and its converter.
+    """
     found = {}
     for field in getattr(cls, "__attrs_attrs__", ()):
         default, convert = field.default, field.converter

@@ -37,7 +37,11 @@ class UnknownZone(ValueError):
 
 @cache
 def _known_keys() -> set[str]:
-    """Return the keys that data may use; ``ZoneInfo`` would look for any file."""
+    """
+    Return the zone keys that data may use.
+
+    Without this restriction, ``ZoneInfo`` would look for any file that the data names.
+    """
     # Some systems list this link to the machine's own zone.
     return available_timezones() - {"localtime"}
 
@@ -128,7 +132,11 @@ def visible_moment(moment: Moment) -> Moment | str:
 
 
 def _is_fixed(zone: tzinfo) -> bool:
-    """By convention, only a fixed offset is known without a date."""
+    """
+    Return whether a zone has a fixed offset.
+
+    By convention, only a fixed offset is known without a date.
+    """
     with suppress(Exception):
         return zone.utcoffset(None) is not None
     return False

@@ -134,7 +134,11 @@ class Call(Stream):
             self._leader.add(self)
 
     def max_message_bytes(self) -> int:
-        """Allow a large message only once its sender has been authenticated."""
+        """
+        Return the size limit for a large message; end the call if it is not allowed.
+
+        Only an authenticated sender may send a large message.
+        """
         if self.method.name == "auth/authenticate":
             return BUFFER_BYTES
         request = GrpcRequest(self)
@@ -208,7 +212,7 @@ class Call(Stream):
         self.site.log(request)
 
     def responded(self) -> None:
-        """Handle that a response has been sent."""
+        """End the call, now that its response has been sent."""
         self.finish()
 
     def ended(self) -> None:

@@ -252,7 +252,12 @@ class GrpcConnection:
     # The end.
 
     def close(self, reason: ErrorCodes = ErrorCodes.NO_ERROR) -> None:
-        """Tell the client which calls this node has seen, so that it retries others."""
+        """
+        Cancel all calls, and send a GOAWAY frame.
+
+        The frame says which calls this node has seen, so that the client retries the
+        others.
+        """
         if not self._is_closed:
             self.lost()
             with suppress(ProtocolError):

@@ -33,7 +33,7 @@ class LeaderRequirement:
         return self._server.consensus.leader_id is not None
 
     def add(self, stream: Stream) -> None:
-        """End a stream if the node loses its leader."""
+        """Register a stream, to be ended if the node stays without a leader."""
         self._streams[stream] = None
 
     def discard(self, stream: Stream) -> None:

@@ -105,7 +105,11 @@ class Stream:
     # Input.
 
     def hold(self, size: int) -> None:
-        """Count the bytes of requests as being in memory; fewer if it is negative."""
+        """
+        Count ``size`` more bytes of requests as in memory, or fewer if it is negative.
+
+        The call ends if this takes the node over its limit for arriving data.
+        """
         if not self.is_over:
             self._held += size
             self.site.arriving_bytes += size
@@ -124,7 +128,7 @@ class Stream:
             self.finish(TOO_MANY_REQUESTS)
 
     def input_ended(self) -> None:
-        """Handle that the client will send nothing more."""
+        """Record that the client will send nothing more, and read what remains."""
         self._has_input_ended = True
         if not self._is_postponed:
             self._read_messages()
