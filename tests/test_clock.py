@@ -229,6 +229,7 @@ class TimeoutQueueTests(SynchronousTestCase):
 def test_extension_too_small_for_the_clock_does_not_postpone_a_timeout() -> None:
     """A rounding error would otherwise restart the timer forever at the same time."""
     clock = Clock()
+    # At this time, a float cannot represent a step of 1e-14 s.
     clock.advance(1000)
     extensions = iter([1 + 1e-14, 2.0])
     waiting = with_timeout(clock, 1, Deferred(), lambda: None, extensions.__next__)

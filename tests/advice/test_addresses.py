@@ -155,7 +155,7 @@ def test_restart_with_join_after_a_removal_and_a_move(hosts: Hosts) -> None:
         node.join = [b, c]
         node.start()
     hosts.until_members(b, c)
-    # A leader keeps trying to tell a removed member for a while.
+    # A leader keeps trying to tell a removed member for ten election timeouts (5 s).
     hosts.world.run_until(hosts.world.now + 15)
     a.start().reports("or this node was removed, restart it with --join ADDRESS")
     a.join = [b]

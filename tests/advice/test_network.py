@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 def test_raise_the_election_timeout(hosts: Hosts) -> None:
     nodes = leader, *_ = hosts.cluster()
     for one, other in permutations(nodes, 2):
+        # A round trip takes over a quarter of the default election timeout (0.5 s).
         hosts.network.delays[one.ip, other.ip] = 0.1
     leader.logs("raise --election-timeout")
     for node in nodes:
@@ -53,6 +54,7 @@ def test_repair_the_network(hosts: Hosts) -> None:
 
 def test_check_the_mtu(hosts: Hosts) -> None:
     leader, follower, other = hosts.cluster()
+    # At this many bytes a second, the value takes ten seconds to arrive.
     hosts.network.rates[leader.ip, follower.ip] = 10_000
     hosts.write(leader, large="x" * 100_000)
     leader.logs("is very slow, or drops large packets (check its MTU)")

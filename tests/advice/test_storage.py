@@ -76,6 +76,7 @@ def test_use_another_directory_than_one_of_an_unknown_format(hosts: Hosts) -> No
 def test_free_some_space_for_the_reserve(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The reserve is an eighth of the disk, and needs 1.5 times its size to be free.
     disk = SimpleNamespace(total=8 << 20, free=1 << 20)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: disk)
     [node] = hosts.cluster("a")

@@ -289,6 +289,7 @@ def test_export_is_consistent_even_if_keys_change_between_pages(
 
     before_each_page(monkeypatch, write)
     exported = json.loads(shell.run("export p/").out)
+    # Call 0 finds that there are several pages. Calls 1 to 4 read two keys each.
     assert exported == {"a": "4", "z": "4", **dict.fromkeys("cdefg", "old")}
 
 

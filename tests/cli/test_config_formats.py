@@ -337,6 +337,8 @@ def test_yaml_error_includes_the_file_name_and_line_number(
 
 
 def test_oversized_files_are_not_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
+    # The limits: 1 MiB of TOML, 8 MiB of properties, 400,000 nodes (a line is a key and
+    # a value), and 1000 %TAG lines.
     assert "TOML file is limited to" in error("a.toml", "?" * (2 << 20))
     assert "split it" in error("a.env", "?\n" * 300_000)
     assert "split it" in error("a.properties", "?\n" * 300_000)
@@ -434,6 +436,7 @@ def test_long_values_need_memory_in_proportion_to_their_size(
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
+    # The factor is a generous allowance for copies of the text, not a product limit.
     assert peak < 25 * size
 
 

@@ -105,5 +105,6 @@ def test_only_disputed_lines_get_a_warning(
     (tmp_path / ".env").write_text("\n".join(lines), "utf-8")
     ran = Shell().run("import .env")
     assert (ran.status, ran.err.count("warning")) == (0, 1)
+    # The value of TEXT takes up two lines.
     assert ".env, line 8: the value of 'SECRET'" in ran.err
     assert "abc" not in ran.err

@@ -126,6 +126,7 @@ def test_bump_index_raises_the_index(
     assert operator.recovers("--yes", "--bump-index", "9e13") == DONE
     snapshot = reload(operator.data_dir).snapshot
     assert snapshot is not None
+    # The operator's log ends at index 2.
     assert snapshot.last_index == 2 + 9 * 10**13
     assert "puts the indexes ahead of the clock" in capsys.readouterr().out
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from hraftd.cli.exit_codes import CONDITION_FAILED
 from tests.client.conftest import address, processes
 from tests.ports import free_port
 from tests.processes import DEADLINE, ROOT, environment, until
@@ -102,7 +103,8 @@ def test_ctrl_c_stops_the_calling_script(
         os.close(keyboard)
         os.close(device)
     assert not after.exists()
-    assert real.run("get", name, "--endpoint", address).returncode == 3
+    # No lock is left behind.
+    assert real.run("get", name, "--endpoint", address).returncode == CONDITION_FAILED
 
 
 def test_status_130_without_ctrl_c_is_passed_on(address: str) -> None:

@@ -42,7 +42,7 @@ def test_backup_skips_a_removed_node(order: tuple[str, str], others_say: str) ->
     backup = serving(HEAD + chunk(b"one") + END)
     status = FakeResponse(200, {"role": "follower", "leaderless": others_say})
     world[B].otherwise = lambda one: status if one.target == "/status" else backup(one)
-    assert world.result_of(world.client.backup(lambda piece: None)) == 3
+    assert world.result_of(world.client.backup(lambda piece: None)) == len(b"one")
 
 
 def test_backup_waits_for_a_slow_consumer() -> None:

@@ -24,7 +24,18 @@ from hraftd.client.transport.connection_limit import (
     Ticket,
 )
 from hraftd.client.transport.suspects import Suspect
-from tests.client import LOST, RENEWED, SILENT, A, B, World, done, found, led_by
+from tests.client import (
+    HEAD_TIMEOUT,
+    LOST,
+    RENEWED,
+    SILENT,
+    A,
+    B,
+    World,
+    done,
+    found,
+    led_by,
+)
 from tests.client.test_sockets import DEADLINE, Listener, answer, read_head
 
 if TYPE_CHECKING:
@@ -63,7 +74,8 @@ def test_crowd_is_served_in_order_on_a_limited_number_of_connections() -> None:
 def test_queued_calls_learn_from_the_calls_ahead_of_them(reaction: Any) -> None:
     world = World(A, B)
     world[A].otherwise, world[B].otherwise = reaction, done(1)
-    assert world.result_of(writes(world), 1.5) == [1] * CROWD
+    # The whole crowd waits for only one timeout.
+    assert world.result_of(writes(world), 1.5 * HEAD_TIMEOUT) == [1] * CROWD
     assert len(world[A].asked) <= MAX_IN_FLIGHT
 
 
@@ -86,6 +98,7 @@ def test_crowd_takes_turns_on_open_connections_while_few_new_ones_are_opened(
     calls = [world.client.set("k", "v") for _ in range(MAX_IN_FLIGHT)]
     world.pass_time(0.5)
     assert len(openings) == MAX_CONNECTING
+    # The first write, and every call that is not stuck opening a connection.
     assert len(world[A].asked) == 1 + MAX_IN_FLIGHT - MAX_CONNECTING
     for call in calls:
         call.addErrback(lambda _: None).cancel()
@@ -143,6 +156,7 @@ def test_renewals_and_releases_do_not_wait_behind_ordinary_calls() -> None:
     world[A].otherwise = lambda asked: SILENT if asked.method == "GET" else RENEWED
     presence = world.result_of(world.client.present("k", "v", 3).__aenter__())
     occupy(world)
+    # The key is renewed every third of its TTL, so twice before it is released.
     world.pass_time(2.5)
     world.result_of(presence.__aexit__(None), 0.01)
     methods = [one.method for one in world.asked if one.method != "GET"]
@@ -155,6 +169,7 @@ def test_queues_of_nodes_that_are_no_longer_used_are_dropped() -> None:
     busy.enter(Ticket(), is_retry=False)
     for port in range(100):
         limit.queue(f"idle:{port}", Lane.ORDINARY, len)
+    # The busy queue, and the newest one.
     assert len(limit._queues) == 2
     assert limit.queue("busy:1", Lane.ORDINARY, len) is busy
 

@@ -9,9 +9,10 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from hraftd.cli.config_files.consistent_read import read_prefix
 from hraftd.client import Closed, Unavailable
+from hraftd.client.streams.event_stream import HEARTBEAT_SECONDS
 from hraftd.kv.commands import Delete, Set
 from hraftd.web.routes import watch as watch_route
-from hraftd.web.watchers import Watcher
+from hraftd.web.watchers import ALIVE_SECONDS, Watcher
 from tests.client import HEAD, A, B, FakeResponse, World, chunk
 from tests.client.test_mirror_convergence import KEYS, Chaos, MirroredCluster
 from tests.client.test_watching import event, tell, watched
@@ -111,10 +112,13 @@ def test_mirror_moves_forward_through_states_that_existed() -> None:
 def test_mirror_reaches_the_index_of_a_write(key: str, request) -> None:
     world = ModelledCluster(Random(SEED))
     mirror = world.result_of(world.client.mirror("p/").start())
+    # Without an announcement, the mirror waits for the periodic progress marker.
     is_announced = "0.1" not in request.node.name or key == "p/watched"
     for value in "123":
         index = world.result_of(world.client.set(key, value))
-        world.result_of(mirror.wait_for(index, timeout=1 if is_announced else 18))
+        world.result_of(
+            mirror.wait_for(index, timeout=1 if is_announced else ALIVE_SECONDS + 3)
+        )
         assert mirror.get("p/watched") == (value if key == "p/watched" else None)
 
 
@@ -227,6 +231,7 @@ def test_backlog_of_a_suspended_program_is_old_however_many_reads_it_takes() -> 
         tell(world[A], heartbeat(1))
         world.pass_time()
         assert not mirror.is_current
+    # Whatever is read in the first second after a suspension counts as backlog.
     world.pass_time(2)
     tell(world[A], heartbeat(1))
     world.pass_time()
@@ -237,7 +242,7 @@ def test_heartbeat_in_a_backlog_dates_from_when_it_was_due() -> None:
     world = World(A)
     mirror = started_mirror(world)
     tell(world[A], heartbeat(1))
-    world.pass_time(1.9)
+    world.pass_time(HEARTBEAT_SECONDS - 0.1)
     # The program reads something else just before the next heartbeat is due.
     tell(world[A], "id: 2\n\n")
     world.pass_time()
@@ -254,7 +259,7 @@ def test_watch_stays_with_a_node_that_sends_heartbeats(index: int | None) -> Non
     _, seen = watched(world, after=1)
     for _ in range(10):
         tell(world[A], heartbeat(index, staleness=1))
-        world.pass_time(2)
+        world.pass_time(HEARTBEAT_SECONDS)
     assert (len(world.asked), seen) == (1, [])
 
 
@@ -272,6 +277,7 @@ def test_watch_backs_off_while_every_node_is_stale_but_gets_their_changes() -> N
     seconds = 20
     world.pass_time(seconds)
     assert len(seen) == len(world.asked)
+    # The backoff soon reaches its maximum, which is between 0.5 and 1 s.
     assert seconds / 2 < len(world.asked) < 2 * seconds
 
 

@@ -44,6 +44,7 @@ def watch_from_the_future(client: Client) -> None:
             PreconditionFailed,
             "precondition_failed",
         ),
+        # A key may have 1024 bytes, and a value 1 MiB.
         (lambda c: c.set("a" * 2000, "1"), Refused, "invalid_request"),
         (lambda c: c.set("a", "1" * (1 << 20) + "1"), Refused, "too_large"),
         (lambda c: c.remove("nobody"), Refused, "member_not_found"),

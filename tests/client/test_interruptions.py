@@ -108,7 +108,7 @@ def test_interrupt_at_any_point_leaves_no_key_that_is_renewed_forever(
         with suppress(LockLost):
             if not interrupted(use, step, may_get_signal):
                 break
-    assert step > 10
+    assert step > 10, "the trace function found too few points to interrupt"
     client._background.wait(lambda: None)
     until(lambda: not client.list(f"{kind}/").items, "all keys are gone")
 

@@ -94,7 +94,7 @@ def test_running_watch_outlasts_a_gateways_errors() -> None:
     errors = [via_nginx(status, {"error": "no"}) for status in (403, 404, 410)]
     world[A].script.extend([HEAD + chunk(b""), *errors])
     running = world.client.watch().__anext__()
-    world.until(lambda: running.called or len(world.asked) > 4)
+    world.until(lambda: running.called or len(world.asked) > 1 + len(errors))
     assert not running.called
     running.addErrback(lambda _: None).cancel()
 

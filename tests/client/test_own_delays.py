@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.defer import ensureDeferred
 
 from hraftd.client import Unavailable
-from tests.client import A, B, World, done
+from tests.client import HEAD_TIMEOUT, A, B, World, done
 
 pytestmark = pytest.mark.usefixtures("both_transports")
 
@@ -18,6 +18,7 @@ def healthy_world() -> World:
     return world
 
 
+# Each series of stalls adds up to more than HEAD_TIMEOUT.
 @pytest.mark.parametrize("stalls", [[1.5], [0.6] * 3, [0.3] * 6])
 def test_connection_is_kept_although_the_client_stalls(stalls: list[float]) -> None:
     world = healthy_world()
@@ -32,7 +33,7 @@ def test_connection_is_kept_although_the_client_stalls(stalls: list[float]) -> N
 def test_watch_keeps_its_connection_although_the_client_stalls() -> None:
     world = World(A, B)
     opening = ensureDeferred(world.client.watch("").__aenter__())
-    world.clock.advance(1.5)
+    world.clock.advance(1.5 * HEAD_TIMEOUT)
     world.pass_time(0.1)
     assert len(world.network.dialled) == 1
     opening.addErrback(lambda _: None).cancel()
@@ -51,7 +52,8 @@ def test_frozen_node_is_left_after_a_second_of_its_own_time() -> None:
     world = World(A, B)
     world[B].otherwise = done(2)
     writing = world.client.set("k", "v")
-    world.clock.advance(1.5)
-    world.pass_time(0.8)
+    world.clock.advance(1.5 * HEAD_TIMEOUT)
+    # The node is charged only 0.1 s for the stall, so it now has 0.1 s left.
+    world.pass_time(HEAD_TIMEOUT - 0.2)
     assert not world[B].asked
     assert world.result_of(writing, 0.3) == 2

@@ -66,7 +66,7 @@ def test_the_number_of_idle_connections_is_bounded(world: World) -> None:
         connection.say(RENEWED)
     for pending in writes + renewals:
         world.result_of(pending)
-    assert len(world[A].connections) == MAX_IDLE + 5
+    assert len(world[A].connections) == MAX_IDLE + len(renewals)
     assert len(world[A].open) == MAX_IDLE
 
 

@@ -93,4 +93,5 @@ def test_mirror_backs_off_while_streams_and_pages_disagree() -> None:
     )
     world.client.mirror().start().addErrback(lambda _: None)
     world.pass_time(5)
+    # With a backoff that doubles from 0.05 s to 1 s, about a dozen attempts fit.
     assert 1 < sum(request.target == "/status" for request in world.asked) < 20

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from hraftd.client.transport.sockets import Connection
-from tests.client import B, World, done, found
+from tests.client import HEAD_TIMEOUT, B, World, done, found
 from tests.network import LOCALHOST
 
 pytestmark = pytest.mark.usefixtures("both_transports")
@@ -56,11 +56,13 @@ def test_slow_transfer_succeeds_on_its_first_connection(
     world = slow_world(100_000, *nodes)
     assert world.result_of(transfer(world, direction)) == 1
     assert len(world[A].connections) == 1
+    # The value needs six seconds, which is over half of the call's timeout of ten.
     assert world.clock.seconds() > 5.5
 
 
 @both_directions
 def test_transfer_that_cannot_end_in_time_moves_to_another_node(direction: str) -> None:
+    # The value would need 24 seconds, and the call's timeout is ten.
     world = slow_world(25_000, A, B)
     assert world.result_of(transfer(world, direction)) == 2
 
@@ -71,7 +73,7 @@ def test_transfer_that_stalls_moves_to_another_node(direction: str) -> None:
     call = transfer(world, direction)
     world.pass_time(1)
     world.network.tcp.block(UP if direction == "upload" else DOWN)
-    assert world.result_of(call, 3) == 2
+    assert world.result_of(call, 3 * HEAD_TIMEOUT) == 2
 
 
 @pytest.mark.skipif(not hasattr(socket, "TCP_NOTSENT_LOWAT"), reason="needs the option")

@@ -13,6 +13,7 @@ from hraftd.client.failover.probes import RELAXED_INTERVAL
 from hraftd.client.transport.suspects import MAX_ADDRESSES
 from tests.client import (
     HEAD,
+    HEAD_TIMEOUT,
     RENEWED,
     SILENT,
     A,
@@ -36,6 +37,10 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.usefixtures("both_transports")
 
 
+#: The index of a write that a follower has forwarded.
+FORWARDED = 5
+
+
 def write_at_once(world: World) -> int:
     """Write, and fail unless the result arrives without any time passing."""
     writing = world.client.set("k", "v")
@@ -44,7 +49,9 @@ def write_at_once(world: World) -> int:
 
 
 def follower_of(leader: str) -> Callable[[ReceivedRequest], Any]:
-    return lambda asked: done(5) if "forward" in asked.target else led_by(leader)
+    return lambda asked: (
+        done(FORWARDED) if "forward" in asked.target else led_by(leader)
+    )
 
 
 @pytest.fixture
@@ -53,21 +60,22 @@ def detour() -> World:
     world = World(A)
     world.network.sites[C] = world[C]
     world[A].otherwise = follower_of(C)
-    assert world.result_of(world.client.set("k", "v"), 1.1) == 5
+    assert world.result_of(world.client.set("k", "v"), HEAD_TIMEOUT + 0.1) == FORWARDED
     # The next redirect starts a probe.
-    assert write_at_once(world) == 5
+    assert write_at_once(world) == FORWARDED
     return world
 
 
 def test_unreachable_leader_delays_only_the_first_write(detour: World) -> None:
     detour[A].asked.clear()
-    for _ in range(60):
-        assert write_at_once(detour) == 5
+    writes = 60
+    for _ in range(writes):
+        assert write_at_once(detour) == FORWARDED
         detour.pass_time(1)
     assert len(detour[C].asked) == 1
     # Only the writes that start a probe need a redirect first.
-    assert detour[C].probes <= 60 / RELAXED_INTERVAL + 1
-    assert len(detour[A].asked) <= 60 + detour[C].probes
+    assert detour[C].probes <= writes / RELAXED_INTERVAL + 1
+    assert len(detour[A].asked) <= writes + detour[C].probes
 
 
 @pytest.mark.parametrize("leader", [B, C], ids=["new leader", "same leader"])
@@ -84,12 +92,12 @@ def test_first_write_is_forwarded_within_even_a_short_timeout() -> None:
     world = World(A, timeout=0.5)
     world.network.sites[C] = world[C]
     world[A].otherwise = follower_of(C)
-    assert world.result_of(world.client.set("k", "v")) == 5
+    assert world.result_of(world.client.set("k", "v")) == FORWARDED
 
 
 def test_idle_client_sends_no_probes(detour: World) -> None:
     detour.pass_time(100, step=1)
-    assert detour[C].probes == 1
+    assert detour[C].probes == 1, "only the probe that the fixture started"
     assert not detour[C].open
 
 
@@ -105,7 +113,7 @@ def test_hung_node_is_not_tried_again_during_an_election() -> None:
     writing = world.client.set("k", "v")
     world.pass_time(8)
     world[B].otherwise = done(3)
-    assert world.result_of(writing, 1.1) == 3
+    assert world.result_of(writing, HEAD_TIMEOUT + 0.1) == 3
     assert len(world[A].asked) == 1
 
 
@@ -138,7 +146,7 @@ def test_call_that_has_waited_uses_what_other_calls_have_found_out() -> None:
     waiting = world.client.set("k", "v")
     world.pass_time(0.1)
     assert world.result_of(world.client.set("k", "v"), 0.1) == 1
-    assert world.result_of(waiting, 1) == 1
+    assert world.result_of(waiting, HEAD_TIMEOUT) == 1
 
 
 class OneName(World):
@@ -177,7 +185,7 @@ def test_concurrent_calls_all_leave_a_hung_ip_address(
     world = OneName(2, rotates=rotates)
     hung, healthy = world.nodes.values()
     healthy.otherwise = done(1)
-    assert world.result_of(world.writes(calls), 1.2) == [1] * calls
+    assert world.result_of(world.writes(calls), HEAD_TIMEOUT + 0.2) == [1] * calls
     hung.asked.clear()
     # These need new connections.
     assert world.result_of(world.writes(10), 0.01) == [1] * 10
@@ -190,7 +198,7 @@ def test_ip_address_that_hangs_on_a_reused_connection_is_left() -> None:
     first.otherwise, second.otherwise = done(1), done(2)
     assert world.result_of(world.writes(2)) == [1, 1]
     first.otherwise = SILENT
-    assert world.result_of(world.writes(1), 1.2) == [2]
+    assert world.result_of(world.writes(1), HEAD_TIMEOUT + 0.2) == [2]
 
 
 def test_renewal_leaves_time_for_another_ip_address() -> None:
@@ -210,7 +218,7 @@ def test_ip_address_that_answers_only_probes_is_not_tried_first_again() -> None:
     cut_off, healthy = world.nodes.values()
     cut_off.otherwise = lambda asked: SILENT if asked.method == "PUT" else done(1)
     healthy.otherwise = done(2)
-    assert world.result_of(world.writes(1), 1.2) == [2]
+    assert world.result_of(world.writes(1), HEAD_TIMEOUT + 0.2) == [2]
     world.pass_time(1)
     assert world.result_of(world.writes(10), 0.01) == [2] * 10
 
@@ -220,6 +228,7 @@ def test_ip_address_that_drops_packets_delays_only_the_first_connection() -> Non
     _, healthy = world.nodes.values()
     world.network.tcp.block((LOCALHOST, "192.0.2.1"))
     healthy.otherwise = done(1)
+    # The next IP address is tried in parallel after 0.1 s.
     world.result_of(world.writes(1), 0.2)
     assert world.result_of(world.writes(10), 0.01) == [1] * 10
 

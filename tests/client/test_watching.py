@@ -11,7 +11,17 @@ from twisted.internet.defer import CancelledError
 from hraftd.client import Compacted, Event, Refused, Unavailable
 from hraftd.client.responses import InvalidResponse
 from hraftd.client.sse import EventStreamParser, Heartbeat
-from tests.client import HEAD, SILENT, A, B, FakeResponse, World, busy, chunk
+from tests.client import (
+    HEAD,
+    HEAD_TIMEOUT,
+    SILENT,
+    A,
+    B,
+    FakeResponse,
+    World,
+    busy,
+    chunk,
+)
 
 if TYPE_CHECKING:
     from tests.client import FakeNode
@@ -209,7 +219,7 @@ def test_watch_raises_compacted_after_asking_each_node_once(
     world[A].otherwise, world[B].otherwise = FakeResponse(410, GONE), other
     with pytest.raises(Compacted) as raised:
         world.result_of(world.client.watch("p/", after=3).__anext__())
-    assert (raised.value.first, raised.value.code) == (90, "compacted")
+    assert (raised.value.first, raised.value.code) == (GONE["first"], "compacted")
     watches = {
         node: sum(each.target.startswith("/watch") for each in world[node].asked)
         for node in nodes
@@ -481,7 +491,8 @@ def test_frozen_first_node_costs_one_short_delay(method: str, timeout: float) ->
     world = World(A, B, timeout=timeout)
     listing = FakeResponse(200, {"index": 1, "keys": [], "more": False})
     world[B].otherwise = lambda asked: HEAD if "/watch" in asked.target else listing
-    for seconds in (min(timeout, 1.1), 0.05):
+    # Only the first call waits for the frozen node.
+    for seconds in (min(timeout, HEAD_TIMEOUT + 0.1), 0.05):
         world.result_of(getattr(world.client, method)("").__aenter__(), seconds)
     world.result_of(world.client.close())
 
@@ -496,7 +507,7 @@ def test_watch_starts_even_if_every_node_is_slow() -> None:
     world = World(A)
 
     def respond_slowly(_: object) -> str:
-        world.clock.callLater(3, world[A].connections[-1].say, HEAD)
+        world.clock.callLater(3 * HEAD_TIMEOUT, world[A].connections[-1].say, HEAD)
         return SILENT
 
     world[A].otherwise = respond_slowly

@@ -74,6 +74,7 @@ def by_role(cluster: Cluster) -> list[Node]:
 
 def is_fully_connected(node: Node) -> bool:
     metrics = node.ask("GET", "/metrics").body.decode()
+    # The cluster has three nodes, so each has two peers.
     return len(re.findall(r"^hraftd_peer_linked{.*} 1", metrics, re.MULTILINE)) == 2
 
 
@@ -163,7 +164,8 @@ def test_slow_disks_cause_no_election(cluster: Cluster, slow_nodes: int) -> None
         for node in nodes[:slow_nodes]:
             cluster.sync_delays[node.id].set(0.3)
         delay = cluster.sync_delays[leader.id]
-        # Together these syncs take longer than one save may before its node stalls.
+        # Together these syncs take longer than one save may before its node stalls,
+        # which is five seconds.
         enough = delay.count + 20
 
         def write_until_enough() -> bool:

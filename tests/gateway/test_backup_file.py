@@ -58,6 +58,7 @@ def test_backup_header_is_parsed_before_any_data_arrives() -> None:
 
 def test_backup_with_an_impossible_index_is_refused() -> None:
     """The checksum does not cover the header, and the cluster could not go back."""
+    # An index must be below 10**17.
     with pytest.raises(BackupDamaged, match="header is corrupt"):
         read(backup_of(b"x").replace(b'"index": 42', b'"index": 1' + b"0" * 17))
 

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import LeadershipLost, LeaderUnreachable, Overloaded, Stopped
-from hraftd.gateway.client_requests import GAP_SECONDS, Gateway
+from hraftd.gateway.client_requests import ELECTION_SECONDS, GAP_SECONDS, Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import Applied, ClientRequest
@@ -35,6 +35,10 @@ from tests.timers import assert_quiet
 from tests.web import LEADER, OTHER, OneNode, ScriptedServer
 
 SET = Set((("foo", "bar"),))
+
+
+#: A gateway's default timeout for writes, in seconds.
+WRITE_TIMEOUT = 10
 
 
 class Scripted(SynchronousTestCase):
@@ -159,11 +163,11 @@ class ForwardTests(Scripted):
         waits = iter((seen, never_seen))
         self.server.until_applied = lambda _: next(waits)
         first, second = self.requests.write(SET), self.requests.write(SET)
-        self.clock.advance(5)
+        self.clock.advance(WRITE_TIMEOUT / 2)
         self.assertNoResult(first)
         seen.callback(None)
         assert self.successResultOf(first) == Applied(42, False)
-        self.clock.advance(5)
+        self.clock.advance(WRITE_TIMEOUT / 2)
         assert self.failureResultOf(second).value.is_unknown
 
     def test_time_spent_waiting_for_a_leadership_transfer_counts_toward_the_timeout(
@@ -216,7 +220,7 @@ class ForwardTests(Scripted):
         self.server.leaders_outcome = LeaderUnreachable("no link")
         pending = self.requests.write(SET)
         self.server.leaders_outcome = None
-        self.clock.pump([0.05, 3])
+        self.clock.pump([0.05, ELECTION_SECONDS + 1])
         self.server.leaders_outcome = Applied(42, None, index_offset=0)
         self.server.asked[-1][-1].errback(NotLeader(OTHER))
         self.clock.advance(0.05)
@@ -225,6 +229,7 @@ class ForwardTests(Scripted):
     def test_forwarded_request_is_never_refused_as_misdirected(self) -> None:
         self.server.leaders_outcome = NotLeader(OTHER)
         pending = [self.requests.write(SET), self.requests.remove("x")]
+        # Retries are 0.05 s apart, and end after ELECTION_SECONDS, which is 40 of them.
         self.clock.pump([0.05] * 41)
         assert [self.refusal(each).status for each in pending] == [503, 503]
 
@@ -232,9 +237,12 @@ class ForwardTests(Scripted):
         """After a stall, the retry is due before the timeout, and both are late."""
         self.server.leaders_outcome = LeaderUnreachable("no link")
         pending = self.requests.write(SET)
-        self.clock.advance(11)
+        self.clock.advance(WRITE_TIMEOUT + 1)
         self.refusal(pending)
-        assert [seconds for _, (_, seconds), _ in self.server.asked] == [10, 0]
+        assert [seconds for _, (_, seconds), _ in self.server.asked] == [
+            WRITE_TIMEOUT,
+            0,
+        ]
 
     def test_follower_that_becomes_leader_serves_the_write_itself(self) -> None:
         self.server.leaders_outcome = LeaderUnreachable("no leader")

@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 
 SET = Set((("foo", "bar"),))
 
+#: The term after one transfer. The founder leads term 2.
+NEXT_TERM = 3
+
 #: An election timeout of five seconds.
 LONG = 200
 
@@ -94,7 +97,7 @@ def test_write_gets_a_definite_outcome_from_a_former_leader_that_responds() -> N
     group = cluster()
     group.holds = lambda message: isinstance(message.request, ClientRequest)
     written = gateway(group, "b").write(SET)
-    assert outcome(group, group.servers["a"].transfer_leadership("c"), 5) == 3
+    assert outcome(group, group.servers["a"].transfer_leadership("c"), 5) == NEXT_TERM
     group.ticks(RESPONSE_TICKS - 2)
     group.holds = lambda _: False
     group.deliver()
@@ -105,7 +108,7 @@ def test_write_waits_for_a_slow_leader_that_is_not_replaced() -> None:
     group = cluster()
     group.holds = lambda message: isinstance(message.request, ClientRequest)
     # This request is in flight when the requests to earlier leaders are abandoned.
-    assert outcome(group, group.servers["a"].transfer_leadership("c"), 5) == 3
+    assert outcome(group, group.servers["a"].transfer_leadership("c"), 5) == NEXT_TERM
     written = gateway(group, "b").write(SET)
     group.ticks(3 * RESPONSE_TICKS)
     group.holds = lambda _: False
@@ -144,6 +147,7 @@ def test_responding_target_has_a_whole_election_timeout_to_catch_up() -> None:
 
 def test_distant_target_has_time_to_answer_the_heartbeat() -> None:
     group = cluster(LONG)
+    # A round trip takes 0.7 s, and RESPONSE_TICKS are only 0.5 s.
     group.network.fastest = group.network.slowest = 0.35
     group.ticks(LONG)
     assert outcome(group, gateway(group, "a").transfer("c"), LONG)[1].id == "c"
@@ -174,4 +178,4 @@ def test_transfer_succeeds_just_after_the_third_node_has_restarted() -> None:
     group.machines["b"].start(begins=False)
     group.disk("a").hold()
     assert not group.machines["c"].running.peers.is_linked("b")
-    assert outcome(group, gateway(group, "a").transfer("c"), 5)[0] == 3
+    assert outcome(group, gateway(group, "a").transfer("c"), 5)[0] == NEXT_TERM

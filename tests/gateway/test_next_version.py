@@ -22,10 +22,13 @@ import pytest
 import hraftd
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec import decode_command, version_of
-from hraftd.kv.commands import NEWEST_VERSION
+from hraftd.kv.commands import BATCH_VERSION, NEWEST_VERSION
 from hraftd.kv.store import KeyValueStore
 
 NEXT = NEWEST_VERSION + 1
+
+#: How many writes of each kind ``next_version.write_concurrently`` sends.
+NEW_WRITES, OLD_WRITES = 6, 3
 
 #: A file, a text that occurs once in it, and what to insert after that text.
 INSERTIONS = [
@@ -155,7 +158,7 @@ def test_concurrent_new_operations_are_refused_while_other_writes_succeed(
     report: dict[str, Any], scenario: str
 ) -> None:
     found = report[scenario]
-    assert found["statuses"] == [503] * 6 + [200] * 3
+    assert found["statuses"] == [503] * NEW_WRITES + [200] * OLD_WRITES
     [message] = found["messages"]
     assert f"wire protocol version {NEXT}; upgrade or start c" in message
     assert max(found["required"]) < NEXT
@@ -182,10 +185,14 @@ def test_upgraded_cluster_batches_new_operations_and_then_requires_their_version
     report: dict[str, Any],
 ) -> None:
     found = report["upgraded"]
-    assert found["statuses"] == [200] * 9
+    assert found["statuses"] == [200] * (NEW_WRITES + OLD_WRITES)
     assert len(found["log"]) == 1
-    assert found["keys"] == ["expiring", *(f"new{n}" for n in range(6)), "plain"]
-    assert found["required"] == [NEXT] * 3
+    assert found["keys"] == [
+        "expiring",
+        *(f"new{n}" for n in range(NEW_WRITES)),
+        "plain",
+    ]
+    assert found["required"] == [NEXT] * len("abc")
 
 
 @pytest.mark.parametrize(
@@ -222,6 +229,7 @@ def test_long_transaction_with_new_operations_is_applied_in_steps(
     report: dict[str, Any],
 ) -> None:
     found = report["commands"]["long"]
+    # That transaction appends to 50 different keys.
     assert (found["in steps"], found["keys"]) == (True, 50)
 
 
@@ -229,6 +237,7 @@ def test_new_operation_is_served_over_http_from_its_declaration_alone(
     report: dict[str, Any],
 ) -> None:
     found = report["http"]
+    # The request sets the key to "xyx", and counts the letter x.
     assert found["response"]["results"][1:] == [{"count": "k", "times": 2}]
     assert found["too long"].startswith("invalid letter for 'k'")
     assert "or 'count' and 'letter', or 'expire'" in found["incomplete"]
@@ -250,8 +259,11 @@ def test_encoding_of_new_operations_is_stable(report: dict[str, Any]) -> None:
 @pytest.mark.parametrize(
     ("name", "why"),
     [
-        ("unmarked", f"marked as wire version 4, but needs {NEXT}"),
-        ("needlessly marked", f"marked as wire version {NEXT}, but needs 4"),
+        ("unmarked", f"marked as wire version {BATCH_VERSION}, but needs {NEXT}"),
+        (
+            "needlessly marked",
+            f"marked as wire version {NEXT}, but needs {BATCH_VERSION}",
+        ),
         ("unknown letter", "unknown command type b'?'"),
         ("invalid field", "the command is malformed"),
         ("huge number", "too large"),

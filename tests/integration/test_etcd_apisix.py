@@ -141,6 +141,8 @@ def test_watch_stays_current_through_a_leader_kill_a_restore_and_a_recovery(
         routes.until_equal(a="1")
         put(rest, "c", "1")
         routes.until_equal(a="1", c="1")
+        # A restore raises the revisions to the time of day, which has 13 digits or
+        # more.
         assert routes.revision > 10**12
 
         # The recovery loses a write that the watch has reported.

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.grpc_codes import Code
 from tests.nodes import Connection
 from tests.ports import free_port
 from tests.processes import Program, until
@@ -159,7 +160,10 @@ def test_error_responses_match_etcd_except_for_documented_differences(
             if server is pair.etcd and pair.has_new_gateway and body in TOLERATED:
                 assert answer.status == 200, body
             else:
-                assert (answer.status, answer.content["code"]) == (400, 3), body
+                assert (answer.status, answer.content["code"]) == (
+                    400,
+                    Code.INVALID_ARGUMENT,
+                ), body
     by_gateway = [
         (path, fields, ours if pair.has_new_gateway else theirs, ours)
         for path, fields, theirs, ours in OLD_GATEWAY_ONLY

@@ -224,6 +224,7 @@ def test_advice_in_a_secure_cluster(
 @pytest.mark.skipif(os.name == "nt", reason="Windows has no such limit")
 def test_advice_about_file_descriptors(processes: Processes) -> None:
     script = 'ulimit -n "$0" && exec "$@"'
+    # Twenty descriptors are too few for a node to start.
     node = processes.prepare("node0", prefix=("sh", "-c", script, "20"))
     [needed] = re.findall(r"at least (\d+) .* raise it with ulimit -n", refusal(node))
     node.prefix = "sh", "-c", script, needed

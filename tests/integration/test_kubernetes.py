@@ -138,6 +138,7 @@ def start_cluster(processes: Processes, secure: Path) -> tuple[list[Node], list[
     certificate, key = secure.with_name("kube.crt"), secure.with_name("kube.key")
     add_user(secure, "kube", ["write:etcd/"])
     add_certificate(secure, "kube", certificate, key)
+    # The limit for values is etcd's default limit for requests, 1.5 MiB.
     options = "--secure", str(secure), "--max-value-bytes", "1572864"
     nodes = processes.cluster(3, options=options)
     servers = ",".join(f"https://127.0.0.1:{node.http_port}" for node in nodes)

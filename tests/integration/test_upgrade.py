@@ -89,6 +89,7 @@ class Writes:
         client, keys = self._client, f"stage/{earlier}"
         assert client.delete_prefix(f"{keys}/many/").deleted == MANY
         assert client.expire(f"{keys}/lives", 7200)
+        # The TTLs are two hours and one hour, less the time that the test has taken.
         for key, least in ((f"{keys}/lives", 7000), (f"stage/{latest}/updated", 3000)):
             assert client.get(key, level="linearizable").ttl > least
         for number in range(MANY):

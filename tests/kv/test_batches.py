@@ -183,7 +183,7 @@ def test_idempotency_keys_from_one_entry_are_evicted_together() -> None:
         copy = restored(store.snapshot(), tuning)
         known = [name for name in names if store.knows_idempotency_key(name)]
         assert known == [name for name in names if copy.knows_idempotency_key(name)]
-        assert len(known) == store.idempotency_keys <= 16
+        assert len(known) == store.idempotency_keys <= tuning.shared.idempotency_keys
 
 
 def test_snapshots_keep_the_old_format_until_a_batch_command_is_applied() -> None:

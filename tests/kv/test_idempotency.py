@@ -108,7 +108,9 @@ def test_idempotency_table_chunks_stay_within_the_byte_limit() -> None:
     for index in range(1, 50):
         table.remember(str(index), index, bytes(16), encode_value("x" * 100_000))
     sizes = [sum(map(len, chunk.values())) for chunk in table.view()]
+    # A chunk may exceed the limit by one record: the value and a little overhead.
     assert max(sizes) < LIMITS.idempotency_chunk_bytes + 101_000
+    # Eleven of the 49 records fill a chunk of 1 MiB.
     assert len(sizes) == 5
 
 

@@ -25,6 +25,7 @@ SIXTEEN_DIGITS = int((NOW - 86_400) * 10**6)
 @given(
     first=st.sampled_from([1, 5 * 10**9, SIXTEEN_DIGITS]),
     lives=st.lists(
+        # The rate stays below the clock's 100,000 counts a second.
         st.tuples(st.integers(1, 10**7), st.integers(0, 99_000), st.integers(0, 99)),
         max_size=20,
     ),
@@ -58,6 +59,7 @@ def test_indexes_have_at_most_14_digits_for_decades() -> None:
 def test_index_rises_whatever_the_clock_says(known: int, now: float) -> None:
     index = continue_index(known, now)
     assert index > known
+    # The margin allows for rounding errors.
     if seconds_ahead(known, now) > 0.001:
         assert index == known + MAY_BE_LOST
 
@@ -75,11 +77,14 @@ def test_bump_only_ever_raises_the_index(known: int, now: float, bump: int) -> N
 
 @pytest.mark.parametrize("known", [1, SIXTEEN_DIGITS])
 def test_bump_leaves_room_for_indexes_that_javascript_can_read(known: int) -> None:
+    # JavaScript reads integers exactly up to 2**53, and half of them must remain.
     assert continue_index(known, NOW, 2**52 - known) == 2**52
     with pytest.raises(BumpTooLarge):
         continue_index(known, NOW, 2**52 - known + 1)
 
 
+# At NOW, the clock stands for an index of about 3 * 10**12. If it is behind, the index
+# rises by 10**9 even without a bump. Lua rounds indexes from 10**14 on.
 @pytest.mark.parametrize(
     ("known", "bump", "expected"),
     [

@@ -181,8 +181,10 @@ def test_listing_keys_visits_only_the_relevant_tree_leaves(
     for number in range(1000):
         put(records, f"{number:04}", b"")
     sorted_keys.clear()
-    assert len([*records.items("05", "0550")]) == 49
-    assert sum(sorted_keys) <= 49 + 2 * SMALL_LEAVES.leaf_keys
+    listed = len(range(551, 600))
+    assert len([*records.items("05", "0550")]) == listed
+    # The leaf at each end of the range may hold other keys too.
+    assert sum(sorted_keys) <= listed + 2 * SMALL_LEAVES.leaf_keys
 
 
 def test_sorted_key_cache_holds_only_a_few_tree_leaves() -> None:

@@ -130,6 +130,7 @@ def test_chunks_are_filled_up_to_the_byte_limit() -> None:
     store = filled({str(number): "v" * 1000 for number in range(1000)})
     pieces = [*store.snapshot()]
     sizes = [len(piece) for piece in pieces]
+    # A chunk begins with 5 bytes for its type and count, and a record is under 1100.
     assert max(sizes) <= DEFAULT_TUNING.chunk_bytes + 5
     assert min(sizes[:-1]) > DEFAULT_TUNING.chunk_bytes - 1100
     copy = restored(pieces)
@@ -142,6 +143,7 @@ def test_number_of_keys_per_chunk_is_limited() -> None:
     store = filled(
         {str(number): "" for number in range(2 * DEFAULT_TUNING.chunk_keys + 1)}
     )
+    # The count follows the type byte, and in the first chunk also the 33-byte header.
     counts = [
         int.from_bytes(piece[start : start + 4], "big")
         for piece, start in zip(store.snapshot(), (34, 1, 1), strict=True)
@@ -155,6 +157,7 @@ def test_oversized_value_gets_a_chunk_of_its_own() -> None:
     pieces = [*filled({"a": "1", "b": large, "c": large, "d": "1"}).snapshot()]
     assert len(pieces) <= 4
     assert sum(len(piece) > DEFAULT_TUNING.chunk_bytes for piece in pieces) == 2
+    # Headers and the key take up less than 100 bytes.
     assert max(map(len, pieces)) < 3 * DEFAULT_TUNING.chunk_bytes + 100
     assert [*filled({"b": large}).snapshot()] == [
         header(1) + part(record(b"b", large.encode(), b"\0\0\0\0\0\0\0\x01"))
@@ -387,6 +390,7 @@ def test_bit_flip_is_either_rejected_or_leaves_the_snapshot_structure_intact() -
                 assert len(store) == 0
             else:
                 outcomes.add("taken")
+                # As many keys and idempotency keys as four_pieces() has stored.
                 assert (len(store), store.idempotency_keys) == (5, 2)
                 assert sum(map(len, store.snapshot())) == sum(map(len, pieces))
     assert outcomes == {"refused", "taken"}

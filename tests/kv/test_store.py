@@ -278,6 +278,7 @@ class Model:
                         )
                 done = RecordedResult(index, self.apply(index, write))
                 self.idempotency_keys.append((idempotency_key, write, done))
+                # StoreMachine keeps six idempotency keys, in chunks of two.
                 if len(self.idempotency_keys) > 6:
                     del self.idempotency_keys[:2]
                 return done

@@ -96,4 +96,5 @@ def test_write_copies_and_frees_only_a_few_records_for_each_key(
     copied = sum(len(after[leaf_id]) for leaf_id in after.keys() - before.keys())
     # A key with a TTL has three records, and a leaf may be split.
     assert copied <= 4 * len(SCATTERED)
+    # This allows two discarded items for each of those three records.
     assert sum(map(len, store._discarded)) <= 6 * len(SCATTERED)

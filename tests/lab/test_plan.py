@@ -64,6 +64,7 @@ def test_error_reports_which_required_port_is_in_use(taken: int) -> None:
     assert f"port {taken} is already in use" in stop.line
     assert "--free-ports" in stop.line
     assert "another --port" in stop.line
+    # The default is three nodes from port 11000, and free ports are sought in tens.
     for advised in DevOptions(free_ports=True), DevOptions(port=11010):
         assert choose(advised, lambda port: port != taken) == Plan(3, 11010)
 

@@ -33,7 +33,7 @@ from hraftd.node.join_attempts import (
     is_on_another_machine,
     resolve_targets,
 )
-from hraftd.node.joining import LONGEST_PAUSE, Joiner
+from hraftd.node.joining import FOUNDER_TIMEOUT, LONGEST_PAUSE, Joiner
 from hraftd.raft.configuration import (
     Configuration,
     MembershipConflict,
@@ -242,6 +242,7 @@ class BootstrapTests(SynchronousTestCase):
     def test_nodes_do_not_wait_if_every_address_responds(self) -> None:
         for server_id in "abcd":
             self.start(server_id)
+        # Much less than the grace period.
         self.seconds(3)
         assert self.group.leader().status().configuration.voter_ids == set("abcd")
 
@@ -345,8 +346,9 @@ class BootstrapTests(SynchronousTestCase):
         founder = self.start_founder_that_adds_nobody()
         self.group.servers["b"].admit(str(founder.cluster_id))
         self.lose("a")
-        self.seconds(13)
+        self.seconds(round(FOUNDER_TIMEOUT) - 2)
         assert advice() == []
+        # The advice is not repeated until four times FOUNDER_TIMEOUT have passed.
         self.seconds(20)
         [text] = advice()
         assert "stop all nodes, empty their data directories" in text

@@ -16,6 +16,7 @@ from hraftd.common.tuning import Tuning
 from hraftd.interfaces import StorageError
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BackupChunk, Delete, RequireVersion, Set, Timestamped
+from hraftd.kv.indexes import MAY_BE_LOST
 from hraftd.kv.store import KeyValueStore, Versioned
 from hraftd.node.recovery import CannotRecover, read_members, stopped_node
 from hraftd.raft.configuration import Configuration, Server, Suffrage
@@ -42,9 +43,13 @@ ALONE = [Server(NODE, "new:12000")]
 #: The data comes from the first voter, whatever the order of the ids.
 OTHER_FIRST = [Server("other", "new:12002"), *NEW]
 
+#: After a recovery, indexes count the time since 2026, and terms the time since 1970.
+START_OF_2026 = 1_767_225_600
+INDEXES_PER_SECOND, TERMS_PER_SECOND = 10**5, 1000
+
 #: A time in 2027, and the index and the term that belong to it.
 NOW = 1_800_000_000
-INDEX, TERM = 3_277_440_000_000, NOW * 1000
+INDEX, TERM = (NOW - START_OF_2026) * INDEXES_PER_SECOND, NOW * TERMS_PER_SECOND
 
 
 def put(index: int, term: int, **values: str) -> Entry:
@@ -60,13 +65,15 @@ LOG = (
     Entry(6, 2, UNCOMMITTED),
     put(7, 3, c="3"),
 )
+#: The position of the last entry, and the term that the node has seen since.
+LAST_TERM, LAST_INDEX, CURRENT_TERM = 3, 7, 4
 #: The result of applying the whole log.
 STATE = {"b": Versioned("2", 4), "c": Versioned("3", 7)}
 
 
 def filled(database: Database) -> Database:
     database.open()
-    database.write(HardState(4, "node2"), LOG, CLUSTER)
+    database.write(HardState(CURRENT_TERM, "node2"), LOG, CLUSTER)
     return database
 
 
@@ -250,7 +257,10 @@ def test_recovered_node_keeps_all_data_and_gets_the_new_members_and_a_higher_ter
     assert (stored.snapshot.last_index, stored.snapshot.last_term) == (INDEX, TERM)
     assert stored.entries == ()
     assert stored.hard_state == HardState(TERM)
-    assert re.fullmatch(rf"{CLUSTER}\.3\.7\.{INDEX}\.[0-9a-f]{{8}}", stored.cluster_id)
+    assert re.fullmatch(
+        rf"{CLUSTER}\.{LAST_TERM}\.{LAST_INDEX}\.{INDEX}\.[0-9a-f]{{8}}",
+        stored.cluster_id,
+    )
     assert state_of(stored) == STATE
 
 
@@ -270,7 +280,10 @@ def test_later_recovery_of_a_copied_directory_gives_a_higher_index_and_term(
     recovered(data_dir, members, NOW)
     copy = shutil.copytree(data_dir, tmp_path / "copy")
     index, term = recovered(data_dir, members, NOW + 1)
-    assert recovered(copy, members, NOW + 2) == (index + 10**5, term + 1000)
+    assert recovered(copy, members, NOW + 2) == (
+        index + INDEXES_PER_SECOND,
+        term + TERMS_PER_SECOND,
+    )
 
 
 def test_recovery_increases_the_index_and_term_even_if_the_clock_is_wrong(
@@ -285,14 +298,18 @@ def test_recovery_continues_after_the_indexes_of_a_restore(data_dir: Path) -> No
     """The restore is ahead of the clock, and its offset is not added a second time."""
     [piece] = KeyValueStore().snapshot()
     restore = [
-        Entry(8 + number, 4, encode_command(BackupChunk(f"r+{INDEX}", number, data)))
+        Entry(
+            LAST_INDEX + 1 + number,
+            CURRENT_TERM,
+            encode_command(BackupChunk(f"r+{INDEX}", number, data)),
+        )
         for number, data in enumerate((piece, b""))
     ]
     with closing(Database(data_dir, NODE)) as database:
         database.open()
         database.write(None, restore)
     index, _ = recovered(data_dir, ALONE, NOW)
-    assert index == INDEX + 9 + 10**9
+    assert index == INDEX + restore[-1].index + MAY_BE_LOST
 
 
 def test_two_recoveries_of_one_copy_at_the_same_time_get_different_ids(
@@ -307,9 +324,9 @@ def test_two_recoveries_of_one_copy_at_the_same_time_get_different_ids(
 def test_member_that_is_not_the_source_keeps_its_data_and_cannot_lead(
     data_dir: Path,
 ) -> None:
-    assert recovered(data_dir, OTHER_FIRST, NOW) == (7, 4)
+    assert recovered(data_dir, OTHER_FIRST, NOW) == (LAST_INDEX, CURRENT_TERM)
     stored = reload(data_dir)
-    assert stored.cluster_id == f"{CLUSTER}.3.7"
+    assert stored.cluster_id == f"{CLUSTER}.{LAST_TERM}.{LAST_INDEX}"
     assert stored.snapshot.configuration.voter_ids == {"other"}
     assert state_of(stored) == STATE
 
@@ -319,7 +336,7 @@ def test_repeated_recovery_does_not_make_the_data_look_newer(data_dir: Path) -> 
     for number, members in enumerate((NEW, NEW, OTHER_FIRST, OTHER_FIRST, ALONE)):
         recovered(data_dir, members, NOW + number)
         with stopped_node(data_dir) as node:
-            assert node.position == (3, 7)
+            assert node.position == (LAST_TERM, LAST_INDEX)
             index = node.last_index
     with closing(Database(data_dir, NODE)) as database:
         term = database.open().hard_state.current_term
@@ -338,7 +355,10 @@ def test_recovering_a_member_undoes_its_unused_recovery_as_a_source(
     assert recovered(data_dir, OTHER_FIRST, NOW + 1) == (INDEX, TERM)
     stored = reload(data_dir)
     assert stored.hard_state.votes_from == 0
-    assert (stored.snapshot.last_term, stored.snapshot.last_index) == (3, 7)
+    assert (stored.snapshot.last_term, stored.snapshot.last_index) == (
+        LAST_TERM,
+        LAST_INDEX,
+    )
     assert state_of(stored) == STATE
 
 
@@ -354,7 +374,9 @@ def test_recovered_cluster_that_has_run_looks_newer_only_after_a_write(
         with stopped_node(data_dir) as node:
             assert node.has_writes_since_recovery == (payload not in idle)
             later = TERM, INDEX + number
-            assert node.position == ((3, 7) if payload in idle else later)
+            assert node.position == (
+                (LAST_TERM, LAST_INDEX) if payload in idle else later
+            )
 
 
 def test_recovery_that_crashes_at_any_step_changes_nothing_and_can_be_repeated(
@@ -372,6 +394,7 @@ def test_recovery_that_crashes_at_any_step_changes_nothing_and_can_be_repeated(
     with stopped_node(data_dir, Tuning(chunk_keys=1)) as node:
         node.replace_members(NEW, NOW)
     monkeypatch.undo()
+    # One write for the chunk of each of the two keys, and one to finish.
     assert len(images) == 3
     for image in images:
         assert reload(image) == before

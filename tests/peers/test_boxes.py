@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
-from hraftd.peers.boxes import MAX_FIRST_BOX, PAIR_COST, BoxStream
+from hraftd.peers.boxes import MAX_FIRST_BOX, PAIR_COST, SILENT_SECONDS, BoxStream
 
 BOXES = st.lists(
     st.dictionaries(
@@ -168,6 +168,7 @@ def test_each_tcp_option_that_macos_accepts_is_set(
     monkeypatch.setattr("hraftd.common.keepalive.socket", macos)
     transport = TcpTransport(refused)
     Stream().makeConnection(transport)
-    expected = {"no delay": True, "keepalive": True, "idle": 10, "count": 5}
+    # A peer connection ends after five unanswered probes.
+    expected = {"no delay": True, "keepalive": True, "idle": SILENT_SECONDS, "count": 5}
     expected.pop(refused, None)
     assert transport.options == expected

@@ -20,6 +20,7 @@ from hraftd.interfaces import IPeers
 from hraftd.peers.arguments import MAX_PACKED
 from hraftd.peers.boxes import MAX_FIRST_BOX
 from hraftd.peers.hello import Versions
+from hraftd.peers.link import CONNECT_SECONDS, HANDSHAKE_SECONDS
 from hraftd.peers.links import NotConnected, PeerLinks, ProbeFailed
 from hraftd.raft.configuration import Server
 from hraftd.raft.messages import Call, RequestVoteResponse
@@ -371,6 +372,7 @@ class ReconnectTests(LinksTestCase):
         for number, pause in enumerate(pauses):
             longest = min(1.0, 0.05 * 2**number)
             assert longest / 2 <= pause <= longest + 0.0051
+        # These later pauses all have the same upper limit, so only jitter varies them.
         assert len(set(pauses[6:])) > 5, "servers must not retry in lockstep"
         assert self.logged() == [
             "no connection to n2: no server is responding at 127.0.0.1:12002 "
@@ -408,6 +410,7 @@ class ReconnectTests(LinksTestCase):
         self.successResultOf(self.ask(links, request))
         self.network.advance(2)
         assert len(self.network.open_connections) == 1
+        # One line for the failure to connect, and one for the connection.
         assert len(self.logged()) == 2
 
     def test_only_the_latest_vote_request_waits_for_the_connection(self) -> None:
@@ -710,9 +713,9 @@ class ProbeTests(LinksTestCase):
         self.newcomer.admission = Deferred()
         self.network.reactor.resolveHostName = lambda *_: None
         for address, seconds in (
-            (unreachable, 1),
-            (mute, 2),
-            (undecided, 2),
+            (unreachable, CONNECT_SECONDS),
+            (mute, HANDSHAKE_SECONDS),
+            (undecided, HANDSHAKE_SECONDS),
             ("hanging-lookup.example:12003", 3),
         ):
             probe = self.probe(raft=address)

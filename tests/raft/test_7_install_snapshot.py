@@ -366,7 +366,8 @@ def test_next_snapshot_is_refused_until_the_save_of_the_previous_one_begins() ->
     append(core, (1, 1), make(2, 3))
     busy = core.ready()
     send(core, *requests(at(5, 2)))
-    assert send(core, *requests(at(9, 3))) == [0, 0, 0]
+    # Each response asks for offset 0 again.
+    assert send(core, *requests(at(9, 3))) == [0] * len(CONTENT)
     core.advance(busy)
     assert core.stable_index == 0
     ready = core.ready()
@@ -607,6 +608,7 @@ def test_transfer_resumes_without_a_heartbeat_when_the_follower_reconnects() -> 
     assert [fetch.offset for fetch in save(core).fetches] == [0]
 
 
+# The window is what the link carries per election timeout, from 4 to 3 * 4 chunks.
 @pytest.mark.parametrize(
     ("chunks_per_election_timeout", "chunks_in_flight"),
     [(1, 4), (4, 4), (8, 8), (99, 12)],

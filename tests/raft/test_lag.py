@@ -46,6 +46,7 @@ def test_leader_resends_entries_that_a_follower_lost() -> None:
     core = leading()
     heartbeat = only("c", beat(core))
     core.response_received(heartbeat, AppendEntriesResponse(2, False, 0, 2))
+    # The follower had acknowledged the whole log, which ends at index 2.
     assert core.take_rolled_back() == {"c": 2}
     assert core.take_rolled_back() == {}
     assert (core.match_index("c"), core.ticks_behind("c")) == (0, None)

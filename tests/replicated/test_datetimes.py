@@ -28,6 +28,9 @@ from tests.replicated.test_remote import post, started
 from tests.replicated.virtual import VirtualCluster
 from tests.seeds import SEED
 
+#: The stored formats of data without and with time zones.
+PLAIN, ZONED = 1, 3
+
 BERLIN = ZoneInfo("Europe/Berlin")
 #: The second time that clocks in Berlin show this.
 LATE = datetime(2027, 10, 31, 2, 30, tzinfo=BERLIN, fold=1)
@@ -173,7 +176,7 @@ def reloaded(state, cls=None):
 def formats(cluster, name):
     """Return the format of a member's checkpoint, and the newest of its entries."""
     journal = cluster.services[name].replica.journal
-    newest = max((entry[0] for entry in journal.entries), default=1)
+    newest = max((entry[0] for entry in journal.entries), default=PLAIN)
     return journal.checkpoint[0][1], newest
 
 
@@ -263,12 +266,13 @@ def test_large_container_behind_a_new_type_is_stored_in_small_parts():
     cls = keeper(NewType("Dates", list[datetime]))
     values = [LATE] * 2 * DEFAULT_TUNING.part_items
     parts = Application(cls).checkpoints.split(cls([values]))
+    # A datetime with a zone takes up 18 bytes.
     assert max(len(data) for _, data in parts) < 20 * DEFAULT_TUNING.part_items
     cluster = VirtualCluster(cls, "a")
     cluster.call("a", "keep", values)
     cluster.stop("a")
     cluster.restart("a", cls)
-    assert formats(cluster, "a") == (3, 1)
+    assert formats(cluster, "a") == (ZONED, PLAIN)
     assert {*map(repr, cluster.state("a").kept[0])} == {repr(LATE)}
 
 
@@ -310,6 +314,7 @@ def test_zone_of_another_library_is_stored_only_if_its_offset_is_fixed():
 
 def test_zones_do_not_count_towards_the_size_of_arguments():
     keep = Application(keeper(list[datetime])).commands["keep"]
+    # Arguments may have 1 MiB without their zones, and 4 MiB with them.
     named = LATE.replace(tzinfo=timezone(timedelta(0), "x" * (2 << 20)))
     assert keep.encode([[named]], {}).is_zoned
     with pytest.raises(ValueError, match="too large"):
@@ -367,14 +372,14 @@ def test_data_has_format_3_only_while_it_has_zones():
     cluster = VirtualCluster(Diary, "a")
     cluster.call("a", "keep", LATE_IN_UTC)
     cluster.until_checkpoint()
-    assert formats(cluster, "a") == (1, 1)
+    assert formats(cluster, "a") == (PLAIN, PLAIN)
     cluster.call("a", "keep", LATE)
-    assert formats(cluster, "a") == (1, 3)
+    assert formats(cluster, "a") == (PLAIN, ZONED)
     cluster.until_checkpoint()
-    assert formats(cluster, "a") == (3, 1)
+    assert formats(cluster, "a") == (ZONED, PLAIN)
     cluster.call("a", "clear")
     cluster.until_checkpoint()
-    assert formats(cluster, "a") == (1, 1)
+    assert formats(cluster, "a") == (PLAIN, PLAIN)
     assert TIME_ZONES not in cluster.services["a"].replica.ledger.used
 
 
@@ -401,14 +406,14 @@ def test_old_member_gets_arguments_in_utc_and_no_checkpoint_with_zones(old_membe
     cluster.call("a", "localize")
     cluster.until_checkpoint()
     assert "c has not announced support for time zones" in cluster.warnings("a")
-    assert formats(cluster, "a") == (1, 1)
+    assert formats(cluster, "a") == (PLAIN, PLAIN)
 
     old_members.clear()
     cluster.restart("c", Diary)
     assert repr(cluster.call("a", "keep", LATE)) == repr(LATE)
     cluster.until_checkpoint()
     assert not cluster.warnings("a")
-    assert formats(cluster, "a") == (3, 1)
+    assert formats(cluster, "a") == (ZONED, PLAIN)
 
 
 def with_silent_member(cluster, monkeypatch):
@@ -426,6 +431,7 @@ def test_calls_wait_in_order_for_a_member_that_is_about_to_announce(monkeypatch)
     for value in LATE, datetime.min:
         call = service.replica.application.encode_call(Diary.keep, [value], {})
         service.call(call, lambda *_: None)
+    # Less than the time for which calls wait for an announcement.
     cluster.run(0.2)
     announce()
     cluster.until(lambda: len(cluster.state("d").kept) == 2)
@@ -438,6 +444,7 @@ def test_member_that_stays_silent_counts_as_old_and_delays_only_one_call(monkeyp
     assert repr(cluster.call("a", "keep", LATE)) == repr(LATE_IN_UTC)
     before = cluster.now
     cluster.call("a", "keep", LATE)
+    # Waiting for the announcement again would take longer than this.
     assert cluster.now - before < 0.2
 
 

@@ -76,6 +76,7 @@ def test_enum_member_is_renamed_in_a_rolling_restart_while_all_members_call(is_c
             cluster.call(name, "add", state)
         cluster.until_checkpoint()
         assert not cluster.stopped
+    # The first call, and one from each member after each upgrade.
     calls = 1 + len(states) ** 2
     for name in "abc":
         assert cluster.state(name).states == [RENAMED.SOLD] * calls

@@ -152,6 +152,8 @@ def test_attempt_that_waited_for_a_suspended_member_does_not_run_again(ran_befor
     else:
         assert callers.ask("a", "repeated") == 1
         callers.fill("a")
+    # A pause of half a second counts as a suspension. For a second afterwards, the
+    # member assumes that any request may have waited since the pause began.
     cluster.run(2)
     cluster.resume("c")
     cluster.run(0.2)
@@ -247,6 +249,7 @@ def test_late_retry_states_its_age_and_accepts_a_final_answer(status, content):
     network.advance(20, step=0.25)
     assert outcomes == [1 if status == 200 else OutcomeUnknown]
     assert {key for key, _, _ in member.attempts} == {'"k"'}
+    # A retry states its age once the call is ten seconds old (REPEATED_FOR).
     assert all(age >= at for _, age, at in member.attempts if at > 10.5)
     Deferred.fromCoroutine(remote.close())
 

@@ -39,6 +39,8 @@ def test_few_waiters_are_woken_by_every_change():
 
 
 def test_many_waiters_are_woken_once_for_many_changes_and_after_the_last():
+    # Waking a waiter postpones the next announcement by over a millisecond. So the
+    # first write is announced at once, and all the others together after that second.
     assert wake_ups(waiters=1000, writes=100) == [1] * 1000 + [2] * 1000
 
 

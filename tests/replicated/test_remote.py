@@ -194,6 +194,7 @@ def test_response_cannot_cause_an_import_or_name_anything_but_an_exception(name)
     assert "this" not in sys.modules
 
 
+# A result may have 8 MiB.
 @pytest.mark.parametrize("size", [0, 9 << 20], ids=["no JSON", "too large"])
 def test_result_that_cannot_be_sent_says_that_the_command_has_run(member, shop, size):
     before = count(member)
@@ -373,6 +374,7 @@ def test_class_without_queries_can_opt_in():
         hraftd_remote = True
 
     with started(OpenBank) as member, Remote(OpenBank, member.address) as bank:
+        # Account a starts with 100.
         assert bank.call(Bank.move, "a", "b", 30) == {"a": 70, "b": 30}
 
 

@@ -7,7 +7,12 @@ from hraftd.replicated import remote_calls
 from hraftd.replicated.checkpoints import from_chunks
 from hraftd.replicated.remote_calls import KeyReused, RemoteCalls, tag_of
 
-SMALL = Tuning(shared=SharedTuning(segment_keys=4, segments=3), outcome_bytes=100)
+SEGMENT_KEYS, SEGMENTS, OUTCOME_BYTES = 4, 3, 100
+MAX_KEYS = SEGMENTS * SEGMENT_KEYS
+SMALL = Tuning(
+    shared=SharedTuning(segment_keys=SEGMENT_KEYS, segments=SEGMENTS),
+    outcome_bytes=OUTCOME_BYTES,
+)
 
 
 def tag(number):
@@ -41,18 +46,24 @@ def test_key_belongs_to_one_call():
 
 
 def test_oldest_keys_are_forgotten_whatever_the_size_of_the_outcomes():
+    # One key too many makes the table forget its whole oldest segment.
+    count = MAX_KEYS + 1
     for outcome in (b"x", b"x" * 60):
-        known = [each is not None for each in outcomes(filled(13, outcome), 13)]
-        assert known == [False] * 4 + [True] * 9
+        known = [each is not None for each in outcomes(filled(count, outcome), count)]
+        assert known == [False] * SEGMENT_KEYS + [True] * (count - SEGMENT_KEYS)
 
 
 def test_oldest_outcomes_are_discarded_before_their_keys():
-    assert outcomes(filled(6, b"x" * 40), 6) == [b""] * 4 + [b"x" * 40] * 2
+    count, outcome = 6, b"x" * 40
+    kept = OUTCOME_BYTES // len(outcome)
+    expected = [b""] * (count - kept) + [outcome] * kept
+    assert outcomes(filled(count, outcome), count) == expected
 
 
 def test_large_outcomes_are_discarded_before_older_small_ones(monkeypatch):
     monkeypatch.setattr(remote_calls, "_LARGE_BYTES", 10)
     calls = filled(1)
+    # Together, these two outcomes exceed OUTCOME_BYTES.
     for number in (1, 2):
         calls.record(tag(number), b"y" * 60)
     assert outcomes(calls, 3) == [b"x", b"", b"y" * 60]
@@ -69,9 +80,12 @@ def test_reloaded_table_goes_on_like_the_original(count):
         assert outcomes(reloaded(original), 30) == outcomes(original, 30)
 
 
-@pytest.mark.parametrize(("count", "is_complete"), [(8, True), (13, False)])
+@pytest.mark.parametrize(
+    ("count", "is_complete"), [(MAX_KEYS - SEGMENT_KEYS, True), (MAX_KEYS + 1, False)]
+)
 def test_full_table_without_ages_may_have_forgotten_anything(count, is_complete):
     loaded = reloaded(filled(count))
     loaded.finish_loading([])
+    # The table's clock stands at 0.
     assert loaded.remembers_since(-1.0) == is_complete
     assert loaded.remembers_since(1.0)

@@ -263,6 +263,7 @@ def test_damaged_certificate_is_reported(tmp_path: Path, rest: str) -> None:
     text = (tmp_path / "users").read_text()
     line = f"#hraftd-certificate {rest.format(text.split()[-1])}\n"
     (tmp_path / "users").write_text(text + line)
+    # The line follows a comment and the line of the user.
     with pytest.raises(SecurityError, match=r"line 3 .* certificate is damaged"):
         Credentials.of(read_directory(tmp_path), [])
     with pytest.raises(SecurityError, match=r"line 3 .* certificate is damaged"):

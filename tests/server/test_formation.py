@@ -145,6 +145,7 @@ class FormingTests(SynchronousTestCase):
 
     def test_snapshots_wait_until_the_cluster_has_formed(self) -> None:
         """Reads through the log make a snapshot due."""
+        # The policy asks for a snapshot after eight entries.
         for _ in range(10):
             outcome(self.group, self.a.read_barrier(ReadConfirmation.LOG))
         for server in (self.a, self.b):

@@ -19,10 +19,14 @@ from hraftd.raft.messages import HardState, Piece, Snapshot
 from hraftd.raft.snapshot_digest import SnapshotDigest
 from hraftd.server.cluster_ids import ClusterId
 from hraftd.server.identity import ClusterIdentity
+from hraftd.server.pending_recovery import LISTEN_SECONDS
 from hraftd.server.raft_server import RaftServer
+from hraftd.server.timers import TICK
 from hraftd.storage.memory_storage import MemoryStorage
 
 #: One cluster, two recoveries from the same copy, and a recovery of the first of these.
+#: A recovery appends the term and index at which the source's log ended, the index at
+#: which the new log starts, and a random part. A pending id has only the first two.
 HISTORIES = ["id", "id.3.7.1000.aa", "id.3.7.2000.bb", "id.9.1500.3000.cc"]
 PENDING = "id.3.7"
 
@@ -103,11 +107,12 @@ def test_pending_member_waits_briefly_and_prefers_the_latest_recovery() -> None:
     clock.advance(LONGEST_PAUSE)
     for cluster_id in (second, "other.3.7.9000.aa"):
         server.admit(cluster_id, "another member").addErrback(refusals.append)
-    clock.pump([0.025] * 100)
+    # The server decides on each peer after LISTEN_SECONDS.
+    clock.pump([TICK] * round(2 * LISTEN_SECONDS / TICK))
     assert [refusal.type for refusal in refusals] == [WrongCluster] * 3
     assert "waits for its data from source" in server.status().leaderless
     admitted = server.admit(second, "source")
-    clock.pump([0.025] * 60)
+    clock.pump([TICK] * round(1.2 * LISTEN_SECONDS / TICK))
     assert (admitted.result, storage.load().cluster_id) == (None, second)
 
 

@@ -91,6 +91,7 @@ def test_age_of_a_tick_is_its_real_age_whatever_the_pauses(seed: int) -> None:
         now = ticked.clock.seconds()
         for ago, began in enumerate(reversed(ticked.ticks)):
             real = now - began * TICK
+            # Ages are accurate to one tick, plus rounding errors.
             assert ticked.ages.age(ago) == pytest.approx(real, abs=1.01 * TICK)
         ticked.suspend(0)
 

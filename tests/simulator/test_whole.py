@@ -139,6 +139,7 @@ def test_trace_is_the_same_in_any_process_and_after_any_other_schedule(
 
     def traces(first: int, tick: str, **variables: str) -> list[str]:
         path = tmp_path / str(first)
+        # Both processes end with seed 23, so they share all seeds but the first.
         words = f"--whole --seed {first} --schedules {24 - first} --trace".split()
         done = subprocess.run(
             [sys.executable, "-c", SEALED, tick, *words, str(path)],

@@ -33,6 +33,8 @@ def check_mark(directory: Path) -> tuple[int, int]:
     assert synced is not None
     end = HEADER + synced.frames * FRAME
     frame = data[end - FRAME : end]
+    # In SQLite's format, the salts are at byte 16 of the header and byte 8 of a frame.
+    # A frame starts with its page number, and its page is at byte 24.
     assert frame[8:16] == data[16:24] != data[end + 8 : end + 16]
     pages = {
         int.from_bytes(data[start : start + 4]): data[start + 24 : start + FRAME]

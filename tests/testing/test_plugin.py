@@ -107,6 +107,7 @@ def is_listening(address: str) -> bool:
 
 def test_fixture_gives_each_test_a_fresh_store(tmp_path: Path) -> None:
     output = run(tmp_path, ISOLATION, PYTEST + ALONE, **NO_AUTOLOAD, **USERS_VARIABLES)
+    # ISOLATION has three rounds of its first test, and four other tests.
     assert output.splitlines()[-1].startswith("7 passed in"), output
     assert {path.name for path in tmp_path.iterdir()} <= {
         "test_suite.py",

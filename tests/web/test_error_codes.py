@@ -16,6 +16,7 @@ from hraftd.server.error_codes import ErrorCode
 from hraftd.web.openapi.document import DESCRIPTION
 from hraftd.web.openapi.schemas import SCHEMAS
 from hraftd.web.site import HttpSite
+from tests.grpc_codes import Code
 from tests.web import Answer, OneNode, received
 from tests.web.secure import Connection, SecureNodes
 
@@ -70,7 +71,10 @@ def test_response_to_a_client_without_tls_has_its_code() -> None:
 
 @pytest.mark.parametrize(
     ("header", "status", "grpc"),
-    [(TOO_LONG, 413, 8), ("Expect: 100-continue\r\nContent-Encoding: gzip", 415, 2)],
+    [
+        (TOO_LONG, 413, Code.RESOURCE_EXHAUSTED),
+        ("Expect: 100-continue\r\nContent-Encoding: gzip", 415, Code.UNKNOWN),
+    ],
 )
 def test_early_error_of_the_etcd_api_has_a_grpc_code(
     header: str, status: int, grpc: int

@@ -93,6 +93,8 @@ def _read_for(served: Served, client: RawClient, seconds: int) -> list[int]:
 
 def test_longest_stalled_connection_is_closed_first() -> None:
     served = Served(fast_path=True, tls=False)
+    # Each client leaves 350 kB unsent. The budget is full at three quarters of LIMIT,
+    # which takes five clients.
     clients = _crowd(served, 4)
     served.network.advance(STALLED_SECONDS + 1)
     assert not any(client.is_reset for client in clients)
@@ -120,6 +122,7 @@ def test_reader_whose_progress_comes_in_steps_outlasts_a_stalled_crowd() -> None
 def test_result_that_exceeds_the_limit_resets_only_its_connection() -> None:
     served = Served(fast_path=True, tls=False)
     failing = b'DELETE /key/large HTTP/1.1\r\nHost: x\r\nIf-Match: "1"\r\n\r\n'
+    # Each refusal includes the large value, and ten of them exceed LIMIT.
     first, *_, last = _crowd(served, 10, failing)
     assert last.is_reset
     assert _read_for(served, first, 2) == [412]

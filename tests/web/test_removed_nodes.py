@@ -133,6 +133,7 @@ def test_reads_that_ask_for_stale_data_keep_working(
     for path in ("/key/k", "/key", "/backup"):
         for query in ("level=none", "level=local", "freshness=1h"):
             assert cluster.ask("c", "GET", f"{path}?{query}").code == 200
+        # remove_c() has let more than two seconds pass since the removal.
         assert cluster.ask("c", "GET", f"{path}?freshness=2s").json["code"] == "stale"
     if way is removed_while_running:
         assert cluster.ask("c", "GET", "/key/k?level=auto").code == 200

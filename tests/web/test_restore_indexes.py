@@ -81,6 +81,7 @@ def test_replacing_a_cluster_twice_from_one_backup_repeats_no_index(
     seen = put(first)
     second = replacement_for(first)
     restore(second, backup)
+    # Lua programs can read only 14 digits exactly.
     assert seen < index_of(second) < put(second) < 10**14
 
 
@@ -117,6 +118,7 @@ def test_restore_with_a_slow_clock_warns_and_still_raises_the_index(
 def test_bump_raises_the_index_beyond_the_clock(backup: bytes, node: str) -> None:
     cluster, bump = Cluster(), 9 * 10**13
     answer = cluster.ask(node, "POST", f"/restore?forward&bump_index={bump}", backup)
+    # The bump is added to the cluster's index plus MIN_JUMP, which is 200,000.
     assert bump < index_of(cluster) < put(cluster) < bump + 10**6
     [warning] = answer.json["warnings"]
     assert "ahead of the clock" in warning
@@ -191,6 +193,8 @@ def test_restore_is_refused_if_other_writes_may_overtake_its_index(
     tuning = Tuning(shared=SharedTuning(stale_upload_entries=30))
     cluster = Cluster(Group(policy=POLICY, make_store=lambda: KeyValueStore(tuning)))
     monkeypatch.setattr(backups, "continue_index", lambda known, *_: known + 1)
+    # The jump must cover 30 entries after the latest chunk, which leaves room for only
+    # about ten of the 20 writes below.
     monkeypatch.setattr(backups, "MIN_JUMP", 40)
     during_upload(
         monkeypatch,

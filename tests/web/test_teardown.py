@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from hraftd.web.teardown import LINGER
 from tests.web.raw_clients import LARGE, RawClient, Served
 
 pytestmark = [
@@ -77,8 +78,8 @@ def test_lingering_ends_although_input_continues(fast_path: bool, tls: bool) -> 
     served = Served(fast_path=fast_path, tls=tls)
     client = RawClient(served)
     client.send(b"GET /key/small HTTP/1.0\r\nHost: x\r\n\r\n")
-    for second in range(33):
-        assert not client.is_reset or second > 29
+    for second in range(round(LINGER) + 3):
+        assert not client.is_reset or second > LINGER - 1
         client.send(b"stray")
         served.network.settle(1)
     assert not served.site.channels

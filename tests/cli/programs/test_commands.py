@@ -40,7 +40,7 @@ def test_lock_passes_the_fencing_token_to_the_command_and_returns_its_exit_statu
     job.wait_for("start")
     assert job.events("token") == [str(client.get(key).index)]
     job.finish()
-    assert holder.ended() == 7
+    assert holder.ended() == 7, "the status with which a finished job exits"
     [line] = holder.lines
     assert line.startswith("hraftd lock: stopping processes that the command left")
     assert (client.get(key), job.running()) == (None, [])

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 from twisted.internet.task import Clock
 
+from hraftd.cli.exit_codes import NOT_EXECUTABLE
 from hraftd.cli.programs import guard as guard_module
 from hraftd.cli.programs import supervisor
 from hraftd.cli.programs.channel import now
@@ -202,7 +203,7 @@ def test_a_script_with_a_bad_shebang_is_not_reported_as_missing(
     script.chmod(0o755)
     guard.start([str(script)])
     outcome = guard.outcome()
-    assert outcome.status == 126
+    assert outcome.status == NOT_EXECUTABLE
     assert reason in str(outcome.error)
 
 
@@ -222,16 +223,19 @@ def test_process_that_cannot_be_killed_is_reported_once_and_polled_slowly(
     monkeypatch.setattr(guard_module, "Thread", Mock())
     monkeypatch.setattr(guard_module, "SimpleQueue", lambda: Mock(get=next_event))
     channel, tree, kills = Mock(), Mock(), []
+    grace, survives_for = 10, 100
     tree.pids.return_value = [42]
-    tree.is_empty.side_effect = lambda: clock.seconds() > 100
+    tree.is_empty.side_effect = lambda: clock.seconds() > survives_for
     tree.kill.side_effect = lambda: kills.append(clock.seconds())
-    guard_module.Guard(channel, tree, 10, False).run(["job"], {}, None)
+    guard_module.Guard(channel, tree, grace, False).run(["job"], {}, None)
     assert [call.args for call in channel.send.call_args_list[1:]] == [
         ("notice", "stopping processes that the command left running (PID 42)"),
         ("notice", "waiting for processes that cannot be killed (PID 42)"),
         ("ended", 0, False, None),
     ]
-    assert kills[0] == pytest.approx(10, abs=0.011)
+    # The kill may be late by the shortest polling interval, which is 0.01 s.
+    assert kills[0] == pytest.approx(grace, abs=0.011)
+    # Polling slows to four times a second, so there are a little over 400 polls.
     assert tree.is_empty.call_count < 500
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.defer import Deferred
 
+from hraftd.cli.exit_codes import INTERRUPTED, NOT_RUN
 from hraftd.cli.programs import lock, run, watch
 from hraftd.cli.programs.signals import Signals
 from hraftd.cli.programs.supervisor import Outcome
@@ -61,7 +62,7 @@ class World:
         for running in self.running:
             running.outcome.cancel()
             self.settle()
-            assert self.shell.ended(running).status == 130
+            assert self.shell.ended(running).status == INTERRUPTED
 
     def end_program(self) -> None:
         self.programs[-1].ended.callback(Outcome(0))
@@ -159,7 +160,7 @@ def test_run_waits_for_a_starting_cluster_until_its_timeout(world: World) -> Non
     site = sites.pop("localhost:11000")
     world.begin("run --env app/ --timeout 60s")
     impatient = world.shell.run("run --env app/ --timeout 5s -- program")
-    assert impatient.status == 125
+    assert impatient.status == NOT_RUN
     assert "localhost:11000" in impatient.err
     sites["localhost:11000"] = site
     world.settle()

@@ -6,6 +6,7 @@ import json
 from base64 import encodebytes
 
 from hraftd.common.tuning import Tuning
+from tests.grpc_codes import Code
 from tests.web.etcd import WithNode, b64, kv
 
 A = b64("a")
@@ -42,7 +43,7 @@ class CompatibilityTests(WithNode):
     def test_watch_rejects_a_nonzero_watch_id(self) -> None:
         assert "created" in self.watch(key=A, watch_id="0").text
         answer = self.ask("watch", create_request={"key": A, "watch_id": 1})
-        assert (answer.code, answer.json["code"]) == (400, 3)
+        assert (answer.code, answer.json["code"]) == (400, Code.INVALID_ARGUMENT)
 
     def test_watch_of_an_empty_range_is_cancelled(self) -> None:
         answer = self.ask("watch", create_request={"key": A, "range_end": A})

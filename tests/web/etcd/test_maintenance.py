@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from tests.grpc_codes import Code
 from tests.web.etcd import WithNode, b64, kv
 from tests.web.test_any_node import Cluster
 
@@ -44,13 +45,16 @@ class MaintenanceTests(WithNode):
         assert self.response_to("kv/range", key=b64("a"), revision=revision)["kvs"]
         for wrong, reason in ((revision + 99, "future"), (-1, "compacted")):
             answer = self.ask("kv/compaction", revision=wrong)
-            assert (answer.code, answer.json["code"]) == (400, 11)
+            assert (answer.code, answer.json["code"]) == (400, Code.OUT_OF_RANGE)
             assert reason in answer.json["message"]
 
     def test_v3beta_is_the_same_as_v3(self) -> None:
         assert self.send("POST", "/v3beta/kv/put", b'{"key": "YQ=="}').code == 200
         assert self.response_to("kv/range", key=b64("a"))["kvs"]
-        assert self.send("POST", "/v3beta/kv/put", b"{").json["code"] == 3
+        assert (
+            self.send("POST", "/v3beta/kv/put", b"{").json["code"]
+            == Code.INVALID_ARGUMENT
+        )
 
     def test_requests_are_counted_by_route(self) -> None:
         self.send("GET", "/health")

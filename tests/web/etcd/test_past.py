@@ -87,6 +87,7 @@ class ReadTests(PastTestCase):
             else:
                 assert values(response) == [it for it in states[past] if it[0] >= first]
             seen["error" in response] += 1
+        # The test means little unless refusals and answers are both common.
         assert min(seen[True], seen[False]) > 30
 
     def test_keys_of_an_expired_lease_can_be_read_at_an_earlier_revision(self):
@@ -98,6 +99,7 @@ class ReadTests(PastTestCase):
         assert (found["value"], found["lease"]) == (b64("1"), lease)
 
     def test_revision_is_compacted_once_its_values_no_longer_fit(self):
+        # There is room for two previous values, and the first revision needs three.
         self.patch(self.node.store.undo, "_max_bytes", 5000)
         revisions = [self.put("a", letter * 2000) for letter in "wxyz"]
         assert [self.error_at(each) for each in revisions] == [COMPACTED, *[None] * 3]

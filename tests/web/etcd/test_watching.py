@@ -73,6 +73,7 @@ class WatchTests(WithNode):
             stream.channel.dataReceived(body)
             assert tcp.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             if sys.platform == "linux":
+                # The first probe is sent after 15 seconds of silence.
                 assert tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 15
 
     def test_silent_watch_ends_when_the_node_is_cut_off(self) -> None:

@@ -19,6 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.steps import PAUSE_SECONDS
 from hraftd.web.site import HttpSite
+from tests.grpc_codes import Code
 from tests.web import OneNode
 from tests.web.secure import Connection
 
@@ -94,7 +95,7 @@ class Call:
     @property
     def response(self) -> dict[int, list]:
         """The one message of a call that has succeeded."""
-        assert self.status == (0, "")
+        assert self.status == (Code.OK, "")
         [only] = self.messages
         return only
 

@@ -13,9 +13,19 @@ from hraftd.common.steps import run_to_completion
 from hraftd.server.refusals import Refusal
 from hraftd.web.audit import AuditLog
 from hraftd.web.grpc import messages, protocol
+from tests.grpc_codes import Code
 from tests.web import connect
 from tests.web.grpc import Client, WithClient, framed, message, parse
 from tests.web.secure import SECRET, Directory
+
+#: The numbers of fields: in a response's header, in a key-value pair, and in the
+#: responses to a range, a transaction, a call about a lease, and a login.
+HEADER, REVISION = 1, 3
+KEY, CREATE_REVISION, MOD_REVISION, VERSION, VALUE = 1, 2, 3, 4, 5
+KVS, COUNT = 2, 4
+SUCCEEDED, RESPONSES, RANGE_RESPONSE, TXN_RESPONSE = 2, 3, 1, 4
+ID, TTL = 2, 3
+TOKEN = 2
 
 EVERYTHING = (1, b"\0"), (2, b"\0")
 
@@ -38,15 +48,18 @@ class CallTests(WithClient):
     def test_negative_lease_id_names_no_lease(self):
         lease, put = message((1, -5)), message((1, b"a"), (3, -5))
         call = self.client.call
-        not_found = 5, "etcdserver: requested lease not found"
+        not_found = Code.NOT_FOUND, "etcdserver: requested lease not found"
         assert call("Lease/LeaseRevoke", lease).status == not_found
         assert call("KV/Put", put).status == not_found
         assert call("KV/Txn", message((2, message((2, put))))).status == not_found
         for method, ttl in (("KeepAlive", []), ("TimeToLive", [-1])):
             response = call(f"Lease/Lease{method}", lease).response
-            assert (response[2], response[3]) == ([-5], ttl)
+            assert (response[ID], response[TTL]) == ([-5], ttl)
         refused = call("Lease/LeaseGrant", message((1, 60), (2, -5)))
-        assert refused.status == (3, "the lease ID must not be negative")
+        assert refused.status == (
+            Code.INVALID_ARGUMENT,
+            "the lease ID must not be negative",
+        )
 
     def test_no_number_gets_the_error_text_of_the_decoder(self):
         for name, method in protocol.METHODS.items():
@@ -57,12 +70,18 @@ class CallTests(WithClient):
                     assert "Expected" not in said, (name, request)
 
     def test_put_is_read_back_with_its_revision(self):
-        [header] = self.client.put(b"a", b"\xff").response[1]
-        [revision] = parse(header)[3]
+        [header] = self.client.put(b"a", b"\xff").response[HEADER]
+        [revision] = parse(header)[REVISION]
         found = self.client.call("KV/Range", message((1, b"a"))).response
-        [pair] = map(parse, found[2])
-        assert pair == {1: [b"a"], 2: [revision], 3: [revision], 4: [1], 5: [b"\xff"]}
-        assert found[4] == [1]
+        [pair] = map(parse, found[KVS])
+        assert pair == {
+            KEY: [b"a"],
+            CREATE_REVISION: [revision],
+            MOD_REVISION: [revision],
+            VERSION: [1],
+            VALUE: [b"\xff"],
+        }
+        assert found[COUNT] == [1]
         self.assert_released()
 
     def test_large_transaction_and_its_large_nested_response_are_intact(self):
@@ -72,37 +91,47 @@ class CallTests(WithClient):
         read = message((4, message((2, message((1, message(*EVERYTHING)))))))
         operations = [(2, put_operation(*pair)) for pair in pairs]
         txn = self.client.call("KV/Txn", message(*operations, (2, read))).response
-        assert (txn[2], len(txn[3])) == ([1], len(pairs) + 1)
-        [inner] = parse(parse(txn[3][-1])[4][0])[3]
-        found = map(parse, parse(parse(inner)[1][0])[2])
-        assert [(pair[1][0], pair[5][0]) for pair in found] == pairs
+        assert (txn[SUCCEEDED], len(txn[RESPONSES])) == ([1], len(pairs) + 1)
+        [inner] = parse(parse(txn[RESPONSES][-1])[TXN_RESPONSE][0])[RESPONSES]
+        found = map(parse, parse(parse(inner)[RANGE_RESPONSE][0])[KVS])
+        assert [(pair[KEY][0], pair[VALUE][0]) for pair in found] == pairs
         self.assert_released()
 
     def test_errors_have_etcds_codes_and_texts(self):
         future = self.client.call("KV/Range", message((1, b"a"), (4, 999)))
         text = "etcdserver: mvcc: required revision is a future revision"
-        assert future.status == (11, text)
+        assert future.status == (Code.OUT_OF_RANGE, text)
         revoked = self.client.call("Lease/LeaseRevoke", message((1, 7)))
-        assert revoked.status == (5, "etcdserver: requested lease not found")
-        assert self.client.put(b"").status == (3, "etcdserver: key is not provided")
+        assert revoked.status == (
+            Code.NOT_FOUND,
+            "etcdserver: requested lease not found",
+        )
+        assert self.client.put(b"").status == (
+            Code.INVALID_ARGUMENT,
+            "etcdserver: key is not provided",
+        )
 
     def test_other_methods_are_unimplemented_and_name_an_alternative(self):
         code, text = self.client.call("Maintenance/Snapshot").status
-        assert (code, text.endswith("; use hraftd backup")) == (12, True)
-        assert self.client.call("Maintenance/Hash").status[0] == 12
+        assert (code, text.endswith("; use hraftd backup")) == (
+            Code.UNIMPLEMENTED,
+            True,
+        )
+        assert self.client.call("Maintenance/Hash").status[0] == Code.UNIMPLEMENTED
 
     def test_request_that_is_not_grpc_does_not_look_successful(self):
         call = self.client.call("KV/Range", content_type="text/plain")
         assert call.headers == {b":status": b"415"}
 
     def test_each_renewal_on_a_stream_gets_a_response(self):
+        # Lease 7 gets a TTL of 60 seconds, and lease 8 does not exist.
         self.client.call("Lease/LeaseGrant", message((1, 60), (2, 7)))
         renewals = framed(message((1, 7))) * 99 + framed(message((1, 8)))
         stream = self.client.begin("Lease/LeaseKeepAlive")
         self.client.send(stream, renewals, is_last=True)
-        ttls = [(each[2], each[3]) for each in stream.messages]
+        ttls = [(each[ID], each[TTL]) for each in stream.messages]
         assert ttls == [([7], [60])] * 99 + [([8], [])]
-        assert stream.status == (0, "")
+        assert stream.status == (Code.OK, "")
         self.assert_released()
 
     def test_gzip_is_accepted_up_to_the_size_limit(self):
@@ -110,9 +139,10 @@ class CallTests(WithClient):
             call = self.client.begin("KV/Put", grpc_encoding="gzip")
             return self.client.send(call, framed(data, is_compressed=True)).status[0]
 
-        assert put(gzip.compress(message((1, b"a"), (2, bytes(99_000))))) == 0
-        assert put(gzip.compress(bytes(9 << 20))) == 8
-        assert put(b"not gzip") == 13
+        assert put(gzip.compress(message((1, b"a"), (2, bytes(99_000))))) == Code.OK
+        # The limit is 8 MiB.
+        assert put(gzip.compress(bytes(9 << 20))) == Code.RESOURCE_EXHAUSTED
+        assert put(b"not gzip") == Code.INTERNAL
 
     def test_preface_may_arrive_one_byte_at_a_time(self):
         channel, transport = connect(self.site)
@@ -147,10 +177,13 @@ class RightsTests(WithClient):
         return self.client.call("Auth/Authenticate", request)
 
     def test_token_has_its_users_rights_and_is_audited(self):
-        token = self.log_in("ann" + SECRET).response[2][0].decode()
-        assert self.client.put(b"a", token=token).status == (0, "")
+        token = self.log_in("ann" + SECRET).response[TOKEN][0].decode()
+        assert self.client.put(b"a", token=token).status == (Code.OK, "")
         denied = self.client.put(b"b", token=token)
-        assert denied.status == (7, "etcdserver: permission denied")
+        assert denied.status == (
+            Code.PERMISSION_DENIED,
+            "etcdserver: permission denied",
+        )
         audited = [json.loads(line) for line in self.lines]
         assert [(it["user"], it["request"], it["outcome"]) for it in audited] == [
             ("ann", "POST /v3/kv/put", "done"),
@@ -158,15 +191,18 @@ class RightsTests(WithClient):
         ]
 
     def test_missing_or_wrong_credentials_get_the_errors_that_clients_expect(self):
-        assert self.client.put(b"a").status == (3, "etcdserver: user name is empty")
+        assert self.client.put(b"a").status == (
+            Code.INVALID_ARGUMENT,
+            "etcdserver: user name is empty",
+        )
         wrong = self.client.put(b"a", token="Bearer wrong")
-        assert wrong.status == (16, "etcdserver: invalid auth token")
+        assert wrong.status == (Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
         assert self.log_in("wrong").status[1].startswith("etcdserver: authentication f")
 
     def test_large_message_of_a_stranger_is_refused_before_it_has_arrived(self):
         client = Client(self.node)
         call = client.send(client.begin("KV/Put"), framed(bytes(99_000))[:99])
-        assert call.status == (3, "etcdserver: user name is empty")
+        assert call.status == (Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
         self.assert_released()
 
 

@@ -7,8 +7,12 @@ from h2.errors import ErrorCodes
 from hraftd.web.grpc import calls, connection, streams
 from hraftd.web.output import STALLED_TICKS, TICK_SECONDS
 from hraftd.web.site import TIMEOUT
+from tests.grpc_codes import Code
 from tests.web.grpc import Client, WithClient, framed, message
 from tests.web.secure import Directory
+
+#: The numbers of fields in the responses to a range and to a call about a lease.
+KVS = LEASE_ID = 2
 
 READ = message((1, b"a"))
 
@@ -40,11 +44,12 @@ class InputTests(WithClient):
                     flood(client)
                 client.settle()
             assert stranger.goodbye == ErrorCodes.ENHANCE_YOUR_CALM
-            assert known.put(b"a").status == (0, "")
+            assert known.put(b"a").status == (Code.OK, "")
 
     def test_headers_are_limited_after_decompression(self):
         # Compressed, each repetition of a header takes one byte.
         headers = [(":method", "POST"), (":scheme", "http"), (":path", "/")]
+        # Decompressed, these exceed the limit of 16 KiB.
         headers += [(":authority", "node"), *[("x", "y" * 1000)] * 20]
         self.client.h2.send_headers(1, headers)
         self.client.settle()
@@ -57,23 +62,25 @@ class InputTests(WithClient):
         broken.connection.channel.dataReceived(bytes(9))
         broken.settle()
         assert broken.goodbye == ErrorCodes.PROTOCOL_ERROR
-        assert self.client.put(b"a").status == (0, "")
+        assert self.client.put(b"a").status == (Code.OK, "")
         self.assert_released()
 
     def test_bad_message_ends_only_its_own_call(self):
         client = self.client
+        # The limits are 8 MiB for a put, about 18 KiB for a range, and 10,000
+        # operations. The first five bytes of a message announce its size.
         too_long = b"\0" + (9 << 20).to_bytes(4, "big")
         for method, data, code in (
-            ("KV/Put", too_long, 8),
-            ("KV/Range", framed(bytes(99_000))[:5], 8),
-            ("KV/Put", framed(b"\xff"), 3),
-            ("KV/Put", framed(READ)[:-1], 13),
-            ("KV/Put", framed(READ, is_compressed=True), 12),
-            ("KV/Txn", framed(message((1, b"")) * 30_000), 3),
+            ("KV/Put", too_long, Code.RESOURCE_EXHAUSTED),
+            ("KV/Range", framed(bytes(99_000))[:5], Code.RESOURCE_EXHAUSTED),
+            ("KV/Put", framed(b"\xff"), Code.INVALID_ARGUMENT),
+            ("KV/Put", framed(READ)[:-1], Code.INTERNAL),
+            ("KV/Put", framed(READ, is_compressed=True), Code.UNIMPLEMENTED),
+            ("KV/Txn", framed(message((1, b"")) * 30_000), Code.INVALID_ARGUMENT),
         ):
             call = client.send(client.begin(method), data, is_last=True)
             assert call.status[0] == code
-        assert client.put(b"a").status == (0, "")
+        assert client.put(b"a").status == (Code.OK, "")
         self.assert_released()
 
     def test_call_that_is_reset_at_once_is_never_served(self):
@@ -81,20 +88,27 @@ class InputTests(WithClient):
         self.client.h2.send_data(call.id, framed(READ), end_stream=True)
         self.client.h2.reset_stream(call.id)
         self.client.wait()
-        assert self.client.call("KV/Range", READ).response[2] == []
+        assert self.client.call("KV/Range", READ).response[KVS] == []
         self.assert_released()
 
     def test_incomplete_messages_share_the_limit_for_arriving_bytes(self):
         self.patch(streams, "ARRIVING_BYTES", 25_000)
         begun = framed(bytes(99_000))[:10_000]
         started = [self.client.send(self.client.begin("KV/Put"), begun) for _ in "abc"]
-        assert [call.status and call.status[0] for call in started] == [None, None, 14]
+        assert [call.status and call.status[0] for call in started] == [
+            None,
+            None,
+            Code.UNAVAILABLE,
+        ]
 
     def test_stream_has_a_limited_number_of_waiting_requests(self):
         self.patch(calls, "MAX_PENDING", 5)
         stream = self.client.begin("Lease/LeaseKeepAlive")
         self.client.send(stream, framed(message((1, 7))) * 6)
-        assert stream.status == (8, "etcdserver: too many requests")
+        assert stream.status == (
+            Code.RESOURCE_EXHAUSTED,
+            "etcdserver: too many requests",
+        )
         self.assert_released()
 
     def test_only_open_calls_keep_a_connection_alive(self):
@@ -108,8 +122,12 @@ class InputTests(WithClient):
             for client in (idle, stranger, self.client):
                 client.settle()
             self.node.clock.advance(TIMEOUT)
-        assert (idle.goodbye, stranger.goodbye, self.client.goodbye) == (0, 0, None)
-        assert (overdue.status[0], watch.status) == (14, None)
+        assert (idle.goodbye, stranger.goodbye, self.client.goodbye) == (
+            ErrorCodes.NO_ERROR,
+            ErrorCodes.NO_ERROR,
+            None,
+        )
+        assert (overdue.status[0], watch.status) == (Code.UNAVAILABLE, None)
 
 
 class OutputTests(WithClient):
@@ -117,10 +135,11 @@ class OutputTests(WithClient):
         self.client.put(b"a", bytes(300_000))
         slow = Client(self.node, window=1000)
         call = slow.call("KV/Range", READ)
+        # All of the value is unsent, apart from the 1000 bytes of the window.
         assert (call.status, self.site.output_budget.used // 10_000) == (None, 29)
         slow.h2.increment_flow_control_window(1 << 20, call.id)
         slow.settle()
-        assert len(call.response[2][0]) > 300_000
+        assert len(call.response[KVS][0]) > 300_000
         self.assert_released()
 
     def test_responses_wait_while_the_socket_is_full(self):
@@ -134,11 +153,12 @@ class OutputTests(WithClient):
         assert (call.data, call.status) == (b"", None)
         channel.resumeProducing()
         self.client.settle()
-        assert call.response[2] == [7]
+        assert call.response[LEASE_ID] == [7]
         self.assert_released()
 
     def test_stalled_streams_are_reset_when_the_budget_is_full(self):
         self.client.put(b"a", bytes(300_000))
+        # The budget is full at three quarters: with two responses, but not with one.
         self.site.output_budget.limit = 700_000
         slow = Client(self.node, window=1000)
         stalled = [slow.call("KV/Range", READ) for _ in range(2)]
@@ -147,13 +167,14 @@ class OutputTests(WithClient):
         self.client.wait((STALLED_TICKS + 5) * TICK_SECONDS)
         slow.settle()
         assert [call.reset for call in stalled] == [ErrorCodes.INTERNAL_ERROR, None]
-        assert waiting.status == (0, "")
+        assert waiting.status == (Code.OK, "")
 
     def test_many_small_responses_cannot_exceed_the_budget(self):
         self.client.put(b"a", bytes(30_000))
         self.site.output_budget.limit = 100_000
         slow = Client(self.node, window=1000)
         unread = [slow.call("KV/Range", READ) for _ in range(6)]
+        # Three unsent responses fit within the limit.
         assert [call.reset is None for call in unread] == [True] * 3 + [False] * 3
         slow.connection.lose()
         self.assert_released()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from h2.errors import ErrorCodes
 
 from hraftd.web.grpc.connection import MAX_UNTRUSTED_STREAMS
+from tests.grpc_codes import Code
 from tests.web.grpc import Client, WithClient, framed, message
 
 KEY = message((1, b"a"))
@@ -40,4 +41,4 @@ class RegressionTests(WithClient):
         *accepted, _, _ = calls
         refused = [ErrorCodes.REFUSED_STREAM] * 2
         assert [call.reset for call in calls] == [None] * len(accepted) + refused
-        assert client.send(calls[0], framed(KEY), is_last=True).status == (0, "")
+        assert client.send(calls[0], framed(KEY), is_last=True).status == (Code.OK, "")

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from h2.errors import ErrorCodes
+
 from hraftd.security.users import basic_authorization
 from hraftd.web.grpc import leaders, watching
+from tests.grpc_codes import Code
 from tests.web.grpc import Client, WithClient, framed, message, parse
 from tests.web.secure import SECRET, Directory
 
@@ -39,6 +42,7 @@ class WatchTests(WithClient):
         return client.send(client.begin("Watch/Watch", **metadata), requests)
 
     def test_watches_are_created_in_order_and_cancelled_separately(self):
+        # Field 7 asks for a watch id. A refusal has the id -1.
         chosen = (7, 1)
         requests = (
             create(b"a"),
@@ -68,6 +72,7 @@ class WatchTests(WithClient):
         self.client.call("KV/DeleteRange", message((1, b"a"), until_b))
         [_, expected], [_, *fragments] = whole.messages, split.messages
         assert (len(expected[EVENTS]), expected[FRAGMENT]) == (len(keys), [])
+        # Two values fit into a fragment of 1.5 MiB. The last message is not marked.
         assert [each[FRAGMENT] for each in fragments] == [[1], [1], []]
         assert [it for each in fragments for it in each[EVENTS]] == expected[EVENTS]
         assert all(each[HEADER] == expected[HEADER] for each in fragments)
@@ -86,6 +91,7 @@ class WatchTests(WithClient):
             self.client.call("KV/DeleteRange", message((1, key)))
         no_puts = (5, 0)
         stream = self.watch(create(b"b", (2, b"c"), FROM_THE_START, PREV_KV, no_puts))
+        # After the confirmation, each event is alone, because two would exceed 64 KiB.
         assert [len(each[EVENTS]) for each in stream.messages] == [0, 1, 1, 1]
 
     def test_progress_is_reported_only_after_all_events(self):
@@ -94,9 +100,11 @@ class WatchTests(WithClient):
         stream = self.watch(create(b"a", FROM_THE_START) + PROGRESS)
         *_, progress = stream.messages
         assert values(stream) == [(0, b"1"), (0, b"2")]
+        # The id -1 stands for all watches on the stream.
         assert (progress[ID], progress[HEADER]) == ([-1], [header])
 
     def test_progress_is_not_reported_before_a_watch_has_started(self):
+        # Field 3 is the revision at which the watch starts.
         stream = self.watch(create(b"a", (3, 999)) + PROGRESS)
         assert [each[CREATED] for each in stream.messages] == [[1]]
 
@@ -125,7 +133,7 @@ class WatchTests(WithClient):
         self.client.wait(leaders.GRACE_SECONDS / 2)
         assert strict.status is None
         self.client.wait(leaders.GRACE_SECONDS)
-        no_leader = 14, "etcdserver: no leader"
+        no_leader = Code.UNAVAILABLE, "etcdserver: no leader"
         assert (strict.status, lenient.status) == (no_leader, None)
         assert self.client.put(b"a", hasleader="true").status == no_leader
 
@@ -137,12 +145,15 @@ class WatchTests(WithClient):
         assert [each[CANCELLED] for each in stream.messages] == [[], [1]]
         security.change(ann="read:etcd/key/b")
         self.client.settle()
-        assert stream.status[0] == 14
+        assert stream.status[0] == Code.UNAVAILABLE
         self.assert_released()
 
     def test_stopping_node_sends_its_clients_elsewhere(self):
         stream = self.watch(create(b"a"))
         self.site.disconnect()
         self.client.settle()
-        assert (stream.status[0], self.client.goodbye) == (14, 0)
+        assert (stream.status[0], self.client.goodbye) == (
+            Code.UNAVAILABLE,
+            ErrorCodes.NO_ERROR,
+        )
         self.assert_released()
