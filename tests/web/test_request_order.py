@@ -17,10 +17,10 @@ from twisted.internet.testing import StringTransport
 from hraftd.web.channel import BUFFER_BYTES, TURN_SECONDS
 from hraftd.web.site import HttpSite
 from tests.seeds import SEED
-from tests.web import Answer, OneNode, received
+from tests.web import SLOW_HEADER, Answer, OneNode, received
 
 #: The fast path leaves a request with this header to twisted.web.
-UNUSUAL = b"X-Request-Id: 1\r\n"
+UNUSUAL = SLOW_HEADER.encode() + b"\r\n"
 
 #: Sizes of values, including those around the largest body that the fast path accepts.
 SIZES = [8, 8, 8, 8, 3000, BUFFER_BYTES, BUFFER_BYTES + 1, 20_000, 50_000]
