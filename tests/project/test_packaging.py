@@ -34,7 +34,17 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ROOT,
         checkout,
         ignore=shutil.ignore_patterns(
-            *(".*", "venv", "build", "dist", "*.egg-info", "__pycache__"),
+            *(
+                ".git",
+                ".venv",
+                ".*_cache",
+                ".hypothesis",
+                "venv",
+                "build",
+                "dist",
+                "*.egg-info",
+                "__pycache__",
+            ),
             *("dropin.cache", "node[0-9]"),
         ),
     )
@@ -154,9 +164,10 @@ def test_sdist_has_everything_needed_to_build_test_and_run(sdist: set[str]) -> N
 
 
 @pytest.mark.skipif(not (ROOT / ".git").exists(), reason="needs a Git checkout")
-def test_sdist_has_every_tracked_file_that_is_not_hidden(sdist: set[str]) -> None:
+def test_sdist_has_every_tracked_file(sdist: set[str]) -> None:
+    """The tests read many files besides the code, even ``.ci/run``."""
     listed = subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT, text=True)
-    tracked = {name for name in listed.split("\0") if name and "/." not in f"/{name}"}
+    tracked = set(filter(None, listed.split("\0")))
     assert tracked <= sdist, tracked - sdist
 
 
@@ -247,8 +258,8 @@ def test_ci_runs_the_test_command_from_the_readme() -> None:
     assert command in run.replace("pip install --quiet ", "pip install ")
 
 
-def test_first_readme_command_installs_and_starts_a_node() -> None:
+def test_first_readme_command_installs_and_starts_a_cluster() -> None:
     first = blocks(text_of("README.rst"))[0]
     assert re.search(r"python3? -m venv venv", first)
     assert "pip install ." in first
-    assert "twistd -n hraftd --id node0" in first
+    assert "hraftd dev" in first
