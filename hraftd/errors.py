@@ -87,6 +87,6 @@ class SnapshotImpossible(Exception):
     """No snapshot can be taken at the moment."""
 
 
-# Names from earlier releases; docs/reference.rst lists them.
+# Names from earlier releases; docs/upgrading.rst lists them.
 NotReached = LeaderUnreachable
 Unanswered = NoResponse

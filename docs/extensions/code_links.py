@@ -8,7 +8,7 @@ Sphinx-only markup. This extension turns ordinary markup into links:
   quotation links to the quoted lines, as in ``self._configurations.pop()`` in
   ``hraftd.raft.log.Log.truncate`` (see :mod:`docs.extensions.places`).
 - ``docs/tour.rst`` and ``hraftd/server/raft_server.py`` become links to that document
-  and that file, and so do relative links to ``.rst`` files.
+  and that file, and so do relative links to ``.rst`` files and their sections.
 - Names in docstrings that are not in the API reference link to the source.
 
 The extension also generates a source page for each module, with an anchor for each
@@ -125,17 +125,18 @@ def _quoted_from(literal: nodes.literal) -> str | None:
 
 
 def _lead_to_document(app: Sphinx, docname: str, reference: nodes.reference) -> None:
-    uri = reference.get("refuri", "")
-    if not reference.get("internal") and re.fullmatch(r"[\w./-]+\.rst", uri):
+    path, sign, section = reference.get("refuri", "").partition("#")
+    if not reference.get("internal") and re.fullmatch(r"[\w./-]+\.rst", path):
         # The path is relative to the page or, in an included file, to the root.
-        for file in (normpath(f"docs/{dirname(docname)}/{uri}"), normpath(uri)):
+        for file in (normpath(f"docs/{dirname(docname)}/{path}"), normpath(path)):
             target = _document(app, file)
             if target is not None:
-                reference["refuri"] = app.builder.get_relative_uri(docname, target)
+                page = app.builder.get_relative_uri(docname, target)
+                reference["refuri"] = page + sign + section
                 reference["internal"] = True
                 reference["classes"] = ["internal"]
                 return
-        _log.warning("unknown document %s", uri, location=reference)
+        _log.warning("unknown document %s", path, location=reference)
 
 
 def _document(app: Sphinx, file: str) -> str | None:

@@ -36,6 +36,6 @@ A short command spends most of its time on imports, so modules that only some co
 need are imported inside their functions.
 
 To add an option, add it to the command's function in ``parsing``, and read it from
-``options`` in the function that runs the command. ``docs/contributing.rst`` explains
+``options`` in the function that runs the command. ``hraftd/README.rst`` explains
 how to add a command.
 """

@@ -1,4 +1,10 @@
-"""The commands that work with keys: get, set, delete, ttl, list and watch."""
+"""
+The commands that work with keys: get, set, delete, ttl, list and watch.
+
+``get --wait`` polls five times a second. Unless the user chooses a level, it polls with
+linearizable reads once it has missed the key, so a node that is cut off cannot hide the
+key.
+"""
 
 from __future__ import annotations
 

@@ -62,6 +62,21 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
     immediately.
 
     Use the client as an asynchronous context manager, or call ``close``.
+
+    A node that does not respond delays only the calls that are waiting for it at the
+    time. Later calls avoid it, and likewise a bad IP address of a host name that has
+    several. If the client cannot reach the leader's advertised address, behind a port
+    mapping for example, it asks another node to forward its writes. To learn when such
+    an address works again, the client sends it ``GET /healthz`` in the background:
+    every five seconds while writes are being forwarded, and twice a second while no
+    other node can serve a call. The client's own delays during a call, such as a
+    blocked event loop or a container's CPU limit, count toward the call's timeout but
+    not against the node.
+
+    The client makes up to 32 calls to each node at a time. The limit applies to each
+    event loop, and to all threads of a blocking client together. Renewals of locks and
+    of ``present`` keys have 32 connections of their own, and each watch, mirror or
+    backup has one. The client closes unused connections within a minute.
     """
 
     # Twisted runs a generator as a coroutine that yields Deferreds.

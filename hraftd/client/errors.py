@@ -157,6 +157,6 @@ class OutcomeUnknown(HraftdError):
     """A write or a cluster change may or may not have taken effect."""
 
 
-# Names from earlier releases; docs/reference.rst lists them.
+# Names from earlier releases; docs/upgrading.rst lists them.
 NotMet = PreconditionFailed
 Unknown = OutcomeUnknown

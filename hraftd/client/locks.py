@@ -97,6 +97,10 @@ class Lock:
     Use it as an asynchronous context manager, or call ``acquire`` and ``release``. It
     can be reused after it is released.
 
+    Closing the client stops the renewals, so a lock that is never released then
+    expires. A request for a lock inside that same lock waits like any other, and its
+    ``NotAcquired`` error says that this client is the holder.
+
     :ivar name: the key that represents the lock.
     :ivar token: the fencing token, which increases with each new holder. ``None``
         before the lock is first acquired.

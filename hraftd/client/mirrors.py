@@ -90,6 +90,10 @@ class Mirror(Mirrored):
 
     Use it with ``async with``, or call ``start`` to run it outside such a block.
 
+    An exception in ``on_change`` goes to Twisted's log, and the mirror keeps running.
+    Leaving the mirror's block does not wait for a running ``on_change`` to finish. The
+    Twisted client's mirror cannot be used after a fork, and raises ``RuntimeError``.
+
     :ivar on_change: called with the mirror whenever its contents have changed.
     """
 

@@ -18,6 +18,14 @@ The size of the jump is fixed by the first chunk, and the restored keys get that
 new index. Other clients keep writing during the upload, so the restore is completed
 only if their writes cannot have reached that index. Otherwise a key's index could fall,
 and a comparison with an index from before the restore could succeed.
+
+A node sends one backup at a time. The node aborts the download if the client reads
+nothing for a minute, or if so many writes arrive in the meantime that the node cannot
+postpone its next snapshot any longer. An incomplete file cannot be restored by mistake,
+because a restore verifies its checksum.
+
+A restore waits for the clock if it is at most five seconds behind, so two restores in
+quick succession take about two seconds longer.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ any of its parts needs (:mod:`hraftd.kv.declarations`), and there are two rules:
    is down and its version cannot be checked.
 
 The required version is raised when a new command is first needed, not when the last
-node is upgraded. ``docs/contributing.rst`` has the steps for adding a command.
+node is upgraded. ``hraftd/README.rst`` has the steps for adding a command.
 """
 
 from __future__ import annotations

@@ -6,7 +6,15 @@ operations, and an etcd command has a request. :data:`DECLARATIONS` has one row 
 class of command or part, which describes only that class. The functions in this module
 combine the rows of a command and all of its parts, however deeply they are nested.
 
-``docs/contributing.rst`` has the steps for adding a row.
+``hraftd/README.rst`` has the steps for adding a row.
+
+A command needs the newest version among its parts, even those in a branch that does not
+run. The codec writes anything newer than wire version 4 as MessagePack, after a header
+that gives the version. The version gate checks that header, both on the node that
+builds the command and on the leader. Once the command is applied, the store's state
+requires its version, so snapshots and backups carry that version and the cluster
+refuses older nodes. The keys of a write decide which writes may share a batch, and
+which permissions a user needs.
 """
 
 from __future__ import annotations

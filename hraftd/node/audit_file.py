@@ -1,4 +1,10 @@
-"""The audit log file, which has one JSON object per line."""
+"""
+The audit log file, which has one JSON object per line.
+
+If a write to the file fails, the node logs the error and retries every second. Lines
+are queued in memory meanwhile, and also while a pipe has no reader. Those that are
+still queued when the node stops are lost.
+"""
 
 from __future__ import annotations
 

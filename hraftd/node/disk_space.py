@@ -1,4 +1,10 @@
-"""Monitors free disk space, and restricts writes while the disk is full."""
+"""
+Monitors free disk space, and restricts writes while the disk is full.
+
+If a node's own data has filled the disk, the node may be unable to recreate its reserve
+until you enlarge the disk. In the meantime, it accepts writes only as long as it has
+room for another snapshot.
+"""
 
 from __future__ import annotations
 

@@ -16,6 +16,13 @@ HTTP:
    operator can tell.
 
 The node reports its diagnosis to clients and operators until it has a leader again.
+
+A removed node that keeps running learns of its removal from the leader, or else from
+the other members after five seconds without a leader. It learns in the same way that it
+was left out of a recovery. It still serves reads at the levels ``local`` and ``none``,
+and reports on itself; ``auto`` means ``local`` once its own log shows that it has no
+vote. It refuses other reads, writes, new watches, ``/readyz`` and backups that name no
+level or freshness, with a 503.
 """
 
 from __future__ import annotations

@@ -186,6 +186,13 @@ class Remote(_BaseRemote[_State]):
     Calls a replicated object over HTTP, with a blocking API. Any thread may use it.
 
     Use it as a context manager, or call :meth:`close`.
+
+    If a method raises an exception, the caller raises one of the same class. It looks
+    for that class only in modules that it has already imported, and does not run its
+    ``__init__``. Failing that, it uses the nearest base class that it knows, or else
+    ``RemoteError``, whose ``type`` is the original class's name. Only attributes that
+    are plain JSON data come along, and the message replaces the arguments unless all of
+    them are. If the text then differs, a note has the original.
     """
 
     def __init__(
@@ -214,6 +221,12 @@ class Remote(_BaseRemote[_State]):
     ) -> _T:
         """
         Run a command once on every member; return its result or raise its exception.
+
+        After ten seconds, each retry states its age, and a member runs it only if the
+        cluster has forgotten no call of that age. The outcome is unknown if all members
+        have discarded the call's result, or have forgotten calls that may be less than
+        twice as old as this call. That takes more than 130,000 later calls, and the
+        time for which a member was down does not count towards their age.
 
         :raises Failed: if the command has not run, and never will.
         :raises OutcomeUnknown: if the command may have run, or may still run. It never

@@ -3,6 +3,9 @@ Notices that this process has not run for a while.
 
 The operating system keeps accepting requests for a suspended process. When the process
 resumes, they look new, although their senders may have given up long ago.
+
+A member that has just resumed from a suspension counts it towards the age of every
+call, since the request may have been waiting for it.
 """
 
 from __future__ import annotations

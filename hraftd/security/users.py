@@ -10,7 +10,12 @@ does not leak timing information, because a dictionary compares two keys only if
 Python hashes are equal.
 
 A client certificate is self-signed, and is trusted only because the ``users`` file
-contains it; see :class:`CertificateEntry`.
+contains it; see :class:`CertificateEntry`. It can never pass for a node's certificate,
+and replacing the CA does not affect it.
+
+Nodes ask clients for a certificate only while the file contains one. They recognise a
+browser's request, whose certificate they ignore, by its ``Origin``, ``Sec-Fetch-Site``
+or ``Accept-Language`` header, but make an exception for ``fetch()`` in Node.js.
 """
 
 from __future__ import annotations

@@ -21,6 +21,9 @@ Any leader can tell whether the cluster has formed, whatever its own options are
 The dissertation has no such rule. A leader that runs a release before 0.5 does not
 follow it. If such a leader has accepted a command, the cluster has data to keep, and
 counts as formed.
+
+The cluster id records the number (it ends in ``-expect3``), so every leader applies
+this rule, whatever its own options are.
 """
 
 from __future__ import annotations

@@ -27,6 +27,10 @@ down when it loses contact with a majority, and a suspended process gets no tick
 leader that is itself cut off or suspended does not mistake the other members for dead:
 silence accumulates only while a majority is responding. For how the algorithm treats
 learners, see :mod:`hraftd.raft.leader`.
+
+In a cluster of three, the unresponsive node stays a voter until a new node can replace
+it. The one-minute timer restarts whenever the leader changes, and runs only while a
+majority is responding.
 """
 
 from __future__ import annotations

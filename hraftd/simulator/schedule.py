@@ -11,6 +11,10 @@ schedules go on to check that the cluster also works with a slow minority
 :class:`~hraftd.testbed.checks.monitor.Monitor` checks the servers after each event,
 and the clients' history is compared with the log at the end. The first violation is
 raised as :exc:`ScheduleFailed`, whose message says how to reproduce the history.
+
+If the schedule includes hung disks or low-bandwidth links, it ends with an extra check:
+a minority of the voters suffer those two kinds of fault for seven seconds, and every
+write must still succeed within six election timeouts.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@ The pytest fixtures ``hraftd_client`` and ``hraftd_endpoint``.
 
 When hraftd is installed, pytest imports this module for every test suite, so all other
 imports are deferred until a fixture is used.
+
+The nodes run in a helper process, which starts with the first test that needs one and
+exits when pytest does, even if pytest is killed. ``monkeypatch.undo()`` leaves the
+fixtures' variables in place. Each pytest-xdist worker has its own helper process.
 """
 
 from __future__ import annotations

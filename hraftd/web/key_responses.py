@@ -2,6 +2,10 @@
 The responses of the key routes (:mod:`hraftd.web.routes.keys`).
 
 Each function sets the status and the headers of a reply, and returns the body.
+
+The ``ETag`` in the response to a ``PUT`` is just the key's index. Do not cache the
+request body under that tag, because ``GET`` returns the value wrapped in JSON rather
+than the raw body.
 """
 
 from __future__ import annotations

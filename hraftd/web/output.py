@@ -11,6 +11,13 @@ Each connection writes through an :class:`Output`, whatever its protocol. The ru
 4. The last quarter of the budget is for output that did not wait. If a large response
    does not fit there, and no connection has stalled, its connection is reset. So its
    client sees a lost connection, and never an error that suggests a failed write.
+
+TCP reports progress in large steps, so a client that reads less than 20 kB a second can
+count as stalled. The newest and the oldest waiting requests get equal shares of the
+room, so a request that follows a crowd of stalled clients waits for about ten seconds,
+but one in the middle of a large crowd can wait for minutes. Large output that cannot
+wait includes the results of remote commands, failed preconditions, and responses to
+requests that are large themselves.
 """
 
 from __future__ import annotations

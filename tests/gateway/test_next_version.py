@@ -1,7 +1,7 @@
 """
 Whatever the next wire version adds stays out of the log while a member is too old.
 
-These tests follow ``docs/contributing.rst`` in a copy of the package. They add two
+These tests follow ``hraftd/README.rst`` in a copy of the package. They add two
 operations, a condition, an etcd request and a command, without touching the codec.
 :mod:`tests.gateway.next_version` runs against that copy, and this process, with the
 unchanged package, plays the old member.

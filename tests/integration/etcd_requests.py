@@ -1,7 +1,8 @@
 """
 Random requests for etcd's API, and the ways in which a client may spell them.
 
-The generator avoids only what ``docs/etcd.rst`` lists under "Differences from etcd".
+The generator avoids only the differences from etcd that ``docs/etcd.rst`` and
+:mod:`hraftd.web.etcd.wire` list.
 """
 
 from __future__ import annotations

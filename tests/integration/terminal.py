@@ -65,6 +65,8 @@ class Terminal:
         #: Resources that the test itself has started, for :meth:`end` to close.
         self.resources = ExitStack()
         self._programs: list[Program] = []
+        #: ``hraftd dev``, while it runs.
+        self._cluster: Program | None = None
         self._base = free_base()
         here = Path(sys.executable).parent
         (folder / "venv").mkdir(parents=True)
@@ -171,6 +173,11 @@ class Terminal:
         return shown == printed
 
     def _start_node(self, name: str, line: str) -> None:
+        if self._cluster is not None:
+            # It has the node's ports, so the README says to stop it first.
+            self._cluster.send(signal.SIGINT)
+            self._cluster.ended()
+            self._cluster = None
         if "--haddr" not in line:
             line += self.here(" --haddr localhost:11000 --raddr localhost:12000")
         [port] = re.findall(r"--haddr localhost:(\d+)", line)
@@ -192,6 +199,7 @@ class Terminal:
         words = shlex.split(f"{line} --port {self._base}")
         cluster = Program(self.folder, line=words, environment=self._environment)
         self._programs.append(cluster)
+        self._cluster = cluster
         cluster.launch()
         until(lambda: "Ctrl-C stops it" in cluster.log, "the cluster is there")
 

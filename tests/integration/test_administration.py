@@ -91,7 +91,7 @@ def test_documented_backup_commands_never_save_an_error_as_a_backup(
     until(node.leads, "it leads")
     file = tmp_path / "hraftd.backup"
     lines = printed_backups()
-    assert len(lines) >= 3
+    assert {line.split()[0] for line in lines} == {"hraftd", "curl"}
     for line in lines:
         for asked, is_done in ((alone, False), (node, True)):
             file.write_text("precious")
@@ -169,8 +169,8 @@ def test_documented_scripts_restore_one_prefix_and_delete_another(
     run("backup", backup, "--endpoint", node.http)
     assert node.set(**sessions, **{"config/color": "blue", "other": "2"}).status == 200
     run("restore", backup, "--yes", "--endpoint", copy.http)
-    page = sections(text_of("docs/operations.rst"))
-    for program in blocks(page["Restore or delete some of the keys"], "python"):
+    page = sections(text_of("docs/recovery.rst"))
+    for program in blocks(page["Restore some of the keys"], "python"):
         here = program.replace("localhost:11009", copy.http)
         here = here.replace("localhost:11000", node.http)
         done = real.run_line([sys.executable, "-c", here])

@@ -21,9 +21,10 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).parents[2]
 
-#: All pages, as paths relative to the root.
+#: The pages of the manual and the folders' READMEs, as paths relative to the root.
 PAGES = (
-    *("README.rst", "conf/README.rst"),
+    "README.rst",
+    *(path.relative_to(ROOT).as_posix() for path in sorted(ROOT.glob("*/README.rst"))),
     *(
         path.relative_to(ROOT).as_posix()
         for path in sorted((ROOT / "docs").rglob("*.rst"))

@@ -10,36 +10,84 @@ from __future__ import annotations
 import ast
 import re
 from functools import cache
+from posixpath import dirname, normpath
+from typing import TYPE_CHECKING
 
 import pytest
 
+import hraftd
 from hraftd.cli.tap import Options
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.web.parsing.target import PARAMETERS
 from hraftd.web.root import APIS
 from hraftd.web.routes.page import PageAPI
+from tests.integration.releases import RELEASED
 from tests.project.pages import PAGES, ROOT, literals, text_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+#: A reader finds the right place on a page of this length without help.
+SHORT_PAGE_WORDS = 1500
 
 
 @pytest.mark.parametrize("page", PAGES)
 def test_files_referenced_in_the_docs_exist(page: str) -> None:
-    """Every file that is mentioned or linked to exists."""
+    """Every file that is mentioned exists."""
     text = text_of(page)
-    folder = (ROOT / page).parent
-    for link in re.findall(r"<([\w./-]+\.rst)>`__", text):
-        assert (folder / link).exists(), link
     for name in literals(text):
-        if re.fullmatch(r"(hraftd|tests|conf|docs)/[\w./-]*", name):
+        if re.fullmatch(r"(hraftd|tests|conf|docs|spec|benchmarks)/[\w./-]*", name):
             assert (ROOT / name).exists() or name.startswith("docs/build/"), name
 
 
-def test_readme_links_to_every_documentation_page() -> None:
-    """The README, and therefore the front page, links to every page in docs/."""
-    linked = set(re.findall(r"<([\w/-]+\.rst)>`__", text_of("README.rst")))
+def links_of(page: str) -> Iterator[tuple[str, str, str]]:
+    """Yield the text of each link to a page, that page, and any section."""
+    pattern = r"`([^`<]+?)\s+<([\w./-]+\.rst)(?:#([\w-]+))?>`__"
+    for text, path, section in re.findall(pattern, text_of(page)):
+        yield (
+            " ".join(text.split()),
+            normpath(f"{dirname(page) or '.'}/{path}"),
+            section,
+        )
+
+
+def anchors_of(page: str) -> set[str]:
+    titles = re.findall(r"^(.+)\n(?:-{3,}|~{3,})$", text_of(page), re.M)
+    return {"-".join(re.findall(r"[a-z0-9]+", title.lower())) for title in titles}
+
+
+@pytest.mark.parametrize("page", [*PAGES, "CHANGELOG.rst"])
+def test_links_lead_to_a_section_unless_they_mean_the_whole_page(page: str) -> None:
+    for text, target, section in links_of(page):
+        content = text_of(target)
+        if section:
+            assert section in anchors_of(target), f"{target}#{section}"
+        else:
+            names_page = text.lower() in (
+                content.partition("\n")[0].lower(),
+                "changelog",
+            )
+            assert names_page or len(content.split()) <= SHORT_PAGE_WORDS, text
+
+
+def test_front_page_links_to_every_page_of_the_manual() -> None:
+    linked = {target for _, target, _ in links_of("docs/index.rst")}
     including = {"docs/several-machines.rst", "docs/changes.rst", "docs/index.rst"}
     included = {"docs/benchmarks/figures.rst"}
-    assert set(PAGES) - linked == {"README.rst"} | including | included
+    manual = {page for page in PAGES if page.startswith("docs/")}
+    assert manual - linked == including | included
+
+
+def test_contributing_guide_lists_the_commit_of_each_tested_release() -> None:
+    listed = re.findall(r"^([\d.]+) +(\w+)$", text_of("docs/contributing.rst"), re.M)
+    assert dict(listed) == RELEASED
+
+
+def test_changelog_dates_every_release() -> None:
+    dated = re.findall(r"^(\S+) \(\d{4}-\d\d-\d\d\)$", text_of("CHANGELOG.rst"), re.M)
+    current = set() if "dev" in hraftd.__version__ else {hraftd.__version__}
+    assert set(dated) == {*RELEASED, *current}
 
 
 # The program's messages.
@@ -91,7 +139,7 @@ def test_documented_log_and_error_messages_exist_in_the_source(page: str) -> Non
     """
     rows = table_after(text_of(page), "sentences")
     explained = [sentence for line, _ in rows for sentence in literals(line)]
-    assert len(explained) >= 9
+    assert len(explained) >= 8
     for sentence in explained:
         if sentence not in said():
             for piece in sentence.split("{}"):

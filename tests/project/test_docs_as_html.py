@@ -115,7 +115,7 @@ def test_code_tour_and_paper_to_code_pages_link_to_source_lines(
 
 
 def test_front_page_includes_the_readme(html: Path) -> None:
-    """The whole README is included, except for its list of the other pages."""
+    """The whole README is included, and its links lead to HTML pages."""
     page = (html / "index.html").read_text("utf-8")
     assert "Three nodes, and one that is killed" in page
     assert "docs/quick-start.rst" not in page

@@ -49,7 +49,7 @@ PARAMETERS = {
 FOREIGN = {"self", "reactor"}
 
 #: For a page that quotes lines of a module, that module.
-QUOTED = {"docs/contributing.rst": declarations}
+QUOTED = {"hraftd/README.rst": declarations}
 
 HEADER = """\
 # mypy: allow-untyped-defs, allow-incomplete-defs, allow-untyped-calls

@@ -7,7 +7,7 @@ Also pass any names that the documents mention only in prose::
     PYTHONPATH=. python .../tests/released/make.py .../tests/released/VERSION NAME...
 
 To find those names, start from the previous release's ``offered.json``, and check the
-table of former names in ``docs/reference.rst``. Also run ``make_formats.py`` and
+table of former names in ``docs/upgrading.rst``. Also run ``make_formats.py`` and
 ``make_clusters.py``.
 
 A single node is run as a user would run it, and written to over HTTP. The other members

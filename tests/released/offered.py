@@ -39,7 +39,7 @@ _VALUE = re.compile(
 #: The pages for application programmers. Other pages also name internals.
 _FOR_PROGRAMS = (
     *("client*.rst", "embedding.rst", "recipes.rst", "remote-calls.rst"),
-    *("replicated-classes.rst", "simulator.rst"),
+    *("python-api.rst", "replicated-classes.rst", "simulator.rst"),
 )
 
 #: Classes for which the manual refers to the members of another class.

@@ -124,12 +124,6 @@ def test_windows_gets_a_clear_message(
     assert "--whole does not work on Windows" in capsys.readouterr().err
 
 
-def test_manual_lists_every_promise_once() -> None:
-    text = (ROOT / "docs/simulator.rst").read_text("utf-8")
-    listed = re.findall(r"^\*\*(.+)\.\*\*$", text.partition("The promises\n")[2], re.M)
-    assert [each.lower() for each in listed] == [each.value for each in Promise]
-
-
 @not_on_windows
 @pytest.mark.slow
 def test_trace_is_the_same_in_any_process_and_after_any_other_schedule(

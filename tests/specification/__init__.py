@@ -2,5 +2,5 @@
 Checks the behaviour of simulated servers against the specification in ``spec/``.
 
 ``python -m tests.specification`` checks fresh schedules; ``--help`` says what else it
-can do. ``docs/specification.rst`` explains it.
+can do. ``spec/README.rst`` explains it.
 """

@@ -1,4 +1,10 @@
-"""Compares a file with the store, and builds a transaction for the differences."""
+"""
+Compares a file with the store, and builds a transaction for the differences.
+
+To detect concurrent writes, the transaction has a condition for each key, and these
+count towards its size limit. If they do not all fit, the conditions for unchanged keys
+are omitted. An import that changes more than 5,000 keys omits all conditions.
+"""
 
 from __future__ import annotations
 

@@ -8,6 +8,11 @@ command, such as ``NAME=two words``.
 
 python-dotenv is not used, because it drops backslashes in single quotes, takes
 quadratic time for a run of spaces, and needs hundreds of bytes per quoted character.
+
+The three tools disagree about escapes, variables and backticks, and about quotes, ``#``
+and shell syntax such as ``;`` in unquoted values. Single quotes avoid the warning,
+unless the value contains a single quote, two backslashes or ``${``, or ends in a
+backslash.
 """
 
 from __future__ import annotations

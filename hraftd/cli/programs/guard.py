@@ -4,6 +4,9 @@ The guard process: runs one program, and stops its process tree when required.
 The process tree is stopped when the deadline arrives, when hraftd requests a stop or
 dies, and when the program exits but leaves other processes behind. The messages
 exchanged with hraftd are described in :mod:`hraftd.cli.programs.channel`.
+
+If the guard itself is killed, the operating system still kills the command's main
+process on Linux, and all of the command's processes on Windows.
 """
 
 from __future__ import annotations

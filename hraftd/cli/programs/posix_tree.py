@@ -9,6 +9,9 @@ pipelines work as they do without hraftd.
 On other systems, and on Linux without ``/proc``, the process tree is a separate process
 group. That group becomes the terminal's foreground group: at once if the terminal is
 the standard input, and otherwise when the program tries to use it.
+
+While that group is in the foreground, Ctrl-C reaches hraftd and the calling script only
+if the command dies by it, and Ctrl-Z is ignored.
 """
 
 from __future__ import annotations

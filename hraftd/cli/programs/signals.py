@@ -1,4 +1,15 @@
-"""Signal handling while hraftd runs another program."""
+"""
+Signal handling while hraftd runs another program.
+
+When you press Ctrl-C, the command receives only one SIGINT, even though the terminal
+signals both hraftd and the command. If that ends the command with status 130, ``lock``
+and ``run`` clean up and then die by SIGINT, so that a calling shell script stops too.
+
+Once hraftd has forwarded a signal, it normally does not start the command again.
+SIGHUP, SIGUSR1 and SIGUSR2 are exceptions, because they are commonly used to make a
+server reload: ``hraftd run`` forwards these signals and carries on as before, or
+ignores them if the command is not running.
+"""
 
 from __future__ import annotations
 

@@ -6,8 +6,8 @@ threads of a blocking client together. A loop that is blocked or abandoned there
 never holds up another loop, or the background thread.
 
 A TLS handshake costs as much processor time as many requests. The limit therefore
-starts low, and rises with each connection that is opened. Meanwhile the queued requests
-take turns on the connections that exist.
+starts at four, and rises with each connection that is opened. Meanwhile the queued
+requests take turns on the connections that exist.
 
 Like :mod:`hraftd.client.transport.pool`, this module has no lock, because a signal
 handler may use the client in the middle of another call. It relies on the atomic

@@ -16,4 +16,42 @@ Suggested reading order:
 
 What is not simulated: TLS, authentication, the blocking and asyncio clients, the
 command line, signals, forks, and races between threads.
+
+A schedule contains the following:
+
+- **Users** make every kind of read and write through the client, alone and in crowds,
+  and sometimes cancel a call. They hold locks, keep watches and mirrors, pipeline raw
+  HTTP requests, use the etcd API with leases and watches, and call a replicated class,
+  both on members and remotely. Some know the cluster only by one name with several
+  addresses. Some schedules also go through a whole API at random: hraftd's, etcd's in
+  JSON and gRPC, the client's (also behind a proxy), or monitoring.
+- **The operator** creates the cluster, with or without ``--expect``, and then follows
+  the procedures in Operations: transferring leadership; adding, removing, replacing,
+  moving, demoting and promoting nodes; backing up and restoring; replacing the whole
+  cluster; and recovering it from survivors or from a copy, while former members come
+  back with their old data. A move deals out hosts, host names and ports at random, so
+  nodes swap, rotate, respell and inherit addresses. Promotions and demotions race with
+  the node's own request to join.
+- **The operator also makes slips**: recovers and starts the members in any order, with
+  wrong files, and leaves some out or empties them (``botch recovery``); starts emptied
+  nodes with ``--expect`` before the recovered node (``race recovery``); and leaves a
+  removed node running (``remove running``). After a slip in a recovery, the operator
+  does only what the nodes' messages say. A new node is also started with a wrong id,
+  directory, port, address or class (``start wrongly``).
+- **Faults** kill, stop and pause nodes, cut their power, erase their disks, and slow
+  down their links, disks and processors. They pause users, partition the network, reset
+  connections, and hide a node from clients only. They strike at random times, and also
+  within milliseconds of an event such as an election, the first write or a restore.
+- **Disks** also fail to sync, fill up, hang and get damaged, while the operator polls
+  the nodes' status, and upgrades the replicated class after trying edits on a backup or
+  a data directory.
+- **Some partitions are aimed** at a leader that has replicated only part of a batch, or
+  at a follower whose long command then lasts until a snapshot arrives. One-way cuts hit
+  a leader just as it proposes a write, hands over or is elected.
+- **Some requests are aimed** at a node that has just started, been elected or deposed,
+  or begun to load a snapshot.
+- **A power cut** strikes one node, a majority or all nodes, even in the middle of a
+  transaction. It keeps an arbitrary part of the sectors and file names that were not
+  synced. The simulator learns of syncs from ``os.fsync`` and from SQLite's VFS. If your
+  build of Python hides SQLite's functions from ``ctypes``, a power cut loses nothing.
 """

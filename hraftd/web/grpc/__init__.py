@@ -8,4 +8,19 @@ API.
 1. :mod:`.connection` speaks HTTP/2, and :mod:`.streams` frames gRPC's messages.
 2. :mod:`.protocol` lists etcd's methods and fields, and :mod:`.messages` converts them.
 3. :mod:`.service` chooses the class for a call, from :mod:`.calls` or :mod:`.watching`.
+
+A watch stream can create and cancel watches, and ask for their progress. If the client
+requires a leader, its calls fail at once while the node has none, and its streams end
+after 1.5 seconds. Requests may be compressed with gzip. Unknown fields are ignored, as
+in etcd.
+
+These limits protect the node:
+
+- A gRPC connection may have 1,000 open calls, but only 32 until one of its calls has
+  been allowed. A stream may have 10,000 watches, and 10,000 requests that await their
+  responses. A call's headers are limited to 16 KiB, and a message other than a put or a
+  transaction to 16 KiB plus two keys. Sizes count after decompression.
+- A connection is closed if it sends more than 2,000 pings, resets or similar frames a
+  second, apart from those that answer a response. Until one of its calls has been
+  allowed, the limit is 100.
 """

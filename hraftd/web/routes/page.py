@@ -3,6 +3,24 @@ The status page, which shows this node's view of the cluster in a browser.
 
 Its files are in ``hraftd/web/page``. They load nothing from other sites and use no
 inline scripts, so :data:`POLICY` can forbid both.
+
+**Members.** Only the leader knows when each member was last heard from, and how far
+behind that member's log is. A follower fetches this information from the leader over
+HTTP. The follower's page shows *not known* if the leader does not respond.
+
+**The diagram** is a timeline with a lane for each member, coloured according to the
+member's Raft term. A lane is wide while the member is the leader, and dotted while it
+is not responding. Drag the diagram to see earlier events; a node keeps the last 1,000.
+
+**Keys** shown on the page are at most two seconds out of date. The page asks you to
+confirm each change. If someone else has changed the key in the meantime, the change is
+refused, and you see both values. The page shows a key's remaining TTL, and editing the
+key preserves that TTL.
+
+The status page gets its data from ``GET /events``, an internal stream whose fields may
+change in later versions; programs should use ``GET /status`` and ``GET /nodes``.
+Serving ten open pages takes less than 1% of a CPU core. Each open page counts towards
+the node's limit on watchers.
 """
 
 from __future__ import annotations

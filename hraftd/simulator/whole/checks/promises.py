@@ -1,4 +1,10 @@
-"""What users may expect, whatever the faults. ``docs/simulator.rst`` explains each."""
+"""
+What users may expect, whatever the faults.
+
+For the keys of locks and leases, the checks apply general rules instead of explaining
+each request. Restores and recoveries undo writes on purpose, so a request that overlaps
+one may be carried out again, and a lock may then have a new holder.
+"""
 
 from __future__ import annotations
 
@@ -15,27 +21,97 @@ if TYPE_CHECKING:
 
 
 class Promise(Enum):
+    """Each value is a promise, and the comment above it says what is checked."""
+
+    #: A valid request is not refused, a listing shows the keys as they were at its
+    #: index, and a failed condition reports a value for which it does not hold.
     OWN_RESPONSE = "a response belongs to its request"
+    #: Some users send random requests from a whole API, one at a time and on keys of
+    #: their own, and a plain model predicts each response and each event. Invalid
+    #: requests are refused without effect.
     MANUAL = "every response is the one that the manual describes"
+    #: It has the effect, the result and the index in its response, and a retry with its
+    #: idempotency key gets the same response. No key changes unless somebody asked for
+    #: it.
     WRITES = "an acknowledged write takes effect once, as its response says"
+    #: A restore counts as a write.
     FAILED_WRITES = "a write that failed has no effect"
+    #: This holds for writes and for ``linearizable``, ``lease`` and ``strong`` reads.
+    #: Other reads return a value that once existed, and pipelined requests run in
+    #: order. A ``weak`` read, or an ``auto`` read at a voter, misses an acknowledged
+    #: write only while there is a deposed leader. A ``local`` read has the writes from
+    #: before its node started. The half second of ``weak`` and the limit in
+    #: ``freshness`` are checked unless something is slow or a fault has just ended.
     LINEARIZABLE = "requests are linearizable"
+    #: This holds even if etcd's keys are also written through hraftd's own API. A range
+    #: is refused as compacted only for the documented reasons.
     PAST = "a read at an earlier revision is right or refused"
+    #: Neither do fencing tokens or etcd's revisions, even across restores and
+    #: recoveries, and all have at most 14 digits. If a clock is behind the data, the
+    #: operator must get a warning, and the promise holds once the operator has bumped
+    #: the index as advised.
     INDEXES = "indexes never fall or repeat"
+    #: A key without a TTL never expires, and a leased key ends with its lease. In a
+    #: settled cluster, expiry is at most 0.7 s late.
     EXPIRY = "keys and leases expire, but never early"
+    #: A backup holds exactly the state at its index. A restore brings back its keys,
+    #: remaining TTLs, idempotency keys and journal, and keeps the live leases. A
+    #: recovery keeps all that the surviving node had saved, and adds only what users
+    #: asked for.
     BACKUPS = "a restore or a recovery brings back the data"
+    #: After any crash, it starts with the term, the vote, the entries and the snapshot
+    #: that its storage had reported as saved.
     DURABLE = "a node keeps what it has saved"
+    #: They have the same keys, indexes, TTLs, leases, idempotency keys and journal
+    #: position after each log entry and each restart, and all catch up in the end.
+    #: Every snapshot holds that state, and loads.
     REPLICAS = "replicas agree"
+    #: No program counts on a lock for longer than its key lives, and a free lock is not
+    #: refused.
     LOCKS = "a lock has one holder"
+    #: A watch yields exactly the cluster's changes, also when it is resumed. A mirror
+    #: shows only states that have existed. Both catch up in the end.
     WATCHES = "watches and mirrors miss and repeat nothing"
+    #: While a majority is healthy and the faults have stayed the same for five seconds,
+    #: each has every change that is five seconds old, except for a watch that needs
+    #: changes which a node has discarded. Whatever the faults, a mirror that lacks such
+    #: a change does not claim to be current.
     CURRENT = "watches and mirrors are current, or say that they are not"
+    #: Calls and reads are linearizable, and a call that failed has not run. Arguments,
+    #: results, exceptions and checkpoints keep values of every type exactly, results
+    #: are copies, and waits end. A call with an argument of the wrong type is refused.
     REPLICATED = "a replicated class runs each call once"
+    #: ``check_upgrade`` passes a safe edit, and refuses one that changes the data or
+    #: removes a used command, unless it is declared. No member stops during an upgrade
+    #: that follows the manual.
     EDITS = "an edit of a class does not change its data unnoticed"
+    #: A call is judged if a majority has been healthy from 2.5 s before it began. It
+    #: must not give up before its timeout, or wait five seconds while the faults stay
+    #: the same. If they have not changed at all, it must succeed, as must a raw request
+    #: to a healthy node. A second split vote in a row counts as a change.
     AVAILABLE = "with a healthy majority, every call succeeds in time"
+    #: While the faults stay the same, a client waits at most twice for a node that is
+    #: unreachable.
     ONE_DELAY = "a bad node costs a client one delay"
+    #: It stops after a failed sync, and refuses damaged files unless they still give
+    #: all its data. It reports a full or hung disk until that is repaired. A cluster
+    #: with full disks accepts only deletes, and a leader with a hung disk steps down.
     DISKS = "a node notices a bad disk"
+    #: A ready node has every entry that was committed before. In a settled cluster,
+    #: each healthy node is ready, and its status has the right members, leader and
+    #: number of failures tolerated.
     STATUS = "a node reports its state truthfully"
+    #: Each one is complete within a minute after the faults have ended. A cluster with
+    #: ``--expect`` takes no write before it has its voters, and a recovered cluster
+    #: takes writes whatever its former members do. After any slips, the nodes' advice
+    #: leads to one healthy cluster with the data of the chosen source. New nodes wait
+    #: for a silent address, every node with ``--join`` reports a second cluster, and a
+    #: node that knows it is no longer a member does not claim to be current. A node
+    #: with wrong options says why it cannot start, or else does not join.
     OPERATIONS = "an operator's procedures work"
+    #: No exception is logged, every call ends by its timeout, a node stops within two
+    #: seconds (eight with a replicated class) if its disk is healthy, and a closed
+    #: client leaves no connection open.
     CLEAN = "nothing crashes, hangs or leaks"
 
 
