@@ -30,6 +30,7 @@ def test_published_results_are_complete_and_free_of_errors(
     saved: Results,
 ) -> None:
     assert saved.record["problems"] == []
+    assert saved.runs >= 3
     for group in GROUPS.values():
         for measurement in group:
             assert saved.contenders(measurement.name), measurement.name
