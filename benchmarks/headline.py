@@ -59,6 +59,12 @@ def _ratios(results: Results, loads: Iterable[Load]) -> dict[str, float]:
     return {title: ratio.median for title, ratio in found.items() if ratio}
 
 
+def _in_a_sentence(title: str) -> str:
+    """Return a row's title without its asterisk, and without a sentence's capital."""
+    first, space, rest = title.replace(" *", "").partition(" ")
+    return (first.lower() if first.istitle() else first) + space + rest
+
+
 def _beside_etcd(results: Results) -> str:
     """Return the sentences that compare hraftd with etcd, and say where etcd wins."""
     own = _ratios(results, (load for load in LOADS["requests"] if load.clients > 1))
@@ -72,7 +78,7 @@ def _beside_etcd(results: Results) -> str:
     )
     others = [it for group in LOADS.values() for it in group if not it.features.grpc]
     wins = [
-        title.replace(" *", "")
+        _in_a_sentence(title)
         for title, ratio in _ratios(results, others).items()
         if ratio <= 1
     ]

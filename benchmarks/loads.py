@@ -127,7 +127,7 @@ LOADS: dict[str, tuple[Load, ...]] = {
         _idempotent(
             "put-forwarded", "PUT at a follower", Kind.PUT, 0.4, at_follower=True
         ),
-        _request("list", "Listing of 10 keys", Kind.LIST, 0.5),
+        _request("list", "Listing 10 keys", Kind.LIST, 0.5),
         _GET,
         Load(
             "get-linearizable",
