@@ -89,7 +89,8 @@ def _leaderless_advice(members: Sequence[Mapping[str, Any]]) -> str:
         return "there is no leader; if this persists, check the members' logs"
     return (
         f"there is no leader: {answering} of {len(voters)} voters can be reached, but "
-        f"{needed} are required; start more members, with their own data"
+        f"{needed} are required; start more members, with their own data. If that data "
+        "is permanently lost, see: hraftd recover --help"
     )
 
 
