@@ -171,17 +171,9 @@ def _in_etcd_txn(txn: etcd.Txn) -> Sequence[Part]:
 
 
 _ROWS: tuple[Declaration[Any], ...] = (
-    # Operations. Set and Delete are commands as well.
+    # Operations, oldest first, because the OpenAPI document lists them in this order.
+    # Set and Delete are commands as well.
     Declaration(Set, 1, Clock.WITH_TTL, FullDisk.REFUSE, _changes_pairs),
-    Declaration(SetKeepingTTL, TTL_VERSION, Clock.NEVER, FullDisk.REFUSE, _changes_key),
-    Declaration(
-        Expire,
-        TTL_VERSION,
-        Clock.WITH_TTL,
-        FullDisk.REFUSE,
-        _changes_key,
-        syntax=Syntax("expire", bool, "exists"),
-    ),
     Declaration(
         Delete,
         1,
@@ -192,6 +184,15 @@ _ROWS: tuple[Declaration[Any], ...] = (
     ),
     Declaration(
         Get, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key, syntax=Syntax("get", Versioned)
+    ),
+    Declaration(SetKeepingTTL, TTL_VERSION, Clock.NEVER, FullDisk.REFUSE, _changes_key),
+    Declaration(
+        Expire,
+        TTL_VERSION,
+        Clock.WITH_TTL,
+        FullDisk.REFUSE,
+        _changes_key,
+        syntax=Syntax("expire", bool, "exists"),
     ),
     # Conditions.
     Declaration(Exists, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
