@@ -16,7 +16,6 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import jsonschema
 import pytest
 
 import hraftd
@@ -241,6 +240,14 @@ def test_new_operation_is_served_over_http_from_its_declaration_alone(
     assert found["response"]["results"][1:] == [{"count": "k", "times": 2}]
     assert found["too long"].startswith("invalid letter for 'k'")
     assert "or 'count' and 'letter', or " in found["incomplete"]
+
+
+def test_new_operation_is_described_in_the_openapi_document(
+    report: dict[str, Any],
+) -> None:
+    # jsonschema needs a DLL that Wine lacks.
+    jsonschema = pytest.importorskip("jsonschema", exc_type=ImportError)
+    found = report["http"]
     for name, document in ("Transaction", found["request"]), ("Ran", found["response"]):
         components = {"schemas": found["schemas"]}
         schema = {"$ref": f"#/components/schemas/{name}", "components": components}
