@@ -24,6 +24,7 @@ RELEASED = {
     "0.3.0": "46a1b17",
     "0.4.0": "7a99749",
     "0.5.0": "df311aaa",
+    "0.6.0": "2495b424",
 }
 
 #: The release to which a cluster of this version can be rolled back.
