@@ -187,6 +187,12 @@ class Machine:
         return SavedData(lambda what: fail(Promise.DURABLE, f"{self.id} {what}"))
 
     @property
+    def node(self) -> Node | None:
+        """The node, unless it is down, has failed to start, or is stopping."""
+        running = self.running
+        return running.node if running and running.node.running else None
+
+    @property
     def data_dir(self) -> Path:
         return self.volume.root / "data"
 
@@ -298,9 +304,8 @@ class Machine:
 
     def check_state(self) -> None:
         """Check the state that the node has loaded against the timeline."""
-        if self.applied is None or not self.running or not self.running.node.running:
+        if self.applied is None or (node := self.node) is None:
             return
-        node = self.running.node
         index = node.server.last_applied
         expected = self.timeline.at_entry(index).state
         if difference := State.of(node.requests.store).difference(expected):

@@ -386,9 +386,9 @@ class WholeSchedule:
     def _lagging_replica(self) -> str | None:
         latest = self.cluster.history.timeline.latest.state
         for member in self.cluster.members:
-            if member.running is None:
+            if member.node is None:
                 return f"{member.id} is not running"
-            state = State.of(member.running.node.requests.store)
+            state = State.of(member.node.requests.store)
             if difference := state.difference(latest):
                 return f"{member.id} differs from the others: {difference}"
         return None

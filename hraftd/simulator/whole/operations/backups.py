@@ -92,9 +92,9 @@ class Backups:
         """
         cluster = self._user.cluster
         return cluster.options.application is None or any(
-            each.running.node.requests.store.journal.application
+            each.node.requests.store.journal.application
             for each in cluster.members
-            if each.running is not None
+            if each.node is not None
         )
 
     async def restore(self) -> bool:

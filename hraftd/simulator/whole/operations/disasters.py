@@ -44,9 +44,9 @@ class Disasters:
         return members
 
     async def replace_cluster(self) -> bool:
-        if not await self._backups.ensure() or self._cluster.lost:
+        if not await self._backups.ensure():
             return False
-        with self._upkeep.working_on(None):
+        async with self._upkeep.working_on(None):
             members = await self._lose_all_members()
             self._cluster.history.begin_timeline(None)
             for machine in members:
@@ -63,9 +63,7 @@ class Disasters:
         # A schedule is short, so one disaster would rarely meet the traces of another.
         if self._rng.random() < 0.5 and await self._backups.ensure():
             await self._backups.restore()
-        if self._cluster.lost:
-            return False
-        with self._upkeep.working_on(None):
+        async with self._upkeep.working_on(None):
             members = await self._lose_all_members()
             count = min(self._rng.choice((1, 1, 2, 3)), len(members))
             survivors = self._rng.sample(members, count)
@@ -76,7 +74,7 @@ class Disasters:
 
     async def botch_recovery(self) -> bool:
         """Make slips during a recovery, and then do what the nodes advise."""
-        with self._upkeep.working_on(None):
+        async with self._upkeep.working_on(None):
             members = await self._lose_all_members()
             count = min(self._rng.choice((2, 3, 3)), len(members))
             survivors = self._rng.sample(members, count)
@@ -94,7 +92,7 @@ class Disasters:
         """Start emptied nodes with ``--expect`` before the recovered node."""
         if len(self._cluster.members) < 3:
             return False
-        with self._upkeep.working_on(None):
+        async with self._upkeep.working_on(None):
             members = await self._lose_all_members()
             survivors = self._rng.sample(members, len(members))
             recovery = Recovery(self._user, survivors, self._backups.clocks)
@@ -112,7 +110,7 @@ class Disasters:
         if len(cluster.members) < 3:
             return False
         old = self._rng.choice(cluster.members)
-        with self._upkeep.working_on(old):
+        async with self._upkeep.working_on(old):
             # A restart with --join would make it a member again.
             old.is_enabled = False
             await self._upkeep.remove_member(old.id)
@@ -129,7 +127,7 @@ class Disasters:
         cluster = self._cluster
         if self._copy is None:
             machine = self._rng.choice(cluster.members)
-            with self._upkeep.working_on(machine):
+            async with self._upkeep.working_on(machine):
                 await self._upkeep.stop(machine)
                 with closing(Volume(cluster.directory / "copy")) as volume:
                     self._copy = evolve(machine, volume=volume)
@@ -137,7 +135,7 @@ class Disasters:
                 machine.start()
                 await self._upkeep.until_whole()
             return False
-        with self._upkeep.working_on(None):
+        async with self._upkeep.working_on(None):
             members = await self._lose_all_members()
             old = self._copy
             machine = cluster.new_machine(old.id)

@@ -87,7 +87,7 @@ class Drills:
     async def fill_disks(self) -> bool:
         """Fill every member's disk, delete a key, and then enlarge the disks."""
         user, members = self._user, list(self._cluster.members)
-        with self._upkeep.working_on(None):
+        async with self._upkeep.working_on(None):
             await self._until_done(lambda: user.client.set(_KEY, "before"))
             await self._fill(members)
             user.count(Situation.ALL_DISKS_FULL)
@@ -110,7 +110,7 @@ class Drills:
         running = machine.running
         if running is None or not cluster.can_spare_a_member:
             return False
-        with self._upkeep.working_on(None):
+        async with self._upkeep.working_on(None):
             period, disk = cluster.availability.current, running.storage.disk
             is_only_fault = not any(map(cluster.is_troubled, cluster.members))
             disk.hang()

@@ -37,7 +37,7 @@ class Members:
         if len(cluster.members) >= _MAX_MEMBERS:
             return False
         new = cluster.new_machine()
-        with self._upkeep.working_on(new):
+        async with self._upkeep.working_on(new):
             cluster.set_members([*cluster.members, new])
             new.start()
             await self._upkeep.until_whole()
@@ -48,7 +48,7 @@ class Members:
         if len(cluster.members) < 3:
             return False
         old = self._rng.choice(cluster.members)
-        with self._upkeep.working_on(old):
+        async with self._upkeep.working_on(old):
             await self._upkeep.stop(old)
             await self._upkeep.remove_member(old.id)
             cluster.set_members(each for each in cluster.members if each is not old)
@@ -61,7 +61,7 @@ class Members:
         if len(cluster.members) < 3:
             return False
         old, new = self._rng.choice(cluster.members), cluster.new_machine()
-        with self._upkeep.working_on(new):
+        async with self._upkeep.working_on(new):
             old.shut_down()
             cluster.members = [new if each is old else each for each in cluster.members]
             self._readdress([new])
@@ -76,13 +76,13 @@ class Members:
         """Change the addresses of any number of members at once."""
         members = self._cluster.members
         machines = self._rng.sample(members, self._rng.randint(1, len(members)))
-        with self._upkeep.working_on(machines[0] if len(machines) == 1 else None):
+        async with self._upkeep.working_on(machines[0] if len(machines) == 1 else None):
             await self._relocate(machines)
         return True
 
     async def move_all(self) -> bool:
         members = self._cluster.members
-        with self._upkeep.working_on(None):
+        async with self._upkeep.working_on(None):
             await self._relocate(self._rng.sample(members, len(members)))
         return True
 
@@ -124,7 +124,7 @@ class Members:
             return False
         new = cluster.new_machine()
         new.is_nonvoter = True
-        with self._upkeep.working_on(new):
+        async with self._upkeep.working_on(new):
             cluster.set_members([*cluster.members, new])
             if self._rng.random() < 0.5:
                 await self._race_join(new, is_voter=True)
@@ -144,7 +144,7 @@ class Members:
         if len(self._cluster.members) < 3:
             return False
         machine = self._rng.choice(self._cluster.members)
-        with self._upkeep.working_on(machine):
+        async with self._upkeep.working_on(machine):
             order = self._rng.choice(("running", "stopped", "moving"))
             if order != "running":
                 await self._upkeep.stop(machine)
@@ -206,9 +206,9 @@ class Members:
     @staticmethod
     def _listed(machine: Machine, observer: Machine) -> Server | None:
         """Return a machine's entry in one node's configuration."""
-        if observer.running is None:
+        if observer.node is None:
             return None
-        return observer.running.node.server.configuration.get(machine.id)
+        return observer.node.server.configuration.get(machine.id)
 
     async def _set_vote(self, machine: Machine, *, is_voter: bool) -> None:
         fields = {"id": machine.id, "addr": machine.as_member.raft, "voter": is_voter}

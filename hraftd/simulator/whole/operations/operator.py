@@ -88,7 +88,7 @@ class Operator:
         """
         user, cluster, upkeep = self._user, self._cluster, self._upkeep
         user.start("ops.monitoring", self._monitoring.run())
-        with upkeep.working_on(None):
+        async with upkeep.working_on(None):
             await upkeep.create([cluster.new_machine() for _ in range(cluster.size)])
         next_action = user.now + self._rng.expovariate(1 / pause)
         while not user.is_done:

@@ -34,8 +34,7 @@ if TYPE_CHECKING:
 
 def server_of(machine: Machine) -> RaftServer | None:
     """Return the server of a machine's node, if that has started."""
-    running = machine.running
-    return running.node.server if running and running.node.running else None
+    return None if machine.node is None else machine.node.server
 
 
 class Recovery:

@@ -34,7 +34,7 @@ class Upgrades:
             await self._try_edits_on_backup()
         cluster.class_version += 1
         for machine in self._user.rng.sample(cluster.members, len(cluster.members)):
-            with self._upkeep.working_on(machine):
+            async with self._upkeep.working_on(machine):
                 await self._upkeep.stop(machine)
                 if self._wants_to_check(0.4):
                     try_edits(self._user, machine.data_dir)

@@ -6,7 +6,7 @@ Faults go on while the operator works, so most steps are repeated until they suc
 
 from __future__ import annotations
 
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING
 
 from hraftd.client.errors import HraftdError, Refused
@@ -15,7 +15,7 @@ from hraftd.simulator.whole.cluster import Trouble
 from hraftd.simulator.whole.machines import Moment
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import AsyncIterator, Iterator, Sequence
 
     from hraftd.simulator.whole.machines import Machine
     from hraftd.simulator.whole.users.user import User
@@ -59,11 +59,11 @@ class Upkeep:
         With ``--expect``, a cluster must be redundant before it takes any write.
         """
         is_first = moment is Moment.FIRST_WRITE and self._is_creating
-        if not is_first or machine.expects < 3 or machine.running is None:
+        if not is_first or machine.expects < 3 or machine.node is None:
             return
         # The store may become empty again, after a member has been removed.
         self._is_creating = False
-        voters = machine.running.node.server.configuration.voters
+        voters = machine.node.server.configuration.voters
         if len(voters) < machine.expects:
             details = f"a write was applied with {len(voters)} of the expected voters"
             self._user.verdict.fail(Promise.OPERATIONS, details)
@@ -80,8 +80,7 @@ class Upkeep:
         cluster = self._cluster
         while cluster.lost is not None or not self._is_whole():
             if (lost := cluster.lost) is not None:
-                cluster.is_redundant = False
-                with self.working_on(lost):
+                with self._as_faulty(lost):
                     cluster.lost = None
                     await self.remove_member(lost.id)
                     lost.start()
@@ -93,9 +92,9 @@ class Upkeep:
         """Return whether every member has applied a configuration with all of them."""
         wanted = {member.as_member for member in self._cluster.members}
         for member in self._cluster.members:
-            if member.running is None or not member.running.node.running:
+            if member.node is None:
                 return False
-            server = member.running.node.server
+            server = member.node.server
             if set(server.configuration.voters) != wanted or not server.has_caught_up:
                 return False
             if server.consensus.commit_index < server.consensus.log.configuration_index:
@@ -104,9 +103,8 @@ class Upkeep:
 
     @staticmethod
     def is_voter(machine: Machine) -> bool:
-        running = machine.running
-        return running is not None and (
-            machine.as_member in running.node.server.configuration.voters
+        return machine.node is not None and (
+            machine.as_member in machine.node.server.configuration.voters
         )
 
     async def remove_member(self, node_id: str) -> None:
@@ -121,9 +119,21 @@ class Upkeep:
             else:
                 return
 
+    @asynccontextmanager
+    async def working_on(self, machine: Machine | None) -> AsyncIterator[None]:
+        """
+        Count a machine as faulty during the block; ``None`` means the cluster.
+
+        A disk that was lost is replaced first, and no other is lost before the next
+        :meth:`until_whole`. Until then, every member's data directory is there.
+        """
+        if self._cluster.lost is not None:
+            await self.until_whole()
+        with self._as_faulty(machine):
+            yield
+
     @contextmanager
-    def working_on(self, machine: Machine | None) -> Iterator[None]:
-        """Count a machine as faulty during the block; ``None`` means the cluster."""
+    def _as_faulty(self, machine: Machine | None) -> Iterator[None]:
         self._cluster.is_redundant = False
         trouble = self._cluster.begin_trouble(Trouble(machine))
         yield

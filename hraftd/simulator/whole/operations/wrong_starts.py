@@ -57,8 +57,7 @@ class WrongStarts:
         self._check_unreadable(data_dir, "the data of a running node")
         await self._user.sleep(2.0)
         for member in self._cluster.members:
-            running = member.running
-            if running and running.node.server.configuration.get(right.me.id):
+            if member.node and member.node.server.configuration.get(right.me.id):
                 self._fail(f"{member.id} lists {right.me.id}, which must not join")
         await self._end(reactor, node.stopService)
 

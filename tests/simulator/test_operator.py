@@ -1,0 +1,57 @@
+"""The simulated operator does not mistake what a fault has removed for a bug."""
+
+from __future__ import annotations
+
+import os
+from contextlib import asynccontextmanager
+
+import pytest
+
+from hraftd.simulator.whole.operations.members import Members
+from hraftd.simulator.whole.operations.upkeep import Upkeep
+from hraftd.simulator.whole.schedule import WholeSchedule
+
+pytestmark = [
+    pytest.mark.skipif(os.name == "nt", reason="--whole needs POSIX"),
+    pytest.mark.slow,
+]
+
+
+@pytest.mark.parametrize("action", ["upgrade class", "start from copy", "recover"])
+def test_disk_is_lost_just_before_the_operator_opens_it(action, monkeypatch):
+    schedule = WholeSchedule(1, seconds=3, servers=3, only=[action])
+    working_on, lost = Upkeep.working_on, []
+
+    @asynccontextmanager
+    async def after_a_loss(upkeep, machine):
+        cluster = schedule.cluster
+        if cluster.is_redundant and not lost:
+            lost.append(machine or cluster.members[0])
+            lost[0].wipe()
+            cluster.lost = lost[0]
+        async with working_on(upkeep, machine):
+            assert all(each.data_dir.exists() for each in cluster.members if lost)
+            yield
+
+    monkeypatch.setattr(Upkeep, "working_on", after_a_loss)
+    schedule.run()
+    assert lost
+
+
+def test_node_fails_to_start_just_before_the_operator_asks_it(monkeypatch):
+    schedule = WholeSchedule(1, seconds=3, servers=3, only=["demote"])
+    until_listed = Members._until_listed
+
+    def after_a_failed_start(members, machine, condition):
+        def repair():
+            machine.has_disk_error = False
+            machine.restart()
+
+        machine.has_disk_error = True
+        machine.restart()
+        schedule.world.after(0.1, None, repair)
+        return until_listed(members, machine, condition)
+
+    monkeypatch.setattr(Members, "_until_listed", after_a_failed_start)
+    schedule.run()
+    assert schedule.transcript.seen["demote: done"]
