@@ -16,8 +16,10 @@ import time
 from functools import cache
 from importlib import metadata
 from pathlib import Path
+from traceback import walk_stack
 from typing import TYPE_CHECKING
 
+import greenlet
 import pytest
 from hypothesis import settings
 
@@ -25,6 +27,9 @@ from tests.seeds import SEED, VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Generator
+    from types import FrameType
+
+    from pytest_timeout import Settings
 
 # Nothing that is imported for the tests becomes garbage, and scanning it would take
 # seconds, both now and whenever a test checks for leaks.
@@ -68,6 +73,9 @@ _LONGEST = (
 #: Seconds of processor time that a test may take in CI without being marked as slow. On
 #: a slow and busy machine, one that computes for two seconds can need nine.
 _MOST_SECONDS = 12.0
+
+#: Seconds after which a slow test counts as hung. pyproject.toml has the others' limit.
+_SLOW_TIMEOUT = 900
 
 #: More workers than this would spend most of their time importing the same modules.
 _MOST_PROCESSES = 4
@@ -172,9 +180,43 @@ def pytest_collection_modifyitems(
     for item in items:
         if _is_slow(_place(item.path)):
             item.add_marker("slow")
+        if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(_SLOW_TIMEOUT))
     if config.option.markexpr == "slow":
         ranks = {file: rank for rank, file in enumerate(_LONGEST)}
         items.sort(key=lambda item: ranks.get(_place(item.path), len(ranks)))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_timeout_set_timer(settings: Settings) -> Generator[None, object, object]:
+    """
+    Make a timeout fail the test, although Twisted logs exceptions and carries on.
+
+    Windows has no alarm signal, so a timeout ends the process there.
+    """
+    result = yield
+    if settings.method != "signal":
+        return result
+    fail, waiting = signal.getsignal(signal.SIGALRM), greenlet.getcurrent()
+
+    def expire(number: int, frame: FrameType | None) -> None:
+        from twisted.internet import reactor
+
+        # A Deferred's callback may swallow this exception, but perhaps not the next.
+        signal.setitimer(signal.ITIMER_REAL, settings.timeout)
+        try:
+            fail(number, frame)
+        except pytest.fail.Exception as timeout:
+            modules = (
+                each.f_globals.get("__name__", "") for each, _ in walk_stack(frame)
+            )
+            if not any(module.startswith("tests.") for module in modules):
+                # The test awaits a Deferred, while another greenlet runs the reactor.
+                reactor.callFromThread(waiting.throw, timeout)
+            raise
+
+    signal.signal(signal.SIGALRM, expire)
+    return result
 
 
 def pytest_collection_finish() -> None:

@@ -71,6 +71,7 @@ with Client("{address}") as client:
 
 
 @no_signals
+@pytest.mark.timeout(method="thread")  # The test needs the alarm for itself.
 def test_interrupted_release_still_frees_the_lock(node: Node) -> None:
     """The next program does not have to wait for the TTL to expire."""
 
