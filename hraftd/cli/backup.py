@@ -10,13 +10,20 @@ from __future__ import annotations
 import os
 import sys
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from hraftd.cli.exit_codes import DONE, FAILED, USAGE, CommandError
 from hraftd.cli.output import count_keys, writing
+from hraftd.cli.survey import are_unrelated
 from hraftd.common.paths import exists, is_dir, is_file
+from hraftd.gateway.backup_file import (
+    BEGINNING_BYTES,
+    BackupDamaged,
+    BackupReader,
+    keys_in,
+)
 from hraftd.security.private_files import replacing
 
 if TYPE_CHECKING:
@@ -172,30 +179,58 @@ async def backup(client: Client, options: Namespace, screen: Screen) -> int:
     """Run ``hraftd backup``: write all keys to a file or the standard output."""
     if options.file == "-":
         with writing():
-            await _download(client, options, screen, sys.stdout.buffer)
+            size, keys = await _download(client, options, screen, sys.stdout.buffer)
+        screen.error(f"{_describe(size, keys)} written to standard output")
         return DONE
     path = Path(options.file)
+    if cluster_id := getattr(options, "unconfirmed_cluster", None):
+        _keep_other_clusters_backup(path, cluster_id)
     try:
         with replacing(path) as file:
-            await _download(client, options, screen, file)
-            count = file.tell()
+            size, keys = await _download(client, options, screen, file)
     except OSError as error:
         raise CommandError(
             FAILED, f"{path}: {error.strerror}; no backup was written"
         ) from error
     if options.json:
-        screen.json({"file": options.file, "bytes": count})
+        screen.json({"file": options.file, "bytes": size, "keys": keys})
     else:
-        screen.line(f"{count} bytes in {path}")
+        screen.line(f"{_describe(size, keys)} in {path}")
     return DONE
+
+
+def _keep_other_clusters_backup(path: Path, cluster_id: str) -> None:
+    """Refuse to replace the backup of a cluster that may just be unreachable."""
+    reader = BackupReader()
+    with suppress(OSError, BackupDamaged), path.open("rb") as file:
+        reader.feed(file.read(BEGINNING_BYTES))
+    if reader.header is not None and are_unrelated(reader.header.cluster, cluster_id):
+        raise CommandError(
+            FAILED,
+            f"{path} is a backup of cluster {reader.header.cluster}, which may be "
+            f"down; to replace it with a backup of cluster {cluster_id}, list only "
+            "that cluster's running nodes in --endpoint",
+        )
+
+
+def _describe(size: int, keys: int | None) -> str:
+    return f"{size} bytes" if keys is None else f"{count_keys(keys)}, {size} bytes"
 
 
 async def _download(
     client: Client, options: Namespace, screen: Screen, file: BinaryIO
-) -> None:
+) -> tuple[int, int | None]:
+    """Write a backup; return its size, and its number of keys if that can be read."""
+    beginning = bytearray()
     with _progress_bar(screen, "backup") as track:
-        await client.backup(lambda data: file.write(track(data)), level=options.level)
+
+        def write(data: bytes) -> None:
+            beginning.extend(data[: BEGINNING_BYTES - len(beginning)])
+            file.write(track(data))
+
+        size = await client.backup(write, level=options.level)
     file.flush()
+    return size, keys_in(bytes(beginning))
 
 
 async def restore(client: Client, options: Namespace, screen: Screen) -> int:

@@ -32,6 +32,8 @@ class CommandSpec(NamedTuple):
     main: str | None = None
     #: Whether the command may run indefinitely, and reports its own progress.
     is_long: bool = False
+    #: Whether the command refuses endpoints that belong to different clusters.
+    needs_one_cluster: bool = False
 
 
 COMMANDS = {
@@ -93,6 +95,7 @@ COMMANDS = {
         options="parsing.import_options",
         prepare="config_files.actions.prepare_import",
         action="config_files.actions.import_keys",
+        needs_one_cluster=True,
         is_write=True,
     ),
     "export": CommandSpec(
@@ -117,12 +120,14 @@ COMMANDS = {
         "remove a member; stop its process first",
         options="parsing.remove_options",
         action="members.remove",
+        needs_one_cluster=True,
         is_write=True,
     ),
     "transfer": CommandSpec(
         "transfer leadership to another member",
         options="parsing.transfer_options",
         action="members.transfer",
+        needs_one_cluster=True,
         is_write=True,
     ),
     "backup": CommandSpec(
@@ -130,6 +135,7 @@ COMMANDS = {
         options="parsing.backup_options",
         prepare="backup.check_backup",
         action="backup.backup",
+        needs_one_cluster=True,
         is_write=False,
         is_long=True,
     ),
@@ -138,6 +144,7 @@ COMMANDS = {
         options="parsing.restore_options",
         prepare="backup.check_restore",
         action="backup.restore",
+        needs_one_cluster=True,
         is_write=True,
         is_long=True,
     ),

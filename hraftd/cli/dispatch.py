@@ -9,6 +9,7 @@ the rest on the reactor, using a client.
 from __future__ import annotations
 
 import re
+from argparse import Namespace
 from typing import TYPE_CHECKING, Any, cast
 
 from hraftd.cli.commands import COMMANDS, load
@@ -34,7 +35,6 @@ from hraftd.client import (
 from hraftd.client.responses import NOT_HRAFTD
 
 if TYPE_CHECKING:
-    from argparse import Namespace
     from collections.abc import Callable, Coroutine
 
     from twisted.internet.defer import Deferred
@@ -84,7 +84,7 @@ async def perform(
     """Run a command with a new client; raise :exc:`CommandError` if it fails."""
     client = new_client(options, reactor, agent)
     try:
-        return await ask(client, name, options, screen, reactor)
+        return await ask(client, name, options, screen, reactor, agent)
     finally:
         await client.close()
 
@@ -95,6 +95,7 @@ async def ask(
     options: Namespace,
     screen: Screen,
     reactor: IReactorTime,
+    agent: IAgent | None = None,
 ) -> int:
     """Run a command like :func:`perform`, but with an existing client."""
     waiting = None
@@ -109,7 +110,13 @@ async def ask(
         )
         waiting = reactor.callLater(SILENCE, screen.error, text)
     try:
-        return await _action(name, options)(client, options, screen)
+        action = _action(name, options)
+        if not COMMANDS[name].needs_one_cluster or len(options.endpoint) == 1:
+            return await action(client, options, screen)
+        chosen = await load("survey.endpoints_of_one_cluster")(client, options, screen)
+        narrowed = Namespace(**{**vars(options), "endpoint": chosen})
+        async with new_client(narrowed, reactor, agent) as cluster:
+            return await action(cluster, options, screen)
     except HraftdError as error:
         status, line = _describe_error(error, options)
         # The usual statuses could be mistaken for the program's own.

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred, gatherResults
-
 from hraftd.cli.exit_codes import DONE, UNAVAILABLE, CommandError
-from hraftd.cli.other_clusters import are_unrelated, other_clusters, query_endpoints
 from hraftd.cli.output import count_keys
-from hraftd.client import HraftdError
+from hraftd.cli.survey import Survey, are_unrelated
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -18,32 +15,21 @@ if TYPE_CHECKING:
     from hraftd.cli.output import Screen
     from hraftd.client import Client
 
-#: Timeout in seconds for each member's status. It is short so that a member that is
-#: down does not hold up the report.
-_STATUS_TIMEOUT = 2.0
-
 #: Milliseconds without a response after which a voter is reported as silent.
 _SILENT_MS = 500
 
 
 async def status(client: Client, options: Namespace, screen: Screen) -> int:
     """Show each member's status; raise :exc:`CommandError` if there is no leader."""
-    timeout = min(options.timeout, _STATUS_TIMEOUT)
-    seen = await client.status(timeout=options.timeout)
-    asking = Deferred.fromCoroutine(query_endpoints(client, options.endpoint, timeout))
-    # Every response by its address, even from nodes that the table leaves out.
-    statuses: dict[str, Mapping[str, Any]] = {}
-    members = await _query_all(client, seen["members"], timeout, seen, statuses)
-    statuses |= await asking
+    survey = await Survey.of_endpoints(client, options)
+    endpoints = [survey.statuses[address] for address in survey.ranked()]
+    seen = endpoints[0]
+    members = await _query_all(survey, seen["members"], endpoints)
     leader = _leader(members)
     if leader is not None:
         # The leader has the latest list of members.
-        known = {member["id"]: member for member in members}
-        missing = [one for one in leader["members"] if one["id"] not in known]
-        for member in await _query_all(client, missing, timeout, seen, statuses):
-            known[member["id"]] = member
-        members = [known[one["id"]] for one in leader["members"]]
-        # The first node may be a former member, from before a recovery.
+        members = await _query_all(survey, leader["members"], endpoints)
+        # The endpoints may all be former members, from before a recovery.
         seen = {**seen, "cluster": leader["cluster"]}
     elif not members:
         # The node itself is not a member: it was removed, or has not joined yet.
@@ -58,7 +44,7 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
         default=(seen["term"], None),
     )
     rows = [_row(member, leader) for member in members]
-    others = other_clusters(seen, statuses)
+    others = survey.other_clusters(seen["cluster"])
     if options.json:
         document = {
             "cluster": seen["cluster"],
@@ -71,6 +57,9 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
         screen.json(document)
     else:
         _show(screen, seen, leader, term, named, rows)
+        if named is not None:
+            for line in _leaderless_nodes(survey, seen["cluster"]):
+                screen.line(line)
         for other in others:
             screen.line(f"second cluster: {other.describe(seen['cluster'])}")
     if named is None:
@@ -95,48 +84,35 @@ def _leaderless_advice(members: Sequence[Mapping[str, Any]]) -> str:
 
 
 async def _query_all(
-    client: Client,
-    named: Iterable[Mapping[str, Any]],
-    timeout: float,
-    seen: Mapping[str, Any],
-    statuses: dict[str, Mapping[str, Any]],
+    survey: Survey,
+    named: Sequence[Mapping[str, Any]],
+    endpoints: Sequence[Mapping[str, Any]],
 ) -> list[dict[str, Any]]:
     """
     Request the status of the given members concurrently.
 
-    :param seen: the status already received from the first node contacted. It is used
-        as a fallback if that node does not respond at its advertised address, because
-        the node may be reachable only at the address that the user gave.
-    :param statuses: receives each response, by address.
+    :param endpoints: the statuses of the endpoints, the most authoritative first. They
+        stand in for a member that does not respond at its advertised address, because
+        it may be reachable only at the address that the user gave.
     """
-    queries = [_query(client, one, timeout, seen["cluster"], statuses) for one in named]
-    found: list[dict[str, Any]] = await gatherResults(
-        [Deferred.fromCoroutine(query) for query in queries]
-    )
-    return [
-        member | {"reachable": True, "error": None, "status": seen}
-        if member["status"] is None and member["id"] == seen["me"]["id"]
-        else member
-        for member in found
-    ]
+    await survey.query(one["http"] for one in named if one["http"])
+    cluster_id = endpoints[0]["cluster"]
+    given = {
+        own["me"]["id"]: {"reachable": True, "error": None, "status": own}
+        for own in reversed(endpoints)
+        if own["cluster"] == cluster_id
+    }
+    found = [_member(survey, one, cluster_id) for one in named]
+    return [one if one["status"] else one | given.get(one["id"], {}) for one in found]
 
 
-async def _query(
-    client: Client,
-    one: Mapping[str, Any],
-    timeout: float,
-    cluster_id: str | None,
-    statuses: dict[str, Mapping[str, Any]],
+def _member(
+    survey: Survey, one: Mapping[str, Any], cluster_id: str | None
 ) -> dict[str, Any]:
-    status: Mapping[str, Any] | None = None
-    error: str | None = None
-    if one["http"]:
-        try:
-            status = await client.status(one["http"], timeout=timeout)
-            statuses[one["http"]] = status
-        except HraftdError as failed:
-            error = str(failed)
-    else:
+    """Return a member with its status, or with the reason why it has none."""
+    status = survey.statuses.get(one["http"])
+    error = survey.errors.get(one["http"])
+    if not one["http"]:
         error = "its HTTP address is not known"
     if status is not None and (found := status["me"]["id"]) != one["id"]:
         status, error = (
@@ -146,6 +122,8 @@ async def _query(
     if status is not None and are_unrelated(cluster_id, status["cluster"]):
         # Its term and its role mean nothing in this cluster.
         status, error = None, "the node at this address belongs to another cluster"
+    if status is not None and not status["cluster"]:
+        status, error = None, "the node at this address has none of the member's data"
     return {
         **{name: one[name] for name in ("id", "http", "suffrage")},
         "reachable": status is not None,
@@ -221,25 +199,27 @@ def _show(
         screen.line(_explain_no_tolerance(leader))
     for problem in (*_slow_parts(members, leader), *_member_warnings(members)):
         screen.line(problem)
-    if named is not None:
-        # Include the node that was contacted first, which may no longer be a member.
-        reported = {
-            own["me"]["id"]: own["leaderless"]
-            for own in (seen, *(member["status"] or {} for member in members))
-            if own.get("leaderless")
+    if any(one["id"] == named and not one["reachable"] for one in members):
+        by = [
+            one["id"]
+            for one in members
+            if (own := one["status"]) and own["leader"] and own["term"] == term
+        ]
+        screen.line(
+            f"{named} is the leader according to {', '.join(by)}, but its own "
+            "status is unavailable"
+        )
+
+
+def _leaderless_nodes(survey: Survey, cluster_id: str | None) -> list[str]:
+    """Return why nodes have no leader, including endpoints that are not members."""
+    return sorted(
+        {
+            f"{own['me']['id']}: {own['leaderless']}"
+            for own in survey.statuses.values()
+            if own.get("leaderless") and not are_unrelated(cluster_id, own["cluster"])
         }
-        for server_id, reason in reported.items():
-            screen.line(f"{server_id}: {reason}")
-        if any(one["id"] == named and not one["reachable"] for one in members):
-            by = [
-                one["id"]
-                for one in members
-                if (own := one["status"]) and own["leader"] and own["term"] == term
-            ]
-            screen.line(
-                f"{named} is the leader according to {', '.join(by)}, but its own "
-                "status is unavailable"
-            )
+    )
 
 
 def _slow_parts(

@@ -108,7 +108,7 @@ def _flag(parser: Any, *names: str, about: str) -> None:
 def _client_options(parser: ArgumentParser, json: str | None) -> None:
     about = (
         "HTTP addresses of nodes, separated by commas. Any member of the cluster "
-        "will do; the first one that responds is used. May be spelled --endpoints "
+        "will do, and those that are down are skipped. May be spelled --endpoints "
         "[HRAFTD_ENDPOINTS, or else localhost:11000]"
     )
     _option(parser, "--endpoint", "HOST:PORT", endpoints, about, action="extend")

@@ -10,7 +10,7 @@ file::
     {"cluster": "...", "index": 42, "term": 3, "size": 1234, "digest": "..."}
     (length  chunk) *
 
-This module treats the chunks as opaque; their format is in :mod:`hraftd.kv.snapshot`.
+The format of the chunks is in :mod:`hraftd.kv.snapshot`.
 The size and the digest (32-byte BLAKE2b, in hexadecimal) cover only the chunks, not
 their length prefixes.
 """
@@ -23,12 +23,17 @@ from struct import Struct
 
 from attrs import frozen
 
+from hraftd.encoding.entries import CodecError
+from hraftd.kv.snapshot_header import read_header
 from hraftd.raft.snapshot_digest import DIGEST_BYTES
 
 _FIRST_LINE = b"hraftd backup 1\n"
 
 #: The size limit for the two header lines together. Real headers are far shorter.
 _MAX_HEADER_BYTES = 4096
+
+#: How much of a backup :func:`keys_in` needs.
+BEGINNING_BYTES = 2 * _MAX_HEADER_BYTES
 
 #: The size limit for a chunk. Keys and values within their limits never reach it.
 MAX_CHUNK_BYTES = 12 << 20
@@ -94,6 +99,17 @@ class BackupHeader:
 def frame(chunk: bytes) -> bytes:
     """Return a snapshot chunk with its length prefix, as stored in a backup."""
     return _LENGTH.pack(len(chunk)) + chunk
+
+
+def keys_in(beginning: bytes) -> int | None:
+    """Return how many keys a backup holds; ``None`` if its format is not known."""
+    if not beginning.startswith(_FIRST_LINE):
+        return None
+    _, _, chunks = beginning.removeprefix(_FIRST_LINE).partition(b"\n")
+    try:
+        return read_header(chunks[_LENGTH.size :])[0].keys
+    except CodecError:
+        return None
 
 
 class BackupReader:

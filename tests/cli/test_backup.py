@@ -43,7 +43,7 @@ def test_restore_brings_back_exactly_the_keys_in_the_backup(tmp_path: Path) -> N
     file = tmp_path / "all.backup"
     done = shell.run(f"backup {file} --endpoint localhost:11002")
     assert (done.status, done.err) == (0, "")
-    assert done.out == f"{file.stat().st_size} bytes in {file}\n"
+    assert done.out == f"20 keys, {file.stat().st_size} bytes in {file}\n"
     assert [path.name for path in tmp_path.iterdir()] == ["all.backup"]
     shell.run("set k/0 changed")
     shell.run("set later x")
@@ -85,8 +85,10 @@ def test_dash_as_the_file_name_selects_stdout_or_stdin(
     shell = Shell()
     shell.run("set a b")
     monkeypatch.setattr(sys, "stdout", out := _Bytes())
-    assert shell.run("backup -").status == 0
+    piped = shell.run("backup -")
     data = out.buffer.getvalue()
+    assert (piped.status, piped.out) == (0, "")
+    assert piped.err == f"1 key, {len(data)} bytes written to standard output\n"
     file = tmp_path / "file"
     shell.run(f"backup {file}")
     assert len(data) == file.stat().st_size
