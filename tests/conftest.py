@@ -99,15 +99,16 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure() -> None:
     """
-    Restore the default handling of SIGINT and SIGQUIT.
+    Keep the processes that tests start from inheriting ignored signals.
 
-    A shell ignores them for a background command, and all processes started by the
-    tests would inherit that. This hook runs first, because pytest-twisted also inspects
-    the handlers.
+    A shell ignores SIGINT and SIGQUIT for a background command, and ``nohup`` ignores
+    SIGHUP. This hook runs first, because pytest-twisted also inspects the handlers.
     """
     for name, usual in (
         ("SIGINT", signal.default_int_handler),
         ("SIGQUIT", signal.SIG_DFL),
+        # The tests still survive a hangup, but a handler is not inherited.
+        ("SIGHUP", lambda *_: None),
     ):
         number = getattr(signal, name, None)
         if number is not None and signal.getsignal(number) is signal.SIG_IGN:
