@@ -84,8 +84,7 @@ def run_user(options: Namespace, screen: Screen) -> int:
             case "remove":
                 remove_user(directory, name)
             case "remove-old":
-                if not remove_user(directory, name, but_newest=True):
-                    screen.error(f"{name} has only one password; add another first")
+                _remove_old(directory, options, screen)
             case _:
                 _add(directory, options, screen)
     except SecurityError as error:
@@ -130,6 +129,30 @@ def _add_certificate(directory: Path, options: Namespace, screen: Screen) -> Non
     else:
         screen.line(f"{certificate}  the client certificate")
         screen.line(f"{key}  secret: its private key")
+
+
+def _remove_old(directory: Path, options: Namespace, screen: Screen) -> None:
+    """Remove a user's older passwords and certificates, and say which they were."""
+    name = options.name
+    before = _credentials(directory)
+    remove_user(directory, name, but_newest=True)
+    after = _credentials(directory)
+    revoked = [each for each in before if each not in after]
+    if not revoked:
+        screen.error(f"{name} has only one password; add another first")
+    for kind, sha256 in revoked:
+        if options.json:
+            screen.json({"name": name, "revoked": kind, "sha256": sha256})
+        else:
+            screen.line(f"revoked {name}'s {kind} {sha256}")
+
+
+def _credentials(directory: Path) -> list[tuple[str, str]]:
+    """Return the kind and the digest of every password and certificate."""
+    return [
+        *(("password", entry.sha256) for entry in listed_users(directory)),
+        *(("certificate", entry.sha256) for entry in listed_certificates(directory)),
+    ]
 
 
 def _list(directory: Path, options: Namespace, screen: Screen) -> None:

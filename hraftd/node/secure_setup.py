@@ -157,9 +157,6 @@ def wrap_in_tls(site: HttpSite, security: NodeSecurity, clock: Any) -> TlsFactor
     limits = LogThrottle(clock)
 
     def failed(host: str, reason: str) -> None:
-        if reason.startswith("certificate verify failed"):
-            # OpenSSL blames the self-signature, which accepted certificates have too.
-            reason += "; only valid certificates in the users file are accepted"
         limits.log(
             host,
             reason,

@@ -267,6 +267,16 @@ def new_client_certificate(user: str) -> tuple[bytes, bytes]:
     return certificate.public_bytes(Encoding.DER), _pem_of(key)
 
 
+def is_in_date(der: bytes) -> bool:
+    """Return whether a certificate can be read, and is within its validity period."""
+    try:
+        certificate = x509.load_der_x509_certificate(der)
+        begins, ends = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    except (ValueError, x509.InvalidVersion):
+        return False
+    return begins <= datetime.now(UTC) <= ends
+
+
 def is_certificate_name(name: str) -> bool:
     """Return whether a name is an IP address or a host name, with optional ``*.``."""
     try:

@@ -23,6 +23,7 @@ from hraftd.security import contexts
 from hraftd.security.access import for_loaded_files
 from hraftd.security.directory import read_directory
 from hraftd.security.errors import SecurityError
+from hraftd.security.foreign_certificates import accept_users
 from hraftd.security.users import SHORTEST_PASSWORD, Users
 
 if TYPE_CHECKING:
@@ -159,10 +160,10 @@ def _http_context(
     of_node: Certificate, of_http: Certificate | None, of_users: frozenset[bytes]
 ) -> ssl.SSLContext:
     context = contexts.for_http(of_node.pem)
-    contexts.accept_users(context, of_users)
+    accept_users(context, of_users)
     if of_http is not None:
         context = contexts.for_http(of_http.pem, for_nodes=context)
-        contexts.accept_users(context, of_users)
+        accept_users(context, of_users)
     return context
 
 

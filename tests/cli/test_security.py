@@ -97,6 +97,31 @@ def test_user_command_prints_credentials_without_storing_the_password(
     assert json.loads(run("user", str(directory), "c", "--json").out)["name"] == "c"
 
 
+def test_remove_old_lists_exactly_what_it_revokes(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    where = str(directory)
+    run("user", where, "other")
+    for folder, right in (("old", "write"), ("new", "read")):
+        (directory.parent / folder).mkdir()
+        monkeypatch.chdir(directory.parent / folder)
+        run("user", where, "app", right)
+        run("user", where, "--cert", "app")
+    listed = run("user", where, "--list", "app").out.splitlines()
+    password, _, certificate, _ = (line.split()[1] for line in listed)
+    assert run("user", where, "--remove-old", "app").out.splitlines() == [
+        f"revoked app's password {password}",
+        f"revoked app's certificate {certificate}",
+    ]
+    run("user", where, "app")
+    revoked = json.loads(run("user", where, "--remove-old", "app", "--json").out)
+    assert revoked == {
+        "name": "app",
+        "revoked": "password",
+        "sha256": listed[1].split()[1],
+    }
+
+
 def test_adding_a_second_password_warns_that_the_first_keeps_its_access_rights(
     directory: Path,
 ) -> None:

@@ -42,14 +42,21 @@ class Link:
     """A TLS client that is connected to a server's TLS layer in memory."""
 
     def __init__(
-        self, layer: TlsLayer, context: ssl.SSLContext, name: str, clock: Clock
+        self,
+        layer: TlsLayer,
+        context: ssl.SSLContext,
+        name: str,
+        clock: Clock,
+        session: ssl.SSLSession | None = None,
     ) -> None:
         self.layer, self.clock = layer, clock
         self.transport = StringTransport(lenient=True)
         layer.makeConnection(self.transport)
         self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.tls = context.wrap_bio(self.incoming, self.outgoing, server_hostname=name)
-        for _ in range(2):
+        self.tls = context.wrap_bio(
+            self.incoming, self.outgoing, server_hostname=name, session=session
+        )
+        for _ in range(3):
             with suppress(ssl.SSLWantReadError):
                 self.tls.do_handshake()
             self.exchange()
@@ -199,8 +206,7 @@ def test_certificate_ends_with_its_user_and_is_not_inherited(
     node.reload()
     assert watch.read().endswith(b"0\r\n\r\n")
     assert link.status("GET /key/app/x") == 401
-    with pytest.raises(ssl.SSLError):
-        node.connect(files).read()
+    assert node.connect(files).status("GET /key/app/x") == 401
     assert [entry.name for entry in listed_certificates(node.directory)] == ["other"]
 
 
@@ -247,13 +253,27 @@ def test_certificate_is_never_a_nodes(node: Node) -> None:
     assert node.connect(files, NODE_NAME).status("POST /snapshot") == 403
 
 
-def test_certificate_from_another_cluster_is_refused(node: Node) -> None:
+def test_certificate_from_another_cluster_is_ignored(node: Node) -> None:
     copy = shutil.copytree(node.directory, node.folder / "copy")
     files = node.folder / "copy.crt", node.folder / "copy.key"
     add_certificate(copy, "app", *files)
     node.issue("app")
-    with pytest.raises(ssl.SSLError):
-        node.connect(files).read()
+    link = node.connect(files)
+    assert link.status("GET /key/app/x") == 401
+    assert link.status("GET /key/other/x", node.other) == 404
+
+
+def test_certificate_works_on_an_open_connection_once_the_node_knows_it(
+    node: Node,
+) -> None:
+    """A program may start before the users file has reached the node."""
+    node.issue("other")
+    files = node.folder / "app.crt", node.folder / "app.key"
+    add_certificate(node.directory, "app", *files)
+    link = node.connect(files)
+    assert link.status("GET /key/app/x") == 401
+    node.reload()
+    assert link.status("GET /key/app/x") == 404
 
 
 @pytest.mark.parametrize("rest", ["app", "app {} !", "app {} AAAA"])
@@ -295,6 +315,6 @@ def test_log_says_why_an_unknown_certificate_is_refused(tmp_path: Path) -> None:
     layer = wrap_in_tls(node.site, node.security, node.clock).buildProtocol(None)
     assert layer is not None
     with capturedLogs() as events:
-        Link(layer, context, "localhost", node.clock)
+        assert Link(layer, context, "localhost", node.clock).status("GET /nodes") == 401
     [message] = map(formatEvent, events)
-    assert "the users file" in message
+    assert "unknown or removed client certificate" in message
