@@ -17,8 +17,9 @@ from attrs import asdict
 from twisted.internet.task import deferLater
 
 from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, FAILED, USAGE, CommandError
-from hraftd.cli.output import count_keys, printable
+from hraftd.cli.output import count_keys
 from hraftd.client import Unavailable
+from hraftd.common.printable import printable
 from hraftd.gateway.limits import Limits
 
 if TYPE_CHECKING:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, NoReturn, TextIO
 from attrs import define, field
 
 from hraftd.cli.closed_pipe import is_broken_pipe
+from hraftd.common.printable import printable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -37,22 +38,6 @@ _MIN_WIDTH = 12
 
 #: The space between two columns.
 _GAP = "  "
-
-
-def printable(text: str, keep: str = "") -> str:
-    """
-    Return the text with every unprintable character escaped.
-
-    :param keep: characters to leave unescaped.
-    """
-    if text.isprintable():
-        return text
-    return "".join(
-        character
-        if character.isprintable() or character in keep
-        else character.encode("unicode_escape").decode("ascii")
-        for character in text
-    )
 
 
 def count_keys(keys: object) -> str:

@@ -22,6 +22,7 @@ from twisted.python.components import Componentized
 
 from hraftd.cli.node_options import Exit, Options
 from hraftd.clock import use_monotonic_time
+from hraftd.common.log_escaping import escape_for_other_observers
 from hraftd.common.reactor_patches import install_epoll_loop
 from hraftd.common.timeouts import with_timeout
 from hraftd.node.log_lines import LogLines, output_for
@@ -165,6 +166,7 @@ def _log_lines(options: Options) -> LogLines | None:
     """
     twistd = options.parent
     if twistd is None or twistd.get("logger"):
+        escape_for_other_observers()
         return None
     try:
         return LogLines(LogWriter(output_for(twistd)), options.log_level.name)

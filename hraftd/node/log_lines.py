@@ -15,6 +15,7 @@ from typing import IO, TYPE_CHECKING, Any
 from twisted.logger import ILogObserver, LogLevel, eventAsText, formatTime
 from zope.interface import implementer
 
+from hraftd.common.log_escaping import escape_event
 from hraftd.common.paths import exists
 from hraftd.node.log_files import (
     RotatingFile,
@@ -45,6 +46,7 @@ class LogLines:
         is_printed = event.get("log_namespace") == "stderr"
         if level < self._level and not is_printed:
             return
+        escape_event(event)
         # Format it now: the objects in the event may change before the writer runs.
         text = eventAsText(event, includeTimestamp=False, includeSystem=False).rstrip()
         if text:
@@ -166,5 +168,5 @@ class SyslogOutput(LogOutput):
 
     def write(self, *lines: LogLine) -> None:
         for line in lines:
-            for text in line.text.splitlines():
+            for text in line.text.replace("\n", "\n  ").splitlines():
                 self._write(self._priorities[line.level], text)

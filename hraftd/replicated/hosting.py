@@ -23,6 +23,7 @@ from twisted.logger import formatEvent, globalLogPublisher
 
 from hraftd.cli.node_options import Exit, Options
 from hraftd.client.threaded.background import Background
+from hraftd.common.log_escaping import escape_record
 from hraftd.common.reactor_patches import install_epoll_loop
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from hraftd.node.settings import Settings
 
 logger = logging.getLogger("hraftd")
+logger.addFilter(escape_record)
 
 _GLOBAL_REACTOR = "twisted.internet.reactor"
 

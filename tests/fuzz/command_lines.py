@@ -13,9 +13,9 @@ from unittest.mock import patch
 
 from hraftd.cli.commands import COMMANDS
 from hraftd.cli.exit_codes import CommandError
-from hraftd.cli.output import printable
 from hraftd.cli.parsing import read_options
 from hraftd.cli.tap import Options
+from hraftd.common.printable import printable
 
 from .mutation import mutated
 from .watching import attempt

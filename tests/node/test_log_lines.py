@@ -182,4 +182,4 @@ def test_syslog_gets_the_level_as_priority_and_one_message_per_line(
     sent: list[tuple[int, str]] = []
     monkeypatch.setattr(syslog, "syslog", lambda *line: sent.append(line))
     SyslogOutput("hraftd").write(LogLine(0, "warn", "two\nlines"))
-    assert sent == [(syslog.LOG_WARNING, "two"), (syslog.LOG_WARNING, "lines")]
+    assert sent == [(syslog.LOG_WARNING, "two"), (syslog.LOG_WARNING, "  lines")]
