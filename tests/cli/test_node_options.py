@@ -386,13 +386,14 @@ class TestEnvironment:
     def test_unsupported_environment_variable_is_an_error_even_if_empty(
         self, monkeypatch: pytest.MonkeyPatch, name: str, said: str
     ) -> None:
+        defaults = settings_of()
         monkeypatch.setenv(name, "")
         with pytest.raises(SystemExit, match=f"environment variable {name}") as ended:
             self.start()
         assert said in str(ended.value)
-        assert settings_of() == settings_of(), (
-            "a program that embeds a node may have it"
-        )
+        # A program that embeds a node may have the variable, which the node ignores.
+        monkeypatch.setenv(name, "debug")
+        assert settings_of() == defaults
 
     @pytest.mark.parametrize(
         "name",

@@ -165,11 +165,11 @@ def test_oversized_value_gets_a_chunk_of_its_own() -> None:
 
 
 def test_chunks_after_the_first_are_accepted_in_any_order() -> None:
-    restoration = KeyValueStore().restore()
-    restoration.add(header(3) + part(record(b"a", b"")))
-    restoration.add(part(record(b"c", b"")))
-    restoration.add(part(record(b"b", b"")))
-    restoration.finish()
+    a, b, c = (part(record(key, key.upper())) for key in (b"a", b"b", b"c"))
+    store = restored([header(3) + a, c, b])
+    expected = tuple((key, Versioned(key.upper(), 0)) for key in "abc")
+    assert store.page("", None, 10).items == expected
+    assert tuple((key, store.get(key)) for key in "abc") == expected
 
 
 @pytest.mark.parametrize(

@@ -32,8 +32,15 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.conditions import holds
-from hraftd.kv.records import Versioned, record_of
+from hraftd.kv.conditions import (
+    Absent,
+    ChangedAt,
+    Condition,
+    Exists,
+    HasValue,
+    NotChangedAt,
+)
+from hraftd.kv.records import Versioned
 from hraftd.kv.results import (
     IdempotencyKeyReused,
     RecordedResult,
@@ -302,16 +309,25 @@ class Model:
             case Get(key):
                 return self.keys.get(key, (None, None))[0]
             case Transaction(conditions, then, otherwise):
-                met = all(
-                    holds(each, found and record_of(found.index, found.value))
-                    for each in conditions
-                    for found in [self.apply(index, Get(each.key))]
-                )
+                met = all(map(self.meets, conditions))
                 operations = then if met else otherwise
                 return TransactionResult(
                     met, tuple(self.apply(index, each) for each in operations)
                 )
         return None
+
+    def meets(self, condition: Condition) -> bool:
+        found, _ = self.keys.get(condition.key, (None, None))
+        if found is None:
+            return isinstance(condition, Absent | NotChangedAt)
+        match condition:
+            case HasValue(_, value):
+                return found.value == value
+            case ChangedAt(_, indexes):
+                return found.index in indexes
+            case NotChangedAt(_, indexes):
+                return found.index not in indexes
+        return isinstance(condition, Exists)
 
     def check(self, store: KeyValueStore) -> None:
         """Check that a store has the same contents as the model."""
@@ -357,6 +373,20 @@ class StoreMachine(RuleBasedStateMachine):
         self.index += 1
         result = result_of(self.store.apply(self.index, encode_command(command)))
         assert result == self.model.apply(self.index, command)
+
+    @precondition(lambda self: self.model.keys)
+    @rule()
+    def compare(self) -> None:
+        """Try conditions that are met or nearly met, as random ones seldom are."""
+        key, (held, _) = min(self.model.keys.items())
+        values = held.value, held.value[1:], held.value[:-1], f"x{held.value}"
+        indexes = (held.index,), (held.index - 1, held.index + 1), (0, held.index)
+        for condition in (
+            *(HasValue(key, value) for value in values),
+            *(ChangedAt(key, each) for each in indexes),
+            *(NotChangedAt(key, each) for each in indexes),
+        ):
+            self.apply(Transaction((condition,), (Get(key),), ()))
 
     @rule(pairs=PAIRS.filter(_are_lines))
     def set_in_lines(self, pairs: tuple[tuple[str, str], ...]) -> None:

@@ -69,7 +69,16 @@ def test_undo_keeps_the_node(earlier_patch, hraftd_endpoint, monkeypatch):
     assert os.environ["HRAFTD_ENDPOINTS"] == hraftd_endpoint
     assert "HRAFTD_SECURE" not in os.environ
 
-def test_patches_may_be_requested_before_the_fixture(monkeypatch, hraftd_endpoint):
+@pytest.fixture
+def unchanged_environment():
+    before = os.environ["HRAFTD_ENDPOINTS"]
+    yield
+    assert os.environ["HRAFTD_ENDPOINTS"] == before
+
+def test_patches_may_be_requested_before_the_fixture(
+    unchanged_environment, monkeypatch, hraftd_endpoint
+):
+    assert os.environ["HRAFTD_ENDPOINTS"] == hraftd_endpoint
     monkeypatch.setenv("HRAFTD_ENDPOINTS", "patched")
 
 def test_environment_is_restored_after_the_fixture_ends():

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import json
 import sys
-import time
-from itertools import pairwise
-from typing import TYPE_CHECKING
+import tracemalloc
+from typing import TYPE_CHECKING, Any
 
 import pytest
 from hypothesis import example, given, settings
@@ -29,7 +28,7 @@ from hraftd.web.parsing.transactions import transaction_in_steps
 from hraftd.web.responses import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Generator
 
 LIMITS = Limits()
 
@@ -102,11 +101,12 @@ def test_deeply_nested_body_is_refused_without_crashing(opening: bytes) -> None:
 
 
 def test_huge_number_is_refused_without_being_converted() -> None:
-    """Converting a million digits would take a long time."""
-    begun = time.process_time()
-    with pytest.raises(Refusal, match="must be strings"):
+    """Converting many digits would take a long time, or exceed Python's limit."""
+    with pytest.raises(Refusal, match="all values in the body must be strings"):
         pairs(b'{"a": ' + b"9" * 1_000_000 + b"}", LIMITS)
-    assert time.process_time() - begun < 1
+    too_many = sys.int_info.default_max_str_digits + 1
+    with pytest.raises(Refusal, match="'a' must be a string"):
+        pairs(b'{"a": ' + b"9" * too_many + b"}", LIMITS)
 
 
 def test_long_key_is_truncated_in_the_error_message() -> None:
@@ -132,52 +132,68 @@ def test_invalid_body_is_also_refused_by_the_large_body_parser(case: str) -> Non
     assert "\n" not in refused.value.message
 
 
-#: 8 MiB bodies that take the standard ``json`` module seconds to parse.
+#: Bodies of up to 8 MiB that take the standard ``json`` module seconds to parse, and
+#: the status with which each is refused as pairs and as a transaction.
 SLOW = {
-    "numbers": (b'{"a": [' + b"0.1, " * 1_600_000 + b"1]}", 400),
-    "too many pairs": (b"{" + b'"a": "", ' * 900_000 + b'"b": ""}', 413),
-    "pairs and a number": (b'{"b": 1, ' + b'"a": "", ' * 900_000 + b'"b": ""}', 400),
-    "the same key": (b"{" + b'"a": "", ' * 90_000 + b'"b": ""}', 400),
-    "operations": (b'{"then": [' + b'{"get": "a"}, ' * 590_000 + b"{}]}", 413),
-    "empty operations": (b'{"then": [' + b"{}, " * 2_000_000 + b"{}]}", 400),
-    "lists": (b'{"then": [' + b"[], " * 2_000_000 + b"[]]}", 400),
-    "escaped quotes": (b'{"a": "' + b'\\"' * 4_000_000 + b'"}', 413),
-    "escaped backslashes": (b'{"a": "' + b"\\\\" * 4_000_000 + b'"}', 413),
-    "escaped letters": (b'{"a": "' + b"\\u00f6" * 1_300_000 + b'"}', 413),
-    "letters of two bytes": (b'{"a": "' + "ö".encode() * 4_000_000 + b'"}', 413),
-    "a long name": (b'{"' + b"a" * 8_000_000 + b'": ""}', 413),
-    "digits": (b'{"a": ' + b"9" * 8_000_000 + b"}", 400),
-    "spaces": (b"{" + b" " * 8_000_000 + b"}", 400),
+    "numbers": (b'{"a": [' + b"0.1, " * 1_600_000 + b"1]}", 400, 400),
+    "too many pairs": (b"{" + b'"a": "", ' * 900_000 + b'"b": ""}', 413, 400),
+    "a number first": (b'{"b": 1, ' + b'"a": "", ' * 900_000 + b'"b": ""}', 400, 400),
+    "the same key": (b"{" + b'"a": "", ' * 90_000 + b'"b": ""}', 400, 400),
+    "operations": (b'{"then": [' + b'{"get": "a"}, ' * 590_000 + b"{}]}", 400, 413),
+    "empty operations": (b'{"then": [' + b"{}, " * 2_000_000 + b"{}]}", 400, 400),
+    "lists": (b'{"then": [' + b"[], " * 2_000_000 + b"[]]}", 400, 400),
+    "escaped quotes": (b'{"a": "' + b'\\"' * 4_000_000 + b'"}', 413, 400),
+    "escaped backslashes": (b'{"a": "' + b"\\\\" * 4_000_000 + b'"}', 413, 400),
+    "escaped letters": (b'{"a": "' + b"\\u00f6" * 1_300_000 + b'"}', 413, 400),
+    "letters of two bytes": (b'{"a": "' + "ö".encode() * 4_000_000 + b'"}', 413, 400),
+    "a long name": (b'{"' + b"a" * 8_000_000 + b'": ""}', 400, 400),
+    "digits": (b'{"a": ' + b"9" * 8_000_000 + b"}", 400, 400),
+    "spaces": (b"{" + b" " * 8_000_000 + b"}", 400, 400),
 }
 
-#: The longest step takes 30 ms on an idle machine, and up to three times as long under
-#: Wine, where the tests for Windows run.
-STEP_SECONDS = 0.3 if sys.platform == "win32" else 0.1
+#: The most work that one step may do. Counts do not depend on the machine, as times do.
+MOST_CALLS = 1_000
+MOST_SCANNED_BYTES = 4 * 2**20
+
+#: The most memory that parsing may need. A few copies of the body fit, but millions of
+#: objects do not, and building those in one step would take long.
+MOST_BYTES = 40 * 2**20
+
+
+def run_in_small_steps(steps: Generator[None, None, object]) -> None:
+    """Run a parser to its end, and check how much work it does between two yields."""
+    calls, scanned = [0], [0]
+
+    def count_work(frame: object, event: str, function: Any) -> None:
+        calls[-1] += event in ("call", "c_call")
+        if event == "c_call" and function.__name__ in ("count", "replace"):
+            scanned[-1] += len(function.__self__)
+
+    tracemalloc.start()
+    sys.setprofile(count_work)
+    try:
+        for _ in steps:
+            calls.append(0)
+            scanned.append(0)
+    finally:
+        sys.setprofile(None)
+        _, peak = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+        assert max(calls) <= MOST_CALLS
+        assert max(scanned) <= MOST_SCANNED_BYTES
+        assert peak <= MOST_BYTES
 
 
 @pytest.mark.parametrize("case", SLOW)
-@pytest.mark.parametrize("read", [pairs_in_steps, transaction_in_steps])
 def test_pathological_body_is_refused_without_blocking_other_requests(
-    case: str, read: Callable[[bytes, Limits], Generator[None, None, object]]
+    case: str,
 ) -> None:
-    body, code = SLOW[case]
-    longest = []
-    for _ in range(5):
-        times = [time.process_time()]
-
-        def note_steps(times: list[float] = times) -> None:
-            for _ in read(body, LIMITS):
-                times.append(time.process_time())
-
+    body, *statuses = SLOW[case]
+    parsers = pairs_in_steps, transaction_in_steps
+    for parse, status in zip(parsers, statuses, strict=True):
         with pytest.raises(Refusal) as refused:
-            note_steps()
-        times.append(time.process_time())
-        assert times[-1] - times[0] < 2
-        longest.append(max(after - before for before, after in pairwise(times)))
-        if longest[-1] < STEP_SECONDS:
-            break
-    assert longest[-1] < STEP_SECONDS, longest
-    assert refused.value.status in (code, 400, 413)
+            run_in_small_steps(parse(body, LIMITS))
+        assert refused.value.status == status, parse
 
 
 @settings(deadline=None)

@@ -26,7 +26,7 @@ from hraftd.web.login_throttle import FIRST, PAUSE_SECONDS
 from hraftd.web.root import APIS
 from hraftd.web.site import HttpSite
 from tests.servers import Group
-from tests.web import LEADER, Answer, ScriptedServer
+from tests.web import LEADER, Answer, ScriptedServer, received
 from tests.web.secure import Connection, SecureNodes, request
 
 
@@ -49,8 +49,14 @@ def nodes() -> SecureNodes:
 #: Requests that need no user. The content of the response does not matter here.
 FOR_ALL = ["GET /healthz", "GET /readyz", "GET /openapi.json", "OPTIONS /key"]
 
-#: Requests that any user may make, even one without rights.
-FOR_USERS = ["GET /status", "GET /nodes", "GET /leader", "GET /metrics", "GET /nothing"]
+#: Requests that any user may make, even one without rights, and their statuses.
+FOR_USERS = {
+    "GET /status": 200,
+    "GET /nodes": 200,
+    "GET /leader": 200,
+    "GET /metrics": 200,
+    "GET /nothing": 404,
+}
 
 #: A request, its body, and the users who may make it. All others are refused.
 ALLOWED = [
@@ -108,8 +114,15 @@ def test_public_routes_need_no_credentials(nodes: SecureNodes, line: str) -> Non
 def test_user_without_rights_can_see_the_cluster_state(
     nodes: SecureNodes, line: str
 ) -> None:
-    if line != "GET /metrics":
-        assert nodes.ask(line, "prometheus").code in (200, 404)
+    if line == "GET /metrics":
+        # The figures differ between the two nodes, so their responses are not compared.
+        for connection in nodes.connect():
+            [answer] = received(connection.send(request(line, "prometheus")))
+            connection.lose()
+            assert answer.code == FOR_USERS[line]
+            assert b"hraftd_has_leader 1" in answer.body
+    else:
+        assert nodes.ask(line, "prometheus").code == FOR_USERS[line]
     assert nodes.ask(line).code == 401
 
 

@@ -32,14 +32,12 @@ class CostTests(WithNode):
             self.response_to("kv/put", **kv("a"))
         self.ask("kv/none")
         counted = {
-            sample.labels["route"]: sample.value
+            (sample.labels["route"], sample.labels["status"]): sample.value
             for family in http_figures(self.node.site)
             for sample in family.samples
-            if sample.name == "hraftd_http_requests_total"
-            and sample.labels["status"] == "200"
+            if sample.name == "hraftd_http_requests_total" and sample.value
         }
-        assert counted["/v3/kv/put"] == 3
-        assert "/v3/kv/none" not in counted
+        assert counted == {("/v3/kv/put", "200"): 3, ("other", "501"): 1}
 
 
 #: Sends requests that load all routes, and prints whether this API was imported.
