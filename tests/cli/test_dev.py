@@ -11,7 +11,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from contextlib import closing, suppress
 from functools import partial
 from http.client import HTTPConnection
@@ -25,7 +24,6 @@ from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, INTERRUPTED, UNKNOWN
 from hraftd.cli.parsing import read_options
 from hraftd.lab.browser import can_show_browser
 from hraftd.lab.children import Child, Events
-from hraftd.lab.cluster import STOPPED
 from hraftd.lab.command import chosen_options
 from tests.other_processes import OWN_CONSOLE, ctrl_c, is_running, kill
 
@@ -262,19 +260,24 @@ def test_ctrl_c_while_python_modules_are_loading_exits_quietly(module: str) -> N
 
 @needs_signals
 def test_second_ctrl_c_kills_a_node_that_does_not_stop(
-    start: Callable[..., Process],
+    start: Callable[..., Process], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The command's own timeout is raised to an hour, so only Ctrl-C can end it."""
+    patient = (
+        "from hraftd.lab import cluster; assert cluster.STOPPED\n"
+        "cluster.STOPPED = 3600\n"
+        "from hraftd.__main__ import main; main()"
+    )
+    line = sys.executable, "-c", patient
+    monkeypatch.setattr("tests.cli.real.command", lambda *words: [*line, *words])
     dev = start("dev", "--port", str(free_base()), "--nodes", "2", until=READY)
     pids = pids_of(dev)
     os.kill(pids["node1"], signal.SIGSTOP)
     dev.ctrl_c()
     dev.says("node0 | exited")
     assert is_running(pids["node1"])
-    asked = time.monotonic()
     dev.ctrl_c()
     assert dev.ended() == 0
-    # The command did not wait for its usual shutdown timeout.
-    assert time.monotonic() - asked < STOPPED / 2
     assert "node1 was killed" in dev.text
     assert not is_running(pids["node1"])
 

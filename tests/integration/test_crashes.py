@@ -6,7 +6,6 @@ What a cluster does with too few nodes.
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
 from tests.faults.counters import Counters
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def test_five_nodes_tolerate_two_failures_but_not_three(processes: Processes) -> None:
-    """With three nodes down, reads work and writes are refused in bounded time."""
+    """With three nodes down, reads work and writes fail without timing out."""
     nodes = processes.cluster(5)
     write(nodes, alive="five")
     for node in nodes[:2]:
@@ -30,21 +29,17 @@ def test_five_nodes_tolerate_two_failures_but_not_three(processes: Processes) ->
     leader = leader_among(nodes[2:])
     followers = [node for node in nodes[2:] if node is not leader]
     followers[0].kill()
-    began = time.monotonic()
     first = leader.set(alive="two")
-    assert first.status in (503, 504)
-    # A write times out after ten seconds, or fails earlier if the leader steps down.
-    assert time.monotonic() - began < 9
+    # The leader steps down, and does not leave the write to its timeout.
+    assert first.content["code"] in ("leadership_lost", "no_leader")
     if first.status == 504:
         assert first.content["outcome"] == "unknown"
     until(lambda: not leader.leads(), "it steps down")
     for node in (leader, followers[1]):
         until(lambda n=node: n.status()["leader"] is None, f"{node.id} misses one")
-        began = time.monotonic()
         refused = node.set(alive="two")
-        assert refused.status == 503
+        assert (refused.status, refused.content["code"]) == (503, "no_leader")
         assert int(refused.headers["retry-after"]) >= 1
-        assert time.monotonic() - began < 5
         assert node.get("alive") in ("three", "two")
 
     followers[0].start()

@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 import shutil
-import time
 from typing import TYPE_CHECKING
 
 from tests.cli import real
+from tests.integration.faulty import start_with
 from tests.nodes import ask_leader, leader_among, write
 from tests.ports import free_port
 from tests.processes import until
 
 if TYPE_CHECKING:
     from tests.nodes import Node, Processes
+
+#: Makes a node print a line for each peer connection that it refuses.
+PRINTS_REFUSALS = """
+from hraftd.peers.inbound import PeerFactory
+
+def record_refusal(*arguments, record=PeerFactory.record_refusal):
+    record(*arguments)
+    print("one more refusal", file=sys.__stdout__, flush=True)
+
+PeerFactory.record_refusal = record_refusal
+"""
 
 
 def members_of(node: Node) -> list[tuple[str, str, str]]:
@@ -43,7 +54,7 @@ def test_joining_node_retries_until_its_target_is_up(processes: Processes) -> No
     write([node0, node1], foo="bar")
     node1.learns("foo", "bar")
     assert node1.log.count("connection refused") == 2
-    until(lambda: node1.log.count("joined cluster") == 1, "and then says that it has")
+    until(lambda: node1.log.count("joined cluster") == 1, "it logs that it has joined")
 
 
 def test_node_from_another_cluster_is_refused(processes: Processes) -> None:
@@ -63,13 +74,12 @@ def test_node_from_another_cluster_is_refused(processes: Processes) -> None:
     stranger.stop()
 
     stranger.raft_port = node1.raft_port
+    start_with(stranger, PRINTS_REFUSALS)
     stranger.start()
     refusal = f"node1 belongs to cluster {theirs}, not to {ours}"
-    until(lambda: refusal in node0.log, "node0 hears why")
-    until(lambda: refusal in stranger.log, "the stranger tells")
-    # Allow time for more attempts; the links retry at least once a second.
-    attempts = time.monotonic() + 2.5
-    until(lambda: time.monotonic() > attempts)
+    until(lambda: refusal in node0.log, "node0 logs the refusal")
+    until(lambda: refusal in stranger.log, "the foreign node logs the refusal")
+    until(lambda: stranger.log.count("one more refusal") > 3, "node0 retries")
     assert node0.log.count(refusal) == 1
     assert stranger.log.count(refusal) == 1
     assert stranger.status()["cluster"] == theirs

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
 from tests.faults.clients import ONE_ELECTION, Clients
@@ -11,7 +9,7 @@ from tests.faults.run import judge
 from tests.nodes import Node, Processes, ask_leader, leader_among, write
 from tests.processes import until
 
-from .test_stopping import STOP_SECONDS
+from .test_stopping import PATIENT
 
 
 def _members(node: Node) -> set[str]:
@@ -91,14 +89,12 @@ def test_rolling_restart_under_load_does_not_make_clients_wait_for_an_election(
     All nodes are restarted in turn while clients write. The leader hands over first, so
     that clients need not wait for an election.
     """
-    nodes = processes.cluster(3, options=("--on-follower", "forward"))
+    nodes = processes.cluster(3, options=("--on-follower", "forward"), prefix=PATIENT)
     with Clients(nodes, seed=2) as clients:
         clients.wait_for_more(100)
         for node in nodes:
             leader_among(nodes)
-            began = time.monotonic()
             node.stop()
-            assert time.monotonic() - began < STOP_SECONDS
             clients.wait_for_more(50)
             node.start()
             until(node.is_voter, f"{node.id} is back")

@@ -6,7 +6,6 @@ import json
 import re
 import shutil
 import textwrap
-import time
 from base64 import b64encode
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
@@ -18,7 +17,6 @@ from hraftd.client import Refused, VersionedValue
 from hraftd.client.blocking import Client
 from hraftd.security.contexts import for_clients
 from hraftd.security.directory import add_user
-from hraftd.web.watchers import ALIVE_SECONDS
 from tests.etcd_json import decoded, encoded
 from tests.nodes import leader_among
 from tests.ports import free_port
@@ -127,7 +125,8 @@ def use(connect: Callable[[], HTTPConnection], passwords: dict[str, str]) -> Non
         assert line
     watching.close()
 
-    began = time.monotonic()
+    # This watch asks for no progress notifications, which could push an event through
+    # a proxy that buffers. So such a proxy would make the reads below time out.
     watching = connect()
     creation = encoded({"create_request": {"key": "app/y"}})
     watching.request("POST", "/v3/watch", json.dumps(creation), headers)
@@ -138,8 +137,6 @@ def use(connect: Callable[[], HTTPConnection], passwords: dict[str, str]) -> Non
         assert ask("POST", "/v3/kv/put", put, **headers)[0] == 200
         [event] = decoded(json.loads(watch.readline()))["result"]["events"]
         assert event["kv"]["value"] == value
-    # No event had to wait for a progress notification to push it through the proxy.
-    assert time.monotonic() - began < ALIVE_SECONDS
     watching.close()
 
 

@@ -19,7 +19,6 @@ from tests.other_processes import is_running
 from tests.processes import DEADLINE, command, environment, until
 
 from .faulty import children_of, own_processes, start_with
-from .test_stopping import STOP_SECONDS
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -108,7 +107,7 @@ def test_node_shuts_down_cleanly_when_running_as_pid_1(processes: Processes) -> 
     [child] = children_of(node.pid)
     os.kill(child, signal.SIGTERM)
     # Only SIGKILL from outside can make process 1 die from a signal.
-    assert node.ended(STOP_SECONDS) == 0
+    assert node.ended() == 0
     assert [file.name for file in node.data_dir.iterdir()] == ["hraftd.sqlite3"]
 
 

@@ -1,4 +1,9 @@
-"""SIGTERM: a clean shutdown in two seconds that keeps all acknowledged writes."""
+"""
+SIGTERM: a clean shutdown that keeps all acknowledged writes.
+
+The obstacles in these tests outlast every deadline, so a node that exits has not waited
+for them. ``tests/cli/test_stop_timeout.py`` checks the two seconds on a virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +11,6 @@ import os
 import signal
 import socket
 import sys
-import time
 from contextlib import ExitStack, closing, suppress
 from threading import Thread
 from typing import TYPE_CHECKING
@@ -26,8 +30,12 @@ posix = pytest.mark.skipif(
     sys.platform == "win32", reason="Windows has hardly any signals, and no daemons"
 )
 
-#: Seconds in which a node promises to stop.
-STOP_SECONDS = 2.0
+#: Runs a node that does not give up on a shutdown, and so exits only after a clean one.
+PATIENT = (
+    *(sys.executable, "-c"),
+    "import sys; from hraftd.cli import tap; tap.STOP_TIMEOUT *= 10_000; "
+    "from hraftd.__main__ import main; del sys.argv[0]; main()",
+)
 
 
 def test_single_node_keeps_its_data_after_a_second_termination_signal(
@@ -75,11 +83,8 @@ def test_background_node_ignores_ctrl_c_but_stops_on_sigterm(
 
 
 def test_write_without_a_quorum_does_not_delay_shutdown(processes: Processes) -> None:
-    """
-    The node stops within its limit, and the waiting client is told that the outcome is
-    unknown.
-    """
-    nodes = processes.cluster(2)
+    """The waiting client is told that the outcome is unknown."""
+    nodes = processes.cluster(2, prefix=PATIENT)
     leader = leader_among(nodes)
     [other] = [node for node in nodes if node is not leader]
     other.kill()
@@ -95,10 +100,7 @@ def test_write_without_a_quorum_does_not_delay_shutdown(processes: Processes) ->
     writer = Thread(target=wait_for_it)
     writer.start()
     until(lambda: leader.status()["last_log_index"] > index or answers, "it is there")
-    began = time.monotonic()
-    leader.terminate()
-    assert leader.ended() == TERMINATED
-    assert time.monotonic() - began < STOP_SECONDS
+    leader.stop()
     writer.join()
     [answer] = answers
     assert not isinstance(answer, OSError), answer
@@ -109,7 +111,7 @@ def test_write_without_a_quorum_does_not_delay_shutdown(processes: Processes) ->
 def test_idle_and_non_reading_clients_do_not_delay_shutdown(
     processes: Processes,
 ) -> None:
-    node = processes.start("node0")
+    node = processes.start("node0", prefix=PATIENT)
     until(node.leads, "it leads")
     value = "x" * 1_000_000
     assert node.set(big=value).status == 200
@@ -118,19 +120,11 @@ def test_idle_and_non_reading_clients_do_not_delay_shutdown(
     with closing(socket.create_connection(("127.0.0.1", node.http_port))) as deaf:
         deaf.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         deaf.sendall(b"GET /key/big HTTP/1.1\r\nHost: x\r\n\r\n" * 20)
-        began = time.monotonic()
-        node.terminate()
-        assert node.ended() == TERMINATED
-        assert time.monotonic() - began < STOP_SECONDS
+        # Once the first byte has arrived, the node is writing more than fits.
+        assert deaf.recv(1)
+        assert idle.ask("GET", "/status").status == 200
+        node.stop()
     idle.close()
-
-
-def stops_in_time(node: Node) -> None:
-    """Check that a node stops within the promised time."""
-    began = time.monotonic()
-    node.terminate()
-    assert node.ended() == TERMINATED
-    assert time.monotonic() - began < STOP_SECONDS
 
 
 def test_hanging_dns_lookup_does_not_delay_shutdown(processes: Processes) -> None:
@@ -139,11 +133,11 @@ def test_hanging_dns_lookup_does_not_delay_shutdown(processes: Processes) -> Non
     start_with(
         node,
         "import socket, time\n"
-        "socket.getaddrinfo = lambda *_, **__: print('looking') or time.sleep(60)",
+        "socket.getaddrinfo = lambda *_, **__: print('looking') or time.sleep(3600)",
     )
     node.start()
     until(lambda: "looking" in node.log, "it looks a name up")
-    stops_in_time(node)
+    node.stop()
 
 
 def test_hung_disk_does_not_delay_shutdown(processes: Processes) -> None:
@@ -155,7 +149,7 @@ def test_hung_disk_does_not_delay_shutdown(processes: Processes) -> None:
         "from hraftd.storage.database_file import DatabaseFile\n"
         "write = DatabaseFile.execute\n"
         "DatabaseFile.execute = lambda *args: (\n"
-        "    time.sleep(60) if os.path.exists('stuck') else write(*args))",
+        "    time.sleep(3600) if os.path.exists('stuck') else write(*args))",
     )
     node.start()
     until(node.leads, "it leads")
@@ -174,7 +168,7 @@ def test_hung_disk_does_not_delay_shutdown(processes: Processes) -> None:
         lambda: node.status()["last_log_index"] > node.status()["commit_index"],
         "the write waits for the disk",
     )
-    stops_in_time(node)
+    node.stop()
     writer.join()
     assert answers[0] in (503, 504), "the outcome is unknown"
     assert "shutdown has not finished" in node.log
@@ -184,16 +178,14 @@ def test_hung_disk_does_not_delay_shutdown(processes: Processes) -> None:
 
 
 @posix
-def test_leader_stops_in_time_when_no_follower_can_take_over(
-    processes: Processes,
-) -> None:
-    nodes = processes.cluster(3)
+def test_leader_stops_when_no_follower_can_take_over(processes: Processes) -> None:
+    nodes = processes.cluster(3, prefix=PATIENT)
     leader = leader_among(nodes)
     with ExitStack() as stack:
         for node in nodes:
             if node is not leader:
                 stack.enter_context(node.suspended())
-        stops_in_time(leader)
+        leader.stop()
 
 
 @posix

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from threading import Event, Thread
-from time import monotonic
+
+import pytest
 
 from hraftd.node import log_writer
 from hraftd.node.log_writer import LogLine, LogOutput, LogWriter
-from tests.processes import until
+from tests.processes import DEADLINE, until
 
 
 class Output(LogOutput):
@@ -20,7 +21,7 @@ class Output(LogOutput):
         self.is_full = False
 
     def write(self, line: LogLine) -> None:
-        self.is_free.wait(10)
+        self.is_free.wait(DEADLINE)
         if self.is_full:
             raise OSError("no space left")
         self.written.append(line.text)
@@ -41,6 +42,20 @@ def line(text: object) -> LogLine:
     return LogLine(0.0, "info", str(text))
 
 
+@pytest.fixture(autouse=True)
+def _long_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine, a thread may not even start within the usual wait."""
+    monkeypatch.setattr(log_writer, "WAIT_SECONDS", DEADLINE)
+
+
+def record_waits(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """Make each wait for a thread time out at once; return the list of the timeouts."""
+    waits: list[float] = []
+    monkeypatch.setattr(Thread, "join", lambda _, timeout: waits.append(timeout))
+    monkeypatch.setattr(log_writer, "monotonic", lambda: sum(waits))
+    return waits
+
+
 def test_writes_are_synchronous_before_the_reactor_runs() -> None:
     """The line is written when ``add`` returns, and a fork has no thread to lose."""
     output, writer = new()
@@ -58,10 +73,11 @@ def test_blocked_output_does_not_block_callers_while_the_reactor_runs() -> None:
     output.is_free.clear()
     writer.add(line("first"))
     until(lambda: not writer._lines, "the thread is writing it")
-    began = monotonic()
-    for number in range(log_writer.MAX_LINES + 250):
-        writer.add(line(number))
-    assert monotonic() - began < 2
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        waits = record_waits(monkeypatch)
+        for number in range(log_writer.MAX_LINES + 250):
+            writer.add(line(number))
+    assert waits == []
     assert len(writer._lines) == log_writer.MAX_LINES
     output.is_free.set()
     writer.finish()
@@ -76,12 +92,13 @@ def test_shutdown_waits_only_briefly_for_a_blocked_output() -> None:
     output, writer = new()
     writer.set_nonblocking()
     output.is_free.clear()
-    began = monotonic()
     writer.add(line("stuck"))
-    writer.finish()
-    for number in range(20):
-        writer.add(line(number))
-    assert monotonic() - began < 10 * log_writer.WAIT_SECONDS
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        waits = record_waits(monkeypatch)
+        writer.finish()
+        for number in range(20):
+            writer.add(line(number))
+    assert sum(waits) == log_writer.WAIT_SECONDS
     assert not output.written
     output.is_free.set()
 

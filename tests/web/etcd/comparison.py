@@ -4,8 +4,8 @@ Requests to which etcd and hraftd must respond identically.
 ``answers.json`` holds the responses of etcd, currently version 3.4.23. To record them
 again, start an empty etcd and run:
 
-    cd tests/web/etcd
     python -m tests.web.etcd.comparison http://127.0.0.1:2379 > answers.json
+    mv answers.json tests/web/etcd
 
 Values that inevitably differ are normalised: IDs, terms and revisions. Revisions are
 replaced by their order of appearance.
@@ -17,12 +17,12 @@ import json
 import re
 import sys
 import threading
-import time
 import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from tests.processes import until
 from tests.web.etcd import b64, kv
 
 if TYPE_CHECKING:
@@ -215,6 +215,10 @@ def _record(url: str) -> list[Any]:
         request = urllib.request.Request(f"{url}/v3/{method}", body)
         return urllib.request.urlopen(request, timeout=30)
 
+    def has_expired() -> bool:
+        with post("kv/range", {"key": b64("leased")}) as answer:
+            return "kvs" not in json.load(answer)
+
     events: list[Any] = []
 
     def watch(tell: Callable[[], object]) -> None:
@@ -228,14 +232,18 @@ def _record(url: str) -> list[Any]:
     answers = []
     for request in REQUESTS:
         if request == WAIT:
-            time.sleep(8)
+            until(has_expired, "the lease expires")
             continue
         try:
             with post(*request) as answer:
                 answers.append((answer.status, json.load(answer)))
         except urllib.error.HTTPError as error:
             answers.append((error.code, json.load(error)))
-    time.sleep(1)
+    _, last = answers[-1]
+    until(
+        lambda: events[-1]["kv"]["mod_revision"] == last["header"]["revision"],
+        "the watch has the last change",
+    )
     return comparable(answers, events)
 
 
