@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 import greenlet
 import pytest
 from hypothesis import settings
+from twisted.trial.unittest import SynchronousTestCase
 
 from tests.seeds import SEED, VARIABLE
 
@@ -76,6 +77,9 @@ _MOST_SECONDS = 12.0
 
 #: Seconds after which a slow test counts as hung. pyproject.toml has the others' limit.
 _SLOW_TIMEOUT = 900
+
+#: Fixtures that every test gets from pytest, its plugins or this file.
+_FIXTURES_OF_ALL_TESTS = {"request", "twisted_greenlet", "_seeded_jitter"}
 
 #: More workers than this would spend most of their time importing the same modules.
 _MOST_PROCESSES = 4
@@ -218,6 +222,19 @@ def pytest_timeout_set_timer(settings: Settings) -> Generator[None, object, obje
 
     signal.signal(signal.SIGALRM, expire)
     return result
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Fail a test case that trial could not run, since CI gives trial only a sample."""
+    case = getattr(item, "cls", None)
+    if case is None or not issubclass(case, SynchronousTestCase):
+        return
+    # pytest provides a fixture of its own for setUpClass.
+    needs = {name for name in item.fixturenames if not name.startswith("_unittest_")}
+    needs -= _FIXTURES_OF_ALL_TESTS
+    if case.setUpClass.__func__ is not SynchronousTestCase.setUpClass.__func__:
+        needs.add("setUpClass")
+    assert not needs, f"trial cannot run this test case, which needs {sorted(needs)}"
 
 
 def pytest_collection_finish() -> None:

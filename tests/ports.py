@@ -6,10 +6,13 @@ import os
 import random
 import socket
 import sys
+from collections import deque
 from contextlib import closing
 
 #: The workers of pytest-xdist take one share each, and all other processes the last.
-_SHARES = 5
+#: Workers on Windows have their own, because CI runs them under Wine beside the others.
+_WORKERS = 4
+_SHARES = 2 * _WORKERS + 1
 
 
 def reserved_ports(ports: range) -> range:
@@ -20,15 +23,18 @@ def reserved_ports(ports: range) -> range:
     its server.
     """
     worker = os.environ.get("PYTEST_XDIST_WORKER", "").removeprefix("gw")
-    share = int(worker) % (_SHARES - 1) if worker.isdigit() else _SHARES - 1
-    return ports[share::_SHARES]
+    if not worker.isdigit():
+        return ports[_SHARES - 1 :: _SHARES]
+    first = _WORKERS if sys.platform == "win32" else 0
+    return ports[first + int(worker) % _WORKERS :: _SHARES]
 
 
 #: Below the ephemeral ports of Linux, macOS and Windows, so that no outgoing connection
 #: takes the port of a server that is being restarted.
 _PORTS = reserved_ports(range(15_000, 32_000))
 
-_taken: set[int] = set()
+#: The latest ports that were handed out. Older ones are reused, or none might be left.
+_taken: deque[int] = deque(maxlen=len(_PORTS) // 2)
 
 
 def free_port() -> int:
@@ -45,5 +51,5 @@ def free_port() -> int:
                 probe.bind(("127.0.0.1", port))
             except OSError:
                 continue
-        _taken.add(port)
+        _taken.append(port)
         return port
