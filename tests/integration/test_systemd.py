@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from hraftd import __version__
 from hraftd.cli.tap import STOP_TIMEOUT
 from tests.processes import ROOT, until
 from tests.project.pages import commands, text_of
@@ -28,7 +29,7 @@ pytestmark = pytest.mark.skipif(not UNIT.exists(), reason="needs the checkout")
 _FILES = """
 mount --make-rprivate / && mount -t tmpfs tmpfs "$1" && cd "$1" && mkdir upper work root
 mount -t overlay -o "lowerdir=/,upperdir=$1/upper,workdir=$1/work" overlay root
-rm -rf root/etc/systemd/system/*.wants root/etc/hraftd root/opt/hraftd
+rm -rf root/etc/systemd/system/*.wants root/etc/hraftd root/opt/hraftd*
 echo ready
 exec cat
 """
@@ -65,10 +66,20 @@ _MEANWHILE = {
         done""",
     "systemctl disable": _ADD_NODE2,
     "systemctl restart": _ADD_NODE2,
+    # The next release is this one under another number.
+    "mkdir /opt/hraftd-0.8.0": """
+        sed -i 's/^__version__ = .*/__version__ = "0.8.0"/' hraftd/__init__.py""",
+    # The test skipped the dependencies, which are slow to install a second time.
+    "ln -sfT /opt/hraftd-0.8.0": """
+        cd /opt/hraftd-0.7.0
+        for each in lib/*/site-packages/*; do
+            case $each in */hraftd*) continue;; esac
+            cp -rlu "$each" "../hraftd-0.8.0/${each%/*}"
+        done""",
     "hraftd secure": """
         systemctl stop hraftd@node0 hraftd@node1 hraftd@node2
         rm -r /var/lib/hraftd/*""",
-    "hraftd status": """
+    "hraftd status --secure": """
         for i in 0 1 2; do
             echo HRAFTD_SECURE=/etc/hraftd/secure >>/etc/hraftd/node$i.env
             systemctl start hraftd@node$i
@@ -143,12 +154,23 @@ class Machine:
 def test_documented_systemd_commands_work(tmp_path: Path) -> None:
     text, _ = text_of("conf/README.rst").split("\nContainers\n---")
     machine = Machine(tmp_path)
+    # What the status must show after the upgrade, and after the rollback.
+    versions = [
+        f"Version: {__version__} on node0, node1; 0.8.0 on node2\n",
+        f"Version: {__version__} on node0, node1, node2\n",
+    ]
     try:
         for command in commands(text):
             for beginning, meanwhile in _MEANWHILE.items():
                 if command.line.removeprefix("/opt/hraftd/bin/").startswith(beginning):
                     machine.type(meanwhile)
-            machine.type(command.line)
+            if "hraftd status --endpoint" in command.line:
+                machine.type(command.line, versions.pop(0))
+            elif command.line.startswith("mkdir /opt/hraftd-"):
+                machine.type(f"export PIP_NO_DEPS=1; {command.line}")
+            else:
+                machine.type(command.line)
+        assert not versions
         machine.type(command.line, "3 of 3 members reachable")
     finally:
         machine.end()
