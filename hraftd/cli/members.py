@@ -144,14 +144,22 @@ def _leader(members: Iterable[Mapping[str, Any]]) -> Mapping[str, Any] | None:
 
 def _row(member: Mapping[str, Any], leader: Mapping[str, Any] | None) -> dict[str, Any]:
     lag = silence = None
+    version = member["status"] and member["status"].get("version")
     if leader is not None:
         [progress] = [one for one in leader["members"] if one["id"] == member["id"]]
         silence = progress["last_contact_ms"]
+        version = version or progress.get("version")
         if progress["match_index"] is not None:
             # The number of entries in the leader's log that this member has not stored.
             lag = leader["last_log_index"] - progress["match_index"]
     role = member["status"] and member["status"]["role"]
-    return {**member, "role": role, "lag": lag, "last_contact_ms": silence}
+    return {
+        **member,
+        "role": role,
+        "lag": lag,
+        "last_contact_ms": silence,
+        "version": version,
+    }
 
 
 def _show(
@@ -195,6 +203,7 @@ def _show(
         ("", "ID", "ROLE", "HTTP", ">TERM", ">APPLIED", ">LAG", ">CONTACT", "STATE"),
         rows,
     )
+    screen.line(_versions(members))
     if leader is not None and tolerated == 0:
         screen.line(_explain_no_tolerance(leader))
     for problem in (*_slow_parts(members, leader), *_member_warnings(members)):
@@ -209,6 +218,17 @@ def _show(
             f"{named} is the leader according to {', '.join(by)}, but its own "
             "status is unavailable"
         )
+
+
+def _versions(members: Iterable[Mapping[str, Any]]) -> str:
+    """Return a line that says which version of hraftd each member runs."""
+    by_version: dict[str, list[str]] = {}
+    for member in members:
+        unreported = "0.6.0 or older" if member["reachable"] else "unknown"
+        by_version.setdefault(member["version"] or unreported, []).append(member["id"])
+    return "Version: " + "; ".join(
+        f"{version} on {', '.join(names)}" for version, names in by_version.items()
+    )
 
 
 def _leaderless_nodes(survey: Survey, cluster_id: str | None) -> list[str]:

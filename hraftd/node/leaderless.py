@@ -218,28 +218,34 @@ def conclude(
         f"{', and '.join(moves)}; start every node that has moved with --join and the "
         "current HTTP addresses of all nodes, and start any voters that are down"
     )
+    copy = (
+        f". This node may also be a copy of {me}: if {me} is running elsewhere, stop "
+        "this node instead"
+    )
     for answer in answers.values():
         if not answer.get("leader") or answer.get("commit_index", 0) < commit_index:
             continue
         leader = answer["leader"].get("id")
         now = [one for one in answer.get("members", ()) if isinstance(one, dict)]
         if me in [one.get("id") for one in now]:
-            advice = "each node must be able to reach the other's Raft port"
+            advice = f"each node must be able to reach the other's Raft port{copy}"
             listed = next(one.get("raft") for one in now if one.get("id") == me)
             if listed and any(one.id == me and one.raft != listed for one in members):
                 advice = (
                     f"the cluster now has {me} at {listed!r:.130}; if another process "
-                    "with that id is running there, stop this one, and otherwise start "
-                    "this node with --join"
+                    "with that id is running there, stop this one, which may be a copy "
+                    "of it, and otherwise start this node with --join"
                 )
             return Leaderless(
                 f"{leader} is the leader, but this node is not receiving its "
-                f"messages; {moved if moves else advice}",
+                f"messages; {moved + copy if moves else advice}",
                 others_lead=True,
             )
         return removed(me, [one for one in members if one.id in answers])
     if moves:
-        return Leaderless(f"there is no leader, and addresses have changed: {moved}")
+        return Leaderless(
+            f"there is no leader, and addresses have changed: {moved}{copy}"
+        )
     voters = [one.id for one in members if one.is_voter]
     silent = [one for one in voters if one != me and one not in answers]
     if len(voters) - len(silent) > len(voters) // 2:

@@ -10,6 +10,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
+from hraftd import __version__
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
 from hraftd.cli.members import _ago, _member_warnings
 from hraftd.server.other_clusters import OtherCluster
@@ -42,11 +43,12 @@ def test_status_lists_all_members_and_identifies_the_leader() -> None:
     # The leader's view is shown, whichever node is queried.
     ran = shell.run("status --endpoint localhost:11002")
     assert (ran.status, ran.err) == (0, "")
-    first, second, head, *table = ran.out.splitlines()
+    first, second, head, *table, version = ran.out.splitlines()
     assert re.fullmatch(r"Cluster [0-9a-f-]{36}", first)
     assert second.startswith("Leader: node0, term 2; 3 of 3 members reachable")
     assert " ".join(head.split()) == "ID ROLE HTTP TERM APPLIED LAG CONTACT STATE"
     assert [line[0] for line in table] == ["*", " ", " "]
+    assert version == f"Version: {__version__} on node0, node1, node2"
     rows = rows_of(ran.out)
     applied = shell.group.servers["node0"].status().last_applied
     assert rows["node0"][:5] == ["leader", "localhost:11000", "2", str(applied), "0"]
@@ -54,6 +56,21 @@ def test_status_lists_all_members_and_identifies_the_leader() -> None:
         assert rows[name][:5] == ["follower", http, "2", str(applied), "0"]
         assert rows[name][5].isdigit()
     assert all(row[-2:] == ["1", "key"] for row in rows.values())
+
+
+def test_status_tells_an_old_version_from_an_unknown_one() -> None:
+    shell = Shell()
+    status = json.loads(shell.run("status --json").out)["members"][1]["status"]
+    del status["version"]
+    shell.network.sites["localhost:11001"] = site = Site(_Stale(status))
+    site.timeOut = None
+    shell.lose(2)
+    assert (
+        f"Version: {__version__} on node0; 0.6.0 or older on node1; unknown on node2"
+        in shell.run("status").out.splitlines()
+    )
+    members = json.loads(shell.run("status --json").out)["members"]
+    assert [one["version"] for one in members] == [__version__, None, None]
 
 
 def test_status_shows_the_cluster_id_of_the_leader() -> None:

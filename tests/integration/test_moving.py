@@ -177,6 +177,12 @@ def test_copy_of_a_running_member_cannot_be_elected(processes: Processes) -> Non
     until(lambda: member.leads() or copy.leads(), "there is a leader")
     assert member.leads()
     lagging.learns("acknowledged", "1")
+    [warning] = lagging.status()["weaknesses"]
+    assert (
+        f"a copy of {member.id} is running: the member is at {member.raft}" in warning
+    )
+    copy.kill()
+    until(lambda: not lagging.status()["weaknesses"], "the warning ends")
 
 
 @pytest.mark.parametrize("released", ["0.5.0"], indirect=True)

@@ -61,6 +61,13 @@ def test_network_is_not_blamed_if_the_id_has_moved_elsewhere(raft: str) -> None:
     assert ("another process with that id" in reason) == (raft != ME.raft)
 
 
+@pytest.mark.parametrize("leader", [None, {"id": "node1"}])
+def test_node_at_an_unrecorded_address_says_that_it_may_be_a_copy(leader: Any) -> None:
+    status = answer() | {"leader": leader, "members": [{"id": "node0"}]}
+    told = conclude("node0", 5, MEMBERS, {"node1": status}, ["node0 is elsewhere"])
+    assert "may also be a copy of node0" in told.reason
+
+
 class DiagnosisTests(SynchronousTestCase):
     """A three-node cluster in memory, with one node partitioned."""
 

@@ -8,6 +8,7 @@ from attrs import evolve
 from twisted.internet.address import IPv4Address
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd import __version__
 from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.messages import Snapshot
 from hraftd.web.request import Request
@@ -37,7 +38,9 @@ class StatusTests(ScriptedServerTestCase):
         answer = self.ask("GET", "/status")
         assert answer.code == 200
         member = {"match_index": 7, "last_contact_ms": 500, "waits_for": None}
+        member["version"] = None
         assert answer.json == {
+            "version": __version__,
             "me": {"id": "node0", "address": "localhost:12000"},
             "leader": {"id": "node1", "address": "localhost:12001"},
             "followers": [
@@ -67,6 +70,7 @@ class StatusTests(ScriptedServerTestCase):
                     "http": "localhost:11000",
                     "suffrage": "voter",
                     **member,
+                    "version": __version__,
                 },
                 {
                     "id": "node1",

@@ -1,0 +1,44 @@
+"""Each member's version, as a cluster of mixed releases reports it."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd import __version__
+from tests.cli.real import run
+from tests.processes import until
+
+from .releases import released
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.nodes import Processes
+
+__all__ = ["released"]
+
+
+@pytest.mark.parametrize("released", ["0.1.0", "0.6.0"], indirect=True)
+def test_mixed_cluster_shows_versions_and_can_be_backed_up(
+    processes: Processes, released: Path, tmp_path: Path
+) -> None:
+    old = processes.start("old", prefix=[sys.executable, str(released)])
+    new, other = (processes.start(name, join=[old.http]) for name in ("new", "other"))
+
+    def versions() -> dict[str, str | None]:
+        return {one["id"]: one["version"] for one in new.status().get("members", ())}
+
+    expected = {"old": None, "new": __version__, "other": __version__}
+    until(lambda: versions() == expected, "the members are connected")
+    metrics = new.ask("GET", "/metrics").body.decode()
+    assert 'hraftd_member_info{member="old",version="unknown"} 1' in metrics
+    assert f'hraftd_member_info{{member="other",version="{__version__}"}} 1' in metrics
+    endpoints = f"--endpoint={new.http},{old.http}"
+    assert "0.6.0 or older on old" in run("status", endpoints).stdout
+    old.set(a="1", b="2")
+    assert run("backup", str(tmp_path / "all"), endpoints).stdout.startswith("2 keys, ")
+    other.kill()
+    until(lambda: versions()["other"] is None, "a stopped member has no version")
