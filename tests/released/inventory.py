@@ -1,13 +1,14 @@
 """
-The replicated classes whose journals are in ``formats.zip`` and ``clusters.zip``.
+The replicated classes whose journals are in the archives of each release.
 
 Stored calls are replayed with this code, so the fields and commands must not change.
 """
 
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum
+from typing import NewType
 from uuid import UUID
 
 from hraftd.replicated import command
@@ -51,3 +52,20 @@ class Inventory:
 @dataclass
 class RemoteInventory(Inventory):
     hraftd_remote = True
+
+
+#: A container behind a new type, which a checkpoint stores in parts from 0.6.0 on.
+Deliveries = NewType("Deliveries", dict[str, datetime])
+
+
+@dataclass
+class Calendar:
+    deliveries: Deliveries = field(default_factory=dict)
+    opening_times: list[time] = field(default_factory=list)
+    unit: Unit = Unit.BOX
+
+    @command
+    def plan(self, deliveries: dict[str, datetime], opens: time) -> int:
+        self.deliveries.update(deliveries)
+        self.opening_times.append(opens)
+        return len(self.opening_times)

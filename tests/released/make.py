@@ -7,8 +7,9 @@ Also pass any names that the documents mention only in prose::
     PYTHONPATH=. python .../tests/released/make.py .../tests/released/VERSION NAME...
 
 To find those names, start from the previous release's ``offered.json``, and check the
-table of former names in ``docs/upgrading.rst``. Also run ``make_formats.py`` and
-``make_clusters.py``.
+table of former names in ``docs/upgrading.rst``. Also run ``make_formats.py``,
+``make_clusters.py`` and ``make_zones.py``, and write a ``program.py`` that uses what
+the version's manual added.
 
 A single node is run as a user would run it, and written to over HTTP. The other members
 never run, so they are written straight into its log by that version's own code.
@@ -30,9 +31,12 @@ never run, so they are written straight into its log by that version's own code.
 ``secure/``, ``secured/``
     From 0.2.0 on: the directory that makes a cluster secure, and the data directory of
     its node. The user in ``expected.json`` may write ``app/``.
+``app.crt``, ``app.key``
+    From 0.6.0 on: a client certificate of that user, and its key.
 """
 
 import json
+import os
 import re
 import shutil
 import socket
@@ -93,9 +97,10 @@ def leads():
     return False
 
 
-def command(*arguments):
+def command(*arguments, folder=None):
     line = [sys.executable, "-m", "hraftd", *arguments]
-    return subprocess.run(line, check=True, capture_output=True, text=True).stdout
+    environment = {**os.environ, "PYTHONPATH": os.getcwd()}
+    return subprocess.check_output(line, text=True, cwd=folder, env=environment)
 
 
 def start(data_dir):
@@ -220,6 +225,8 @@ def make_secure(folder):
     secure = folder / "secure"
     command("secure", secure)
     user = command("user", secure, "app", "write:app/").strip()
+    if "--cert" in offered.options("user"):
+        command("user", secure, "--cert", "app", folder=folder)
     address = "--haddr", f"localhost:{HTTP}", "--raddr", f"localhost:{RAFT}"
     line = [sys.executable, "-m", "hraftd", "--id", "node0", *address]
     node = subprocess.Popen([*line, "--secure", secure, folder / "secured"])

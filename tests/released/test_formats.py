@@ -184,8 +184,8 @@ def test_journal_has_a_checkpoint_and_later_entries(data: Path, name: str) -> No
 
 @pytest.mark.parametrize(
     ("data", "before", "after", "id_parts"),
-    [(ARCHIVES[0], 10, 16, 1), (ARCHIVES[1], 13, 13, 5)],
-    ids=["0.4.0", "0.5.0"],
+    [(ARCHIVES[0], 10, 16, 1), *((later, 13, 13, 5) for later in ARCHIVES[1:])],
+    ids=[archive.parent.name for archive in ARCHIVES],
     indirect=["data"],
 )
 def test_recovered_cluster_has_the_indexes_and_the_id_of_its_release(
