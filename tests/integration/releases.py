@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import tarfile
 from typing import TYPE_CHECKING
@@ -38,6 +39,12 @@ SINCE_WIRE_4 = tuple(version for version in RELEASED if version not in BEFORE_WI
 #: The releases that have no error codes, and do not put ``--expect`` in a cluster's id.
 BEFORE_0_5 = *BEFORE_WIRE_4, "0.4.0"
 
+#: The releases without client certificates, gRPC, time zones and bumps of a restore.
+BEFORE_0_6 = *BEFORE_0_5, "0.5.0"
+
+#: The newest release of each wire version, for tests that depend on nothing else.
+EACH_WIRE_VERSION = *BEFORE_WIRE_4, PREVIOUS
+
 #: Runs the command that follows with the hraftd package next to this script. ``twistd``
 #: would otherwise use the installed plugin.
 LAUNCHER = """\
@@ -66,12 +73,14 @@ def released(
 
 def unpack(name: str, commit: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return a program that runs the command after it with the code of a commit."""
-    # Tests share the folder, so that each release is unpacked and compiled only once.
-    folder = tmp_path_factory.getbasetemp() / "released" / name
-    launcher = folder / "launcher.py"
+    # All tests and workers share the folder, so that a release is compiled only once.
+    shared = tmp_path_factory.getbasetemp()
+    if "PYTEST_XDIST_WORKER" in os.environ:
+        shared = shared.parent
+    launcher = shared / "released" / name / "launcher.py"
     if launcher.exists():
         return launcher
-    folder.mkdir(parents=True, exist_ok=True)
+    folder = tmp_path_factory.mktemp("unpacking")
     archive = folder / "source.tar"
     git = ["git", "-C", str(ROOT), "archive", f"--output={archive}"]
     try:
@@ -90,13 +99,25 @@ def unpack(name: str, commit: str, tmp_path_factory: pytest.TempPathFactory) -> 
         # Python before 3.11.4, as in Debian 12, has no extraction filters.
         source.extraction_filter = getattr(tarfile, "data_filter", None)
         source.extractall(folder)
-    launcher.write_text(LAUNCHER)
+    (folder / launcher.name).write_text(LAUNCHER)
+    launcher.parents[1].mkdir(exist_ok=True)
+    try:
+        folder.rename(launcher.parent)
+    except OSError:
+        # Another worker may have been quicker.
+        if not launcher.exists():
+            raise
     return launcher
 
 
 def speaks_wire_4(released: Path) -> bool:
     """Return whether the program from :func:`released` supports wire version 4."""
     return released.parent.name in SINCE_WIRE_4
+
+
+def is_before_0_6(released: Path) -> bool:
+    """Return whether the program from :func:`released` lacks the features of 0.6.0."""
+    return released.parent.name in BEFORE_0_6
 
 
 def upgrade(node: Node, more_options: Sequence[str] = ()) -> None:

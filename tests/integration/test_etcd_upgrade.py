@@ -19,7 +19,7 @@ from tests.faults.etcd_clients import record
 from tests.nodes import Connection
 from tests.processes import PAUSE, until
 
-from .releases import SINCE_WIRE_4, speaks_wire_4, transfer_leadership_to, upgrade
+from .releases import PREVIOUS, speaks_wire_4, transfer_leadership_to, upgrade
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -114,8 +114,15 @@ def until_abandoned_keys_are_gone(nodes: Sequence[Node]) -> None:
         )
 
 
-@pytest.mark.parametrize("released", ["0.3.0", *SINCE_WIRE_4], indirect=True)
-@pytest.mark.parametrize("leading", ["old", "new"])
+# From 0.4.0 on, all releases use the same commands, so each takes one of the two roles.
+@pytest.mark.parametrize(
+    ("released", "leading"),
+    [
+        *(("0.3.0", "old"), ("0.3.0", "new")),
+        *(("0.4.0", "new"), ("0.5.0", "old"), (PREVIOUS, "new")),
+    ],
+    indirect=["released"],
+)
 def test_writes_and_leases_survive_upgrading_the_last_old_member(
     processes: Processes, released: Path, leading: str
 ) -> None:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import ssl
 import sys
+from contextlib import closing
+from http.client import HTTPSConnection
 from io import BytesIO
 from typing import TYPE_CHECKING, Any
 
@@ -12,9 +15,10 @@ import pytest
 from hraftd.client.blocking import Client
 from hraftd.client.transactions import Absent, Set
 from hraftd.etcd.layout import PAUSED
+from hraftd.security.directory import add_certificate
 from tests.etcd_json import call, prefix
 from tests.integration.programs import Etcdctl, background, needs
-from tests.integration.releases import PREVIOUS, transfer_leadership_to
+from tests.integration.releases import PREVIOUS, is_before_0_6, transfer_leadership_to
 from tests.integration.secure import run, status_of
 from tests.integration.test_recovery import members_file, recover
 from tests.nodes import leader_among, until_caught_up, write
@@ -33,7 +37,9 @@ if TYPE_CHECKING:
     from tests.etcd_json import Message
     from tests.nodes import Node, Processes
 
-pytestmark = pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
+#: A cluster that avoids the features of 0.6.0 still writes only what 0.5.0 can read,
+#: since members of that release may be part of it.
+EARLIER = "0.5.0", PREVIOUS
 
 #: Enough records for this version to encode their container in several parts.
 RECORDS = 3000
@@ -49,8 +55,11 @@ class Cluster:
         self, processes: Processes, released: Path, secure: Path, directory: Path
     ) -> None:
         self._processes, self._secure, self._directory = processes, secure, directory
+        self._released = released
         self._old = {"PYTHONPATH": os.pathsep.join([str(released.parent), str(ROOT)])}
         self._user = run("user", str(secure), "app", "write:app/").strip()
+        self._certificate = directory / "app.crt", directory / "app.key"
+        add_certificate(secure, "app", *self._certificate)
         self.members: list[RemoteMember] = []
 
     def add(self, name: str, *, is_old: bool) -> RemoteMember:
@@ -77,7 +86,8 @@ class Cluster:
             member.environment = self._old if is_old else {}
             member.launch()
         for member in members:
-            assert member.request("version").startswith(PREVIOUS) == is_old
+            version = member.request("version")
+            assert version.startswith(self._released.parent.name) == is_old
             member.request("count_tags")
 
     def client(self) -> Client:
@@ -106,6 +116,20 @@ class Cluster:
         leader.request("append", stage)
         path, body = "/call/append", {"tag": f"remote {stage}"}
         until(lambda: leader.ask("POST", path, body).status == 200, "the call runs")
+        if not is_before_0_6(self._released):
+            # Zones are dropped until all members have announced their versions.
+            until(lambda: leader.request("add_moment", "Europe/Berlin"), "it is zoned")
+            for member in self.members:
+                assert self._status_with_certificate(member, "/key?prefix=app/") == 200
+                assert self._status_with_certificate(member, "/key") == 403
+
+    def _status_with_certificate(self, member: RemoteMember, path: str) -> int:
+        context = ssl.create_default_context(cafile=self._secure / "ca.pem")
+        context.load_cert_chain(*self._certificate)
+        connection = HTTPSConnection(member.http, timeout=DEADLINE, context=context)
+        with closing(connection):
+            connection.request("GET", path)
+            return connection.getresponse().status
 
 
 def contents(member: RemoteMember) -> dict[str, Any]:
@@ -124,6 +148,7 @@ def contents(member: RemoteMember) -> dict[str, Any]:
         "etcd": call(member, "kv/range", prefix("leased/"))["kvs"],
         "leases": call(member, "lease/leases", {})["leases"],
         "tags": tags,
+        "moments": member.request("moments"),
         "shelf": member.request("has_shelved", RECORDS),
         "members": [(m["id"], m["suffrage"]) for m in member.status()["members"]],
     }
@@ -133,10 +158,11 @@ def restorable(stored: dict[str, Any]) -> object:
     """Return the :func:`contents` that a restore brings back: no indexes or leases."""
     keys = stored["keys"].items()
     values = {name: key["value"] for name, key in keys if not name.startswith("etcd/")}
-    return values, stored["tags"], stored["shelf"]
+    return values, stored["tags"], stored["moments"], stored["shelf"]
 
 
 @pytest.mark.usefixtures("as_tls_admin")
+@pytest.mark.parametrize("released", EARLIER, indirect=True)
 def test_rollback_in_place_keeps_everything(
     processes: Processes, released: Path, secure_directory: Path, tmp_path: Path
 ) -> None:
@@ -190,6 +216,7 @@ def test_rollback_in_place_keeps_everything(
         assert "Traceback" not in member.log
 
 
+@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
 def test_previous_release_starts_from_a_recovery_by_this_version(
     processes: Processes, released: Path, tmp_path: Path
 ) -> None:
@@ -218,6 +245,7 @@ def test_previous_release_starts_from_a_recovery_by_this_version(
 
 
 @needs("etcdctl", "etcd")
+@pytest.mark.parametrize("released", EARLIER, indirect=True)
 def test_cluster_that_has_only_used_grpc_rolls_back(
     processes: Processes, released: Path, tmp_path: Path
 ) -> None:
@@ -259,6 +287,8 @@ def test_cluster_that_has_only_used_grpc_rolls_back(
     until_caught_up(nodes)
     for node in nodes:
         assert stored(node) == expected
+    if not is_before_0_6(released):
+        assert etcdctl.run("put", "a", "8", "--prev-kv") == ["OK", "a", "2"]
     leader = leader_among(nodes)
     call(leader, "lease/revoke", {"ID": int(kept, 16)})
     assert "kvs" not in call(leader, "kv/range", {"key": "leased"})

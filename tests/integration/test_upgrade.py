@@ -20,7 +20,10 @@ from tests.faults.counters import Counters
 from tests.faults.run import judge
 from tests.integration.releases import (
     BEFORE_WIRE_4,
+    EACH_WIRE_VERSION,
+    PREVIOUS,
     SINCE_WIRE_4,
+    is_before_0_6,
     speaks_wire_4,
     transfer_leadership_to,
     upgrade,
@@ -247,7 +250,7 @@ def test_outdated_nodes_are_refused_once_the_log_contains_a_batch(
     until(lambda: returning.ask("GET", "/key/count/0").status == 200, "it catches up")
 
 
-@pytest.mark.parametrize("released", SINCE_WIRE_4, indirect=True)
+@pytest.mark.parametrize("released", [SINCE_WIRE_4[0], PREVIOUS], indirect=True)
 def test_released_nodes_can_join_and_return_once_the_log_contains_a_batch(
     processes: Processes, released: Path
 ) -> None:
@@ -323,6 +326,7 @@ def test_upgrade_and_rollback_of_a_replicated_class_run_each_call_once(
         assert "Traceback" not in member.log
 
 
+@pytest.mark.parametrize("released", EACH_WIRE_VERSION, indirect=True)
 def test_upgraded_node_serves_requests_when_restarted_with_an_outdated_leader(
     processes: Processes, released: Path
 ) -> None:
@@ -349,8 +353,14 @@ def test_bump_of_a_restore_is_carried_out_or_refused_but_never_ignored(
     backup = old.ask("GET", "/backup").body
     write([old, new], key="changed")
     bump = 9 * 10**13
-    with Client(old.http) as client, pytest.raises(Refused, match="too old to bump"):
-        client.restore(BytesIO(backup).read, bump_index=bump)
+    with Client(old.http) as client:
+        if is_before_0_6(released):
+            with pytest.raises(Refused, match="too old to bump"):
+                client.restore(BytesIO(backup).read, bump_index=bump)
+        else:
+            lower = bump // 2
+            assert client.restore(BytesIO(backup).read, bump_index=lower).index > lower
+            write([old, new], key="changed")
     assert old.get("key") == "changed"
     new.learns("key", "changed")
     with Client(new.http) as client:

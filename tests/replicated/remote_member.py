@@ -9,9 +9,11 @@ import json
 import logging
 import sys
 from dataclasses import dataclass, field
+from datetime import datetime
 from socketserver import ThreadingMixIn
 from typing import NewType
 from xmlrpc.server import SimpleXMLRPCServer
+from zoneinfo import ZoneInfo
 
 import hraftd.replicated
 from hraftd.replicated import Failed, Member, OutcomeUnknown, command
@@ -54,6 +56,12 @@ def archive_with_query():
 
     @dataclass
     class PublicArchive(Archive):
+        moments: list[datetime] = field(default_factory=list)
+
+        @command
+        def add_moment(self, moment: datetime) -> None:
+            self.moments.append(moment)
+
         @hraftd.replicated.query
         def size(self) -> int:
             return len(self.tags)
@@ -68,8 +76,8 @@ def numbered(start, count):
 class Controls:
     """The methods that a test can call. Each returns an outcome and a value."""
 
-    def __init__(self, member):
-        self._member = member
+    def __init__(self, member, cls):
+        self._member, self._class = member, cls
 
     def _dispatch(self, name, arguments):
         try:
@@ -105,6 +113,15 @@ class Controls:
         expected = {record.name: record for record in numbered(0, count)}
         return self._member.read(lambda archive: archive.shelf == expected)
 
+    def add_moment(self, zone):
+        """Store a datetime with a fold; return whether it kept its fold and zone."""
+        moment = datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo(zone), fold=1)
+        self._member.call(self._class.add_moment, moment)
+        return self.moments()[-1] == repr(moment)
+
+    def moments(self):
+        return self._member.read(lambda archive: [*map(repr, archive.moments)])
+
     def disable_gc(self):
         gc.disable()
         return True
@@ -133,7 +150,7 @@ def main(port, options):
         Member(cls, **options) as member,
         Server(("127.0.0.1", int(port)), logRequests=False) as server,
     ):
-        server.register_instance(Controls(member))
+        server.register_instance(Controls(member, cls))
         server.serve_forever()
 
 

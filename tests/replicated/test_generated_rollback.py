@@ -1,4 +1,4 @@
-"""The previous release reads whatever this version stores for a generated class."""
+"""Earlier releases read whatever this version stores for a generated class."""
 
 import json
 import os
@@ -14,7 +14,8 @@ from tests.seeds import SEED
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
+# Data without time zones is still written so that members of 0.5.0 can read it.
+@pytest.mark.parametrize("released", ["0.5.0", PREVIOUS], indirect=True)
 def test_object_survives_an_upgrade_and_a_rollback(released, tmp_path):  # noqa: F811
     """Each version loads the other's checkpoint, and replays the calls after it."""
     seeds = [str(seed) for seed in range(SEED, SEED + 10)]

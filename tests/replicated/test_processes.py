@@ -15,7 +15,7 @@ from xmlrpc.client import ResponseError, ServerProxy
 import pytest
 from attrs import define, field
 
-from tests.integration.releases import released, speaks_wire_4
+from tests.integration.releases import EACH_WIRE_VERSION, released, speaks_wire_4
 from tests.integration.secure import as_tls_admin, run
 from tests.nodes import Node, leader_among
 from tests.ports import free_port
@@ -294,6 +294,7 @@ def test_key_value_node_cannot_join_a_replicated_object_cluster(processes):
     assert_stranger_is_refused(processes, refusal)
 
 
+@pytest.mark.parametrize("released", EACH_WIRE_VERSION, indirect=True)
 def test_node_from_an_earlier_release_cannot_join_the_cluster(processes, released):
     refusal = "stranger replicates only keys, but a replicates Archive"
     if speaks_wire_4(released):
