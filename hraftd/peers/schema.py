@@ -106,6 +106,7 @@ class Schema:
             _Field(key, _written(key), key.decode("ascii"), argument)
             for key, argument in sorted(described, key=lambda pair: pair[0])
         )
+        self._keys = frozenset(key for key, _ in described)
 
     def write(self, tag: bytes, thing: object) -> bytes:
         """Encode an object as an AMP box, or raise :exc:`ValueError`."""
@@ -141,7 +142,8 @@ class Schema:
         :raises KeyError: if a value is missing.
         :raises ValueError: if a value cannot be decoded.
         """
-        may_be_long = len(box) > len(self._fields)
+        # Counting the keys would not do, since optional ones may be missing.
+        may_be_long = not self._keys.issuperset(box)
         if may_be_long:
             box = self._join_parts(box)
         attributes = {}
