@@ -24,6 +24,7 @@ _T = TypeVar("_T")
 
 #: A proxy that compresses a response may weaken the tag, or append the encoding to it.
 _ETAG = re.compile(r'(?:W/)?"([1-9][0-9]{0,18})(?:-(?:gzip|deflate|br|zstd))?"')
+_INDEX = re.compile(r"[0-9]{1,18}")
 _SECONDS = re.compile(r"[0-9]{1,9}")
 _TTL = re.compile(r"[0-9]{1,17}(\.[0-9]{1,9})?")
 _MARKUP = re.compile(r"<head>.*?</head>|<[^>]*>?", re.DOTALL)
@@ -209,6 +210,25 @@ def read(part: object, kind: type[_T]) -> _T:
 def index_in(content: Mapping[str, Any], name: str = "index") -> int:
     """Return a required integer field."""
     return read(content.get(name), int)
+
+
+def index_after_write(reply: Reply) -> int | None:
+    """Return an index that the cluster has applied, from a write's or call's reply."""
+    index = reply.content.get("index")
+    if type(index) is int and index >= 0:
+        return index
+    header = reply.headers.get("hraftd-index", "")
+    return int(header) if _INDEX.fullmatch(header) else None
+
+
+@frozen
+class TooOld:
+    """The details of the error ``attempt_too_old``."""
+
+    #: The node has not found the idempotency key up to this index.
+    index: int
+    #: The node has forgotten no key that is younger than this; ``None`` for no limit.
+    remembered_seconds: float | None
 
 
 def value_of(key: str, reply: Reply) -> VersionedValue | None:

@@ -21,12 +21,25 @@ class Callee(Protocol):
     #: The name of the class.
     name: str
 
-    def call(self, name: str, body: bytes, key: str | None) -> Pending[bytes]:
-        """Run a command, unless it has already run with this idempotency key."""
+    @property
+    def applied_index(self) -> int:
+        """The last index that the node has applied, as clients see it."""
 
-    def retry(self, name: str, body: bytes, key: str, age: float) -> Pending[bytes]:
+    def call(
+        self, name: str, body: bytes, key: str | None, since: int | None = None
+    ) -> Pending[bytes]:
         """
-        Like :meth:`call`, but refuse if the key may have been forgotten.
+        Run a command, unless it has already run with this idempotency key.
+
+        :param since: an index that the caller saw before its first attempt. The call is
+            refused if its key may have been forgotten since then.
+        """
+
+    def retry(
+        self, name: str, body: bytes, key: str, age: float, since: int | None = None
+    ) -> Pending[bytes]:
+        """
+        Like :meth:`call`, but also refuse if a key of this age may have been forgotten.
 
         :param age: the most seconds that can have passed since the first attempt.
         """

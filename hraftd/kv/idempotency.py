@@ -11,8 +11,8 @@ restart or a restore.
 *The table is bounded.* Idempotency keys are grouped in *chunks*, in log order. When the
 table has too many keys or too many bytes, the oldest chunk is dropped. A command's
 effect depends on whether its idempotency key is known, so the limits must be the same
-on all nodes; they are not options. A retry that arrives after 130,000 other
-writes with idempotency keys is treated as a new write.
+on all nodes; they are not options. The table cannot tell a forgotten key from a new
+one, so :mod:`hraftd.gateway.attempts` keeps late retries out of the log.
 
 *Every operation is fast*, and the garbage collector has little to visit, because the
 table holds only small dictionaries of strings and bytes. Idempotency keys are looked up
@@ -31,6 +31,7 @@ from __future__ import annotations
 
 from collections import deque
 from hashlib import blake2b
+from math import inf
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -43,6 +44,8 @@ from hraftd.kv.records import OrderedRecords
 from hraftd.kv.results import IdempotencyKeyReused, RecordedResult, write_result_of
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from hraftd.encoding.values import PlainValue
     from hraftd.kv.records import Leaf
 
@@ -50,6 +53,9 @@ if TYPE_CHECKING:
 _INDEX = 8
 #: Where the result begins in a record.
 _RESULT = _INDEX + DIGEST_BYTES
+
+#: A table that is filled only up to this share has never dropped a chunk.
+_NEARLY_EMPTY = 0.25
 
 
 class IdempotencyRecord(msgspec.Struct, frozen=True):
@@ -81,7 +87,13 @@ def _index_in(record: bytes) -> int:
 
 
 class IdempotencyTable:
-    """The idempotency keys of applied writes, in log order."""
+    """
+    The idempotency keys of applied writes, in log order.
+
+    :ivar forgotten_index: no key of a later entry has been forgotten. Like
+        :meth:`remembered_seconds`, this may differ between nodes, so it never affects
+        how a command is applied.
+    """
 
     def __init__(self, tuning: Tuning = DEFAULT_TUNING) -> None:
         self._limits = tuning.shared
@@ -97,9 +109,37 @@ class IdempotencyTable:
         self._last = 0
         #: Dropped chunks whose tokens are still in the map.
         self._dropped: list[Leaf] = []
+        self.forgotten_index = 0
+        self._seconds: Callable[[], float] = lambda: 0.0
+        #: Times by which all keys were recorded: of each full chunk, and of all the
+        #: chunks that have been dropped.
+        self._full_at: deque[float] = deque()
+        self._forgotten_at = -inf
 
     def __len__(self) -> int:
         return self._count
+
+    def use_clock(self, seconds: Callable[[], float]) -> None:
+        """
+        Measure the ages of keys with a monotonic clock, starting now.
+
+        A snapshot does not say whether its table had forgotten any keys. No chunk is
+        large enough to leave the table nearly empty when it is dropped, so the table is
+        assumed to have done so unless it is nearly empty.
+        """
+        self._seconds, limits, now = seconds, self._limits, seconds()
+        self._full_at = deque(now for _ in self._full_at)
+        fullness = max(
+            self._count / limits.idempotency_keys,
+            self._bytes / limits.idempotency_bytes,
+        )
+        if fullness > _NEARLY_EMPTY:
+            self.forgotten_index = _index_in(next(iter(self._chunks[0].values()))) - 1
+            self._forgotten_at = now
+
+    def remembered_seconds(self) -> float:
+        """Return a lower bound on the age of every key that has been forgotten."""
+        return self._seconds() - self._forgotten_at
 
     def find(self, idempotency_key: str) -> IdempotencyRecord | None:
         """Return the record of an idempotency key, or ``None`` if it is unknown."""
@@ -143,6 +183,7 @@ class IdempotencyTable:
         ):
             self._chunks.append({})
             self._sizes.append(0)
+            self._full_at.append(self._seconds())
         self._chunks[-1][idempotency_key] = record
         self._records.put_all((idempotency_key,), (record,))
         self._last = index
@@ -159,6 +200,8 @@ class IdempotencyTable:
                 break
             chunk = self._chunks.popleft()
             self._dropped.append(chunk)
+            self.forgotten_index = _index_in(next(reversed(chunk.values())))
+            self._forgotten_at = self._full_at.popleft()
             self._count -= len(chunk)
             self._bytes -= self._sizes.popleft()
             self._oldest = _index_in(next(iter(self._chunks[0].values())))

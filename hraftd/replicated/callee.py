@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
@@ -62,25 +61,35 @@ class MemberCallee:
         self._clock = clock
         self._time_slicer = TimeSlicer(clock)
 
-    def call(self, name: str, body: bytes, key: str | None) -> Pending[bytes]:
+    @property
+    def applied_index(self) -> int:
+        return self._requests.applied_index
+
+    def call(
+        self, name: str, body: bytes, key: str | None, since: int | None = None
+    ) -> Pending[bytes]:
         if key is not None and self._service.suspensions.backlog_since() is not None:
             # The caller may have repeated this call elsewhere in the meantime.
-            return self.retry(name, body, key, None)
-        began = inf if key is None else self._clock.seconds() - REPEATED_FOR
+            return self.retry(name, body, key, None, since)
+        call = partial(self._call, name, body, key, since)
+        if since is not None and self._requests.attempts.is_ahead(since):
+            # Either this member is behind, or the index is from another cluster.
+            self._check_served()
+            return Pending.run(self._when_fresh(call))
         if len(body) > _SMALL_BYTES:
-            later = partial(self._call, name, body, key, began)
-            return Pending.run(self._call_later(later))
-        return self._call(name, body, key, began)
+            return Pending.run(self._call_later(call))
+        return call()
 
     async def _call_later(self, call: Callable[[], Pending[bytes]]) -> bytes:
         pending = await self._in_turn(call)
         return await pending.as_deferred()
 
     def _call(
-        self, name: str, body: bytes, key: str | None, began: float
+        self, name: str, body: bytes, key: str | None, since: int | None
     ) -> Pending[bytes]:
-        """Queue a call. Any other attempt of it has run no earlier than ``began``."""
+        """Queue a call that has not run up to the index ``since``."""
         self._check_served()
+        is_repeatable = key is not None
         if key is None:
             # No caller's key begins with a space.
             key = f" {self._rng.getrandbits(128)}"
@@ -98,11 +107,22 @@ class MemberCallee:
         self._check_available()
         if reason := self._service.remote_call_obstacle(invocation):
             raise unavailable(ErrorCode.MEMBER_OUTDATED, reason)
-        self._service.call(invocation, finished, lambda: pending.is_done, tag, began)
+        if (earlier := self._service.replica.remote_calls.find(tag)) is not None:
+            finished(*earlier)
+            return pending
+        attempts = self._service.attempts
+        if is_repeatable and (since := attempts.renew(tag, since)) is None:
+            raise attempts.refusal()
+        self._service.call(invocation, finished, lambda: pending.is_done, tag, since)
         return pending
 
     def retry(
-        self, name: str, body: bytes, key: str, age: float | None
+        self,
+        name: str,
+        body: bytes,
+        key: str,
+        age: float | None,
+        since: int | None = None,
     ) -> Pending[bytes]:
         """
         Make a call that may have run already, unless its key may have been forgotten.
@@ -114,7 +134,9 @@ class MemberCallee:
         if arrived is None:
             arrived = self._clock.seconds()
         began = arrived - (REPEATED_FOR if age is None else age)
-        resume = partial(self._resume, name, body, key, began, has_age=age is not None)
+        resume = partial(
+            self._resume, name, body, key, since, began, has_age=age is not None
+        )
         return Pending.run(self._when_fresh(resume))
 
     async def _when_fresh(self, resume: Callable[[], Pending[bytes]]) -> bytes:
@@ -128,14 +150,21 @@ class MemberCallee:
         return await pending.as_deferred()
 
     def _resume(
-        self, name: str, body: bytes, key: str, began: float, *, has_age: bool
+        self,
+        name: str,
+        body: bytes,
+        key: str,
+        since: int | None,
+        began: float,
+        *,
+        has_age: bool,
     ) -> Pending[bytes]:
         """Answer a retry from the record, or make the call if it has never run."""
         remote_calls = self._service.replica.remote_calls
         earlier = remote_calls.find(_tag(name, body, key))
         if earlier is None:
             if remote_calls.remembers_since(began):
-                return self._call(name, body, key, began)
+                return self._call(name, body, key, since)
             if not has_age:
                 # A caller that is still waiting just tries again.
                 raise unavailable(

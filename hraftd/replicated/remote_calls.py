@@ -13,14 +13,15 @@ discards the oldest outcomes, but keeps their keys.
 A key that is missing from the table may be new or forgotten. To tell which, a member
 knows how long ago, at least, it recorded the keys that it has forgotten. These ages
 need no common clock: each is a sum of intervals that members have measured themselves.
-They never affect how the journal is applied.
+A member also knows an upper bound on the log index of those keys. Neither ever affects
+how the journal is applied.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from hashlib import blake2b
-from math import inf
+from math import ceil, inf
 from typing import TYPE_CHECKING
 
 from attrs import Factory, define
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
 _LARGE_BYTES = 64 << 10
 
 _KEY_BYTES, _DIGEST_BYTES = 16, 8
+TAG_BYTES = _KEY_BYTES + _DIGEST_BYTES
 
 _SEGMENT = Decoder(dict[bytes, bytes])
 
@@ -61,6 +63,8 @@ class _Segment:
     outcome_bytes: int = 0
     #: A time by which all of these calls had run.
     ran_by: float = inf
+    #: The same as a log index; infinite until :meth:`RemoteCalls.set_index`.
+    index: float = inf
     #: The encoded records, unless they have changed since the last checkpoint.
     chunks: list[bytes] | None = None
 
@@ -77,6 +81,7 @@ class RemoteCalls:
         self._chunk_bytes = tuning.checkpoint_chunk_bytes
         #: A time by which all forgotten calls had run.
         self._forgotten_ran_by = -inf
+        self._forgotten_index: float = 0
         self._segments: deque[_Segment] = deque()
         self._by_key: dict[bytes, _Segment] = {}
         self._outcome_bytes = 0
@@ -103,6 +108,27 @@ class RemoteCalls:
         """Return whether no call that has run since this time has been forgotten."""
         return self._forgotten_ran_by < time
 
+    def remembered_seconds(self) -> float:
+        """Return a lower bound on the age of every call that has been forgotten."""
+        return self._seconds() - self._forgotten_ran_by
+
+    def forgotten_index(self, more: int = 0) -> float:
+        """Return an index after which nothing is forgotten by ``more`` new calls."""
+        dropped = ceil((len(self) + more) / self._segment_keys) - self._max_segments
+        if dropped <= 0:
+            return self._forgotten_index
+        # The last segment may get some of the new calls.
+        is_known = dropped < len(self._segments)
+        return self._segments[dropped - 1].index if is_known else inf
+
+    def set_index(self, index: int) -> None:
+        """Record that all calls so far have run at or before a log index."""
+        for segment in reversed(self._segments):
+            if segment.index < inf:
+                break
+            segment.index = index
+        self._forgotten_index = min(self._forgotten_index, index)
+
     def record(self, tag: bytes, outcome: bytes) -> None:
         """Record a call whose key is new."""
         segments = self._segments
@@ -110,13 +136,13 @@ class RemoteCalls:
             segments.append(_Segment())
         if len(segments) > self._max_segments:
             oldest = segments.popleft()
-            self._forgotten_ran_by = oldest.ran_by
+            self._forgotten_ran_by, self._forgotten_index = oldest.ran_by, oldest.index
             self._outcome_bytes -= oldest.outcome_bytes
             for key in oldest.records:
                 del self._by_key[key]
         key, segment = tag[:_KEY_BYTES], segments[-1]
         self._by_key[key] = segment
-        segment.ran_by = self._seconds()
+        segment.ran_by, segment.index = self._seconds(), inf
         segment.records[key] = tag[_KEY_BYTES:] + outcome
         self._resize(segment, len(outcome))
         if self._outcome_bytes > self._max_outcome_bytes:
@@ -180,3 +206,5 @@ class RemoteCalls:
                 segment.ran_by = now - age
         elif len(self._segments) == self._max_segments:
             self._forgotten_ran_by = now
+        if self._forgotten_ran_by > -inf:
+            self._forgotten_index = inf

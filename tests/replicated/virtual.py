@@ -94,8 +94,11 @@ class VirtualCluster:
 
     def isolate(self, name):
         for other in self.machines.keys() - {name}:
-            self._cluster.network.block(name, other)
-            self._cluster.network.block(other, name)
+            self.block(name, other)
+            self.block(other, name)
+
+    def block(self, sender, receiver):
+        self._cluster.network.block(sender, receiver)
 
     def heal(self):
         self._cluster.network.heal()

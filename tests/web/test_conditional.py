@@ -181,3 +181,42 @@ class ListingTests(OneNodeTestCase):
             self.set(**{key: "x" * 600_000})
         assert self.listed() == (["a", "b"], True)
         assert self.listed("?after=b") == (["c"], False)
+
+
+class SinceTests(OneNodeTestCase):
+    WRITES = (
+        ("PUT", "/key/a", b"1"),
+        ("POST", "/key", b'{"a": "1"}'),
+        ("PATCH", "/key/a?ttl=5", None),
+        ("POST", "/txn", b'{"then": [{"set": "a", "value": "1"}]}'),
+        ("DELETE", "/key/a", None),
+        ("DELETE", "/key?prefix=a", None),
+    )
+
+    def test_every_write_checks_its_index(self) -> None:
+        for number, write in enumerate(self.WRITES):
+            index = self.set(a="0").json["index"]
+            headers = {"Idempotency-Key": str(number), "Hraftd-Since": str(index + 99)}
+            refused = self.ask(*write, headers)
+            assert (refused.code, refused.json["code"]) == (409, "attempt_too_old")
+            assert refused.json["remembered_seconds"] is None
+            assert self.node.store.get("a") == Versioned("0", index)
+            headers["Hraftd-Since"] = str(refused.json["index"])
+            first, retry = self.ask(*write, headers), self.ask(*write, headers)
+            assert (first.code, retry.code, retry.json) == (200, 200, first.json)
+
+    def test_key_cannot_be_reused_for_another_write(self) -> None:
+        headers = {"Idempotency-Key": "k", "Hraftd-Since": "0"}
+        codes = [self.ask("PUT", "/key/a", body, headers).code for body in (b"1", b"2")]
+        assert codes == [200, 422]
+
+    def test_malformed_index_and_index_without_a_key_are_rejected(self) -> None:
+        wrong = ("", "-1", "+1", "1.0", "1, 2", '"1"', "x", "9" * 19)
+        for headers in (
+            {"Hraftd-Since": "0"},
+            *({"Idempotency-Key": "k", "Hraftd-Since": each} for each in wrong),
+        ):
+            answer = self.ask("PUT", "/key/a", b"1", headers)
+            assert answer.code == 400, headers
+            assert "Hraftd-Since" in answer.json["error"]
+        assert self.node.store.get("a") is None

@@ -79,7 +79,9 @@ def new_node(*, fast_path: bool, **options: object) -> OneNode:
         fast_path=fast_path,
         allowed_origins=["http://allowed.example"],
         trusted_proxies=[parse_proxy("0.0.0.0/0")],
-        callee=lambda: SimpleNamespace(name="Counter", call=run, query=run),
+        callee=lambda: SimpleNamespace(
+            name="Counter", applied_index=0, call=run, query=run
+        ),
         **options,
     )
     return node

@@ -14,11 +14,15 @@ each attempt first waits for a connection
   421 or 503) can always be retried. A proxy's own 503 counts as a lost response.
 - If the response to a write is lost, the outcome is *unknown*. The client retries the
   write, which carries an ``Idempotency-Key`` and so is applied only once. The retries
-  stop after :data:`REPEATED_FOR` seconds, because the cluster forgets old idempotency
-  keys and could then apply the write twice; only a call that has a ``late_retry``
+  stop after :data:`REPEATED_FOR` seconds, because nodes before 0.7.0 treat a forgotten
+  idempotency key as a new one; only a call that has a ``late_retry``
   continues. Once a response has been lost, the request ends either with a definite
   response from the cluster or with :exc:`~hraftd.client.errors.OutcomeUnknown`, never
   with an error that claims that nothing happened.
+- Every attempt of a write also carries the index of the client's last write, so that a
+  node can refuse it however long a proxy has held it (:mod:`hraftd.gateway.attempts`).
+  If that index is too old, the refusal offers a newer one. The client takes it unless
+  one of its earlier attempts could have run and been forgotten.
 - A request that changes the cluster itself, rather than its keys, has no idempotency
   key, so it is not retried after a lost response.
 - If a proxy itself redirects or rejects a request, the request has done nothing. It
@@ -59,8 +63,11 @@ from hraftd.client.messages.validation import (
 )
 from hraftd.client.responses import (
     InvalidResponse,
+    TooOld,
+    index_after_write,
     named_leader,
     parse_optional_value,
+    read,
     retry_after,
 )
 from hraftd.client.transport.attempt_timeout import AttemptTimeout
@@ -98,6 +105,9 @@ LONGEST_PAUSE = 1.0
 #: remembers the last 131,072 idempotency keys, which last longer than this at 10,000
 #: writes per second.
 REPEATED_FOR = 10.0
+
+#: Allows for the difference between the rates of the client's clock and a node's.
+_CLOCK_MARGIN = 1.1
 
 #: Seconds to wait for a response to begin before trying another node or, if none is
 #: left, a new connection to the same one. The node may be suspended or cut off, or a
@@ -155,7 +165,7 @@ class Call(Generic[_T]):
 
 @define
 class AskInstead(Exception):
-    """Raised by a read's ``read_reply`` to get the result from a different request."""
+    """Raised to ask the same node again, usually by a read with a different request."""
 
     request: Request
     read_reply: Callable[[Reply], Any]
@@ -209,6 +219,9 @@ class RetryingRequest(Generic[_T]):
         self._deadline = session.seconds() + session.timeout_of(call.timeout)
         #: When the outcome became unknown; ``None`` if it has not.
         self._unknown_since: float | None = None
+        #: An index up to which no attempt has run; ``None`` without an idempotency key.
+        has_key = "Idempotency-Key" in call.request.headers
+        self._since = session.last_index if has_key else None
         #: For each node, why its last attempt failed.
         self._reasons: dict[str, str] = {}
         #: The delay that a node has requested, in seconds.
@@ -403,6 +416,8 @@ class RetryingRequest(Generic[_T]):
         if is_first_renewal and session.connections.has_several_ips(address):
             # A lock is lost if its renewal spends all its time on one frozen node.
             head_timeout = min(head_timeout, left / 2)
+        if self._since is not None:
+            request = request.since(self._since)
         sent = request.forwarded() if forward else request
         self._is_retry = True
         self._refusals.pop(address, None)
@@ -451,12 +466,16 @@ class RetryingRequest(Generic[_T]):
             or reply.code == "application_error"
         ):
             result = self._read_reply(reply)
+            if self._since is not None and (index := index_after_write(reply)):
+                self._session.last_index = index
             # A node that is cut off from its cluster still opens streams.
             if self._request.kind is not RequestKind.STREAM:
                 endpoints.record_success(address)
             return result
         if reply.is_proxy_rejection:
             self._rejected_by_proxy(address, reply)
+        if reply.code == "attempt_too_old":
+            self._renew_index(address, reply)
         if reply.status in self._request.node_specific:
             self._refused_by(address, reply)
         if not reply.is_error:
@@ -493,6 +512,25 @@ class RetryingRequest(Generic[_T]):
                 raise refusal(reply.message, status, code=reply.code)
             case _:
                 raise InvalidResponse(reply.message)
+
+    def _renew_index(self, address: str, reply: Reply) -> None:
+        """Retry with the index that a refusal offers, or return if that is unsafe."""
+        offer, session = read(reply.content, TooOld), self._session
+        session.last_index = offer.index
+        if self._unknown_since is not None:
+            age = (session.seconds() - self._unknown_since) * _CLOCK_MARGIN
+            remembered = offer.remembered_seconds
+            if remembered is not None and remembered <= age:
+                return
+            if offer.index < (self._since or 0):
+                # The cluster was replaced. Its index may yet reach the one in the lost
+                # attempt, which would then look new.
+                return
+        self._record(address, reply.message)
+        if offer.index == self._since:
+            raise _RetryLater
+        self._since = offer.index
+        raise AskInstead(self._request, self._read_reply)
 
     def _rejected_by_proxy(self, address: str, reply: Reply) -> NoReturn:
         """Try elsewhere or later after a proxy's own 3xx or 4xx, or else give up."""
@@ -561,6 +599,7 @@ class Session:
     :ivar seconds: a function that returns the monotonic time in seconds.
     :ivar timeout: the default timeout for a request, in seconds.
     :ivar waiter: the waiter for requests that are made in the reactor's thread.
+    :ivar last_index: an index that the cluster has applied, from a recent response.
     :ivar watches: the watches to close along with the client.
     """
 
@@ -600,6 +639,7 @@ class Session:
         self._in_flight: dict[Deferred[Any], None] = {}
         self.watches: WeakKeyDictionary[Any, None] = WeakKeyDictionary()
         self.is_closed = False
+        self.last_index = 0
         self._reactor_runs = False
 
     def close(self) -> Deferred[None]:

@@ -46,7 +46,7 @@ CODES = frozenset(
         *("login_throttled", "internal_error", "no_leader", "not_member", "stopping"),
         *("overloaded", "disk_full", "disk_stalled", "member_unavailable", "not_ready"),
         *("member_outdated", "leadership_lost", "outcome_unknown"),
-        *("method_not_found", "application_error", "call_forgotten"),
+        *("method_not_found", "application_error", "call_forgotten", "attempt_too_old"),
     )
 )
 

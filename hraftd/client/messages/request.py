@@ -78,6 +78,10 @@ class Request:
         host, _, prefix = address.partition("/")
         return host, evolve(self, path=f"/{prefix}{self.path}")
 
+    def since(self, index: int) -> Request:
+        """Return a copy which says that no attempt has run up to an index."""
+        return evolve(self, headers={**self.headers, "Hraftd-Since": str(index)})
+
     def forwarded(self) -> Request:
         """Return a copy that asks the receiving node to forward it to the leader."""
         return evolve(self, query={**self.query, "forward": "true"})

@@ -94,6 +94,7 @@ from hraftd.kv.codec.headers import (
     stamped,
     version_of,
 )
+from hraftd.kv.codec.messagepack import idempotency_keys_in
 from hraftd.kv.codec.sets import decode_pairs
 
 __all__ = [
@@ -104,6 +105,7 @@ __all__ = [
     "decode_pairs",
     "encode_command",
     "encode_in_steps",
+    "idempotency_keys_in",
     "kind_of",
     "may_have_parts",
     "needs_stamp",

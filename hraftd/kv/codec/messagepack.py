@@ -14,7 +14,7 @@ import msgspec
 
 from hraftd.encoding.entries import CodecError
 from hraftd.etcd.commands import EtcdCommand
-from hraftd.kv.codec.headers import KINDS, VERSIONED
+from hraftd.kv.codec.headers import KINDS, VERSIONED, kind_of, read_envelope
 from hraftd.kv.commands import NEWEST_VERSION, Batch
 from hraftd.kv.declarations import letter_of, required_version
 
@@ -28,6 +28,32 @@ _ENCODER = msgspec.msgpack.Encoder()
 
 #: What error messages call a command.
 _NAMES: dict[type, str] = {Batch: "batch", EtcdCommand: "etcd command"}
+
+
+class _KeyedWrite(msgspec.Struct, array_like=True):
+    """The beginning of a :class:`~hraftd.kv.commands.BatchedWrite`."""
+
+    write: msgspec.Raw
+    idempotency_key: str | None = None
+
+
+class _KeyedBatch(msgspec.Struct, array_like=True):
+    writes: list[_KeyedWrite]
+
+
+_KEYED_BATCH = msgspec.msgpack.Decoder(_KeyedBatch)
+
+
+def idempotency_keys_in(command: bytes) -> list[str]:
+    """Return the idempotency keys in an encoded command; its writes are skipped."""
+    _, key, position = read_envelope(command)
+    if key is not None:
+        return [key]
+    if kind_of(command) is not Batch:
+        return []
+    position += 3 if command[position : position + 1] == VERSIONED else 1
+    writes = _KEYED_BATCH.decode(memoryview(command)[position:]).writes
+    return [each.idempotency_key for each in writes if each.idempotency_key]
 
 
 def encode_messagepack(command: Command) -> bytes:

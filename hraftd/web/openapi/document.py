@@ -78,7 +78,7 @@ _LEADER_ERRORS = (307, 421, 503, 504)
 #: The errors of such a request if it has a body.
 _BODY_ERRORS = (413, 415, *_LEADER_ERRORS)
 #: The errors of a write to keys, which may also have an idempotency key.
-_WRITE_ERRORS = (422, *_BODY_ERRORS)
+_WRITE_ERRORS = (409, 422, *_BODY_ERRORS)
 #: The errors that any route can return.
 _COMMON_ERRORS = (400, 401, 403, 429, 500)
 
@@ -270,6 +270,13 @@ _PARAMETERS = {
         "effect and returns the original response.",
         _TOKEN,
     ),
+    "since": _parameter(
+        "header",
+        "Hraftd-Since",
+        "With an ``Idempotency-Key``: an index that the client saw before its first "
+        "attempt. If the key may have been forgotten since, the response is a 409.",
+        {"type": "integer", "minimum": 0, "maximum": 10**18 - 1},
+    ),
 }
 
 
@@ -376,7 +383,7 @@ _PATHS: Json = {
             summary="Set several keys atomically",
             response=_success("Written"),
             errors=_WRITE_ERRORS,
-            parameters=("ttl", "token", "forward", "redirect"),
+            parameters=("ttl", "token", "forward", "redirect", "since"),
             body=_json_body("Pairs"),
         ),
         "delete": _operation(
@@ -384,7 +391,7 @@ _PATHS: Json = {
             summary="Delete all keys with a prefix, atomically",
             response=_success("DeletedKeys"),
             errors=_WRITE_ERRORS,
-            parameters=("deleted_prefix", "token", "forward", "redirect"),
+            parameters=("deleted_prefix", "token", "forward", "redirect", "since"),
         ),
     },
     "/key/{key}": {
@@ -408,7 +415,7 @@ _PATHS: Json = {
             operation_id="setKey",
             summary="Set a key to the raw request body",
             response=_success("Written", _ETAG),
-            errors=(409, 412, *_WRITE_ERRORS),
+            errors=(412, *_WRITE_ERRORS),
             parameters=(
                 "ttl",
                 "keep_ttl",
@@ -417,6 +424,7 @@ _PATHS: Json = {
                 "if_none_match",
                 "forward",
                 "redirect",
+                "since",
             ),
             body=_raw("Any UTF-8 text; Content-Type is ignored.", "text/plain"),
         ),
@@ -432,6 +440,7 @@ _PATHS: Json = {
                 "if_none_match",
                 "forward",
                 "redirect",
+                "since",
             ),
         ),
         "delete": _operation(
@@ -439,7 +448,14 @@ _PATHS: Json = {
             summary="Remove a key",
             response=_success("Deleted"),
             errors=(412, *_WRITE_ERRORS),
-            parameters=("token", "if_match", "if_none_match", "forward", "redirect"),
+            parameters=(
+                "token",
+                "if_match",
+                "if_none_match",
+                "forward",
+                "redirect",
+                "since",
+            ),
         ),
     },
     "/txn": {
@@ -448,7 +464,7 @@ _PATHS: Json = {
             summary="Run one of two lists of operations, depending on conditions",
             response=_success("Ran"),
             errors=_WRITE_ERRORS,
-            parameters=("token", "forward", "redirect"),
+            parameters=("token", "forward", "redirect", "since"),
             body=_json_body("Transaction"),
         ),
     },
@@ -457,9 +473,9 @@ _PATHS: Json = {
         "post": _operation(
             operation_id="call",
             summary="Run a command of the replicated class",
-            response=_success("Result"),
+            response=_success("Result", {"Hraftd-Index": {"schema": _STRING}}),
             errors=(404, 409, 413, 415, 422, 503, 504),
-            parameters=("token", "age", "class", "forward"),
+            parameters=("token", "age", "class", "forward", "since"),
             body=_json_body("Arguments", required=False),
         ),
     },

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import unquote
 
@@ -11,7 +11,11 @@ from hraftd.gateway.pending import Pending
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import invalid
 from hraftd.web.app import new_app
-from hraftd.web.parsing.headers import no_preconditions, parse_idempotency_key
+from hraftd.web.parsing.headers import (
+    no_preconditions,
+    parse_idempotency_key,
+    parse_since,
+)
 from hraftd.web.parsing.target import on_follower, parameters_in
 from hraftd.web.responses import PendingResponse, Refusal, json_answer
 
@@ -45,13 +49,14 @@ class CallAPI:
             # Keys have no spaces, so no other user's key can be the same.
             key = f"{user.name} {key}"
         age = _parameters(request.query, _CALL_PARAMETERS).age
+        since = parse_since(request, key)
         if age is None:
-            pending = callee.call(unquote(segment), request.body, key)
+            pending = callee.call(unquote(segment), request.body, key, since)
         elif key is None:
             raise invalid("age requires an Idempotency-Key")
         else:
-            pending = callee.retry(unquote(segment), request.body, key, age)
-        return PendingResponse(pending, _render)
+            pending = callee.retry(unquote(segment), request.body, key, age, since)
+        return PendingResponse(pending, partial(_render_call, callee))
 
     @app.route("/query/<segment>", methods=["POST"])
     def query(self, request: Request, segment: str) -> PendingResponse:
@@ -109,6 +114,12 @@ async def _query(request: Request, callee: Callee, name: str) -> bytes:
     return await output.build(
         size, lambda: callee.query(name, request.body).as_deferred()
     )
+
+
+def _render_call(callee: Callee, request: Request, result: bytes) -> bytes:
+    """Respond with a command's result, and an index for the caller's next call."""
+    request.setHeader(b"Hraftd-Index", b"%d" % callee.applied_index)
+    return _render(request, result)
 
 
 def _render(request: Request, result: bytes) -> bytes:

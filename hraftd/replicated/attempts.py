@@ -1,0 +1,100 @@
+"""
+Lets an attempt of a remote call run once or refuses it, however late it arrives.
+
+The rule and the meaning of ``since`` are those of :mod:`hraftd.gateway.attempts`. The
+leader's check differs: it cannot take a retry out of a member's batch, but the keys of
+remote calls are forgotten by number alone. So it counts the calls that will be recorded
+first, and refuses the batch if they could push out a key that is newer than ``since``.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+from attrs import define, field
+
+from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.errors import Overloaded
+from hraftd.gateway.attempts import DELAYED, too_old
+from hraftd.kv.codec import decode_command
+from hraftd.kv.commands import JournalEntry
+from hraftd.replicated.batches import decode_batch
+from hraftd.replicated.remote_calls import TAG_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from hraftd.gateway.client_requests import Gateway
+    from hraftd.replicated.replica import Replica
+    from hraftd.server.refusals import Refusal
+
+
+@define(eq=False)
+class CallAttempts:
+    """The checks of one member, both for its own callers and as the leader."""
+
+    _replica: Replica[Any]
+    _requests: Gateway
+    #: The replica has applied every call up to this index.
+    _index: int = field(default=0, init=False)
+    #: The next value of that index, and the progress that the replica needs for it.
+    _next: tuple[int, tuple[int, int]] = field(default=(0, (0, 0)), init=False)
+
+    def poll(self) -> None:
+        """Relate the replica's progress to the log. Call this after it has worked."""
+        replica, applied = self._replica, self._requests.applied_index
+        replica.remote_calls.set_index(applied)
+        index, target = self._next
+        if replica.progress >= target:
+            self._index = applied if replica.progress == replica.target else index
+            self._next = applied, replica.target
+
+    def renew(self, tag: bytes, since: int | None) -> int | None:
+        """
+        Return the highest index up to which a call is known not to have run.
+
+        :param since: an earlier such index; ``None`` to assume that a missing key is
+            new.
+        :return: ``None`` if this member cannot tell.
+        """
+        if since is None:
+            return self._index
+        if self._replica.remote_calls.find(tag) is not None:
+            return since
+        if self._requests.attempts.is_ahead(since) or not self._remembers(since):
+            return None
+        return max(since, self._index)
+
+    def refusal(self) -> Refusal:
+        """Return the refusal of an attempt that :meth:`renew` has just rejected."""
+        return too_old(self._index, self._replica.remote_calls.remembered_seconds())
+
+    def check_entry(self, command: bytes, since: int, unapplied: Sequence[int]) -> None:
+        """
+        Check a batch that the leader is about to append.
+
+        :param unapplied: the sizes of the journal entries that are only in the log.
+        :raises Overloaded: if one of its calls could run twice.
+        """
+        replica, journal = self._replica, self._replica.journal
+        if replica.epoch != journal.epoch or replica.position < journal.start:
+            raise Overloaded("the leader is still loading its object; try again")
+        entry = decode_command(command)
+        assert isinstance(entry, JournalEntry)
+        backlog = islice(journal.entries, replica.position - journal.start, None)
+        ahead = sum(map(_most_calls, (*map(len, backlog), *unapplied)))
+        own = sum(map(bool, decode_batch(entry.payload).tags))
+        # The batch's last call is looked up before it is recorded.
+        if not self._remembers(since, ahead + own - 1):
+            raise Overloaded(DELAYED)
+
+    def _remembers(self, since: int, more: int = 0) -> bool:
+        # A restore forgets the calls that were made after its backup.
+        replica = self._replica
+        return since >= max(replica.epoch, replica.remote_calls.forgotten_index(more))
+
+
+def _most_calls(size: int) -> int:
+    """Return an upper bound on the remote calls in a batch, without decoding it."""
+    return min(size // TAG_BYTES, DEFAULT_TUNING.batch_calls)
