@@ -443,4 +443,11 @@ WHOLE_MUTANTS = (
         "return succeed(min(self._applied(), term_start))",
         only="failovers",
     ),
+    _bug(
+        "a node takes a forgotten idempotency key for a new one",
+        "gateway.attempts",
+        "store.forgotten_index <= since <= applied",
+        "since <= applied",
+        only="late attempts",
+    ),
 )

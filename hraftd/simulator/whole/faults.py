@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 KINDS = (
     *("kill", "stop", "power cut", "blackout", "lost disk", "pause", "paused user"),
     *("partition", "firewall", "reset", "slow link", "slow disk", "slow cpu"),
-    *("disk error", "damaged disk", "deaf leader", "split"),
+    *("disk error", "damaged disk", "deaf leader", "split", "stalled proxy"),
 )
 
 #: The probability that an event triggers a fault, for those that are not rare.
@@ -358,6 +358,29 @@ class Faults:
 
         reset()
         return reset
+
+    def _stalled_proxy(
+        self, _: Machine, running: RunningNode, trouble: Trouble
+    ) -> _Repair:
+        """Hold what some of a node's callers send on their present connections."""
+        share = self._rng.choice((0.5, 1.0))
+        senders = [
+            endpoint.peer
+            for endpoint in running.program.endpoints.values()
+            if endpoint.peer is not None
+            and endpoint.local in self._cluster.network.listeners
+            and self._rng.random() < share
+        ]
+        for sender in senders:
+            sender.hold()
+        # A leader stays in office, although some followers cannot forward to it.
+        trouble.machine = None
+
+        def release() -> None:
+            for sender in senders:
+                sender.release()
+
+        return release
 
     def _slow_link(self, machine: Machine, *_: object) -> _Repair:
         cluster, delays = self._cluster, self._cluster.network.delays

@@ -290,6 +290,28 @@ def _split_batches(plan: Plan, _: Random) -> Plan:
     return evolve(plan, is_bursty=True, small_limits=limits, compaction_chance=0.0)
 
 
+def _late_attempts(plan: Plan, rng: Random) -> Plan:
+    """Hold requests for longer than the cluster remembers idempotency keys."""
+    faults = FaultPlan(
+        ("stalled proxy", *_some(rng, ("kill", "pause"), 0.2)),
+        rate=1.0,
+        triggers=(),
+        durations=(2.0, 4.0, 8.0),
+        outage_chance=1.0,
+    )
+    table = rng.choice(("idempotency_keys", "idempotency_keys", "idempotency_bytes"))
+    return evolve(
+        plan,
+        size=min(plan.size, 3),
+        faults=faults,
+        actions=(),
+        tasks=plan.tasks[:1],
+        user_pause=0.5,
+        small_limits=(table, "segments"),
+        class_chance=0.4,
+    )
+
+
 def _bad_disks(plan: Plan, rng: Random) -> Plan:
     """Let disks hang or fill up, with no other fault to excuse what nodes report."""
     return evolve(
@@ -336,6 +358,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "formation": (_formation, 1),
     "long commands": (_long_commands, 1),
     "split batches": (_split_batches, 1),
+    "late attempts": (_late_attempts, 2),
     "bad disks": (_bad_disks, 1),
     "in memory": (_in_memory, 1),
     "wrong starts": (_wrong_starts, 1),

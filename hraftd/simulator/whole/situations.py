@@ -51,6 +51,7 @@ class Situation(Enum):
 
     # Writes.
     RETRY_OF_APPLIED_WRITE = "a retry of a write that was already applied"
+    ATTEMPT_TOO_OLD = "an attempt whose idempotency key may have been forgotten"
 
     # Watches.
     WATCH_AT_EDGE = "a watch resumed at the edge of the history"

@@ -98,7 +98,8 @@ _NEEDS = {
 }
 
 #: Limits that are shrunk only rarely, because a promise is weaker beyond them: a late
-#: retry is a new write, and an overloaded node may refuse a write in a calm cluster.
+#: retry without ``Hraftd-Since`` is a new write, and an overloaded node may refuse a
+#: write in a calm cluster.
 _RARE = ("idempotency_keys", "idempotency_bytes", "pending_proposals", "pending_bytes")
 _RARE_SHARE = 0.04
 

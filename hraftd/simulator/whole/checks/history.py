@@ -78,6 +78,8 @@ class Request(Operation):
     start: Start = field(kw_only=True)
     #: Set instead of ``outcome`` if the response has no index.
     acknowledged: Acknowledged | None = field(default=None, kw_only=True)
+    #: Whether its attempts say how old they are, as those of the real client do.
+    has_since: bool = field(default=True, kw_only=True)
 
     @property
     def has_failed(self) -> bool:

@@ -157,9 +157,10 @@ class _Replay:
 
     def _may_apply(self, write: Request, step: Step) -> bool:
         """Return whether a write may take effect at a step that it did not report."""
-        # Once its idempotency key is forgotten, another attempt is a new write.
+        # Once its idempotency key is forgotten, an attempt of unknown age is new.
         last_attempt = max(step.time, write.returned or 0.0)
-        if self._evictions.any_between(write.invoked, last_attempt):
+        is_forgotten = self._evictions.any_between(write.invoked, last_attempt)
+        if is_forgotten and not write.has_since:
             return True
         if write in self._applied:
             return False

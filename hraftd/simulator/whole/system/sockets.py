@@ -84,6 +84,7 @@ class Endpoint:
         #: Whether packets were due while the link was down.
         self._must_resend = False
         self._has_finished = self._peer_has_finished = False
+        self._is_held = False
 
     # System calls.
 
@@ -187,6 +188,15 @@ class Endpoint:
                 end._in_transit.clear()
                 end._handle(_Packet.RESET)
 
+    def hold(self) -> None:
+        """Delay all that this end sends, even a reset, as a stalled proxy does."""
+        self._is_held = True
+
+    def release(self) -> None:
+        """End a :meth:`hold`."""
+        self._is_held = False
+        self.deliver()
+
     def _transmit(self, packet: _Packet, data: bytes = b"", gap: float = 0.0) -> None:
         world = self._network.world
         sent = max(self.program.now, world.now)
@@ -201,6 +211,8 @@ class Endpoint:
     def deliver(self) -> None:
         """Hand the packets that are due to the other end, unless the link is down."""
         packets, now = self._in_transit, self._network.world.now
+        if self._is_held:
+            return
         if not self._network.admits(self.link, self.deliver):
             self._must_resend = True
             return

@@ -171,6 +171,7 @@ class _Batch:
             request = user.history.begin(
                 self._who, exchange.key, exchange.request, previous=request
             )
+            request.has_since = False
             response = connection.send(encode(exchange.http, user.rng))
             if read := SentRead.to(user.cluster, connection.host):
                 response.addCallback(_bound_staleness, read, exchange, request)
@@ -186,6 +187,7 @@ class _Batch:
             request = self._user.history.begin(
                 self._who, exchange.key, exchange.request
             )
+            request.has_since = False
             self._responded(await self._connection.send(data), exchange, request)
 
     def _responded(
