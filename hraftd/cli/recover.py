@@ -77,7 +77,7 @@ def recover(options: Namespace, screen: Screen) -> int:
             warnings = node.index_warnings(members, time.time(), options.bump_index)
             for line in _plan(node, members):
                 screen.line(line)
-            for warning in warnings:
+            for warning in (*node.storage_warnings, *warnings):
                 screen.line(f"- Warning: {warning}.")
             if not options.despite_leader:
                 node.check_leaderless(members, _cluster_with_leader)

@@ -30,7 +30,7 @@ def copy_database(data_dir: Path, target: Path) -> None:
     :raises StorageError: if there is no database, or a node is using it.
     :raises OSError: if a file cannot be read or written.
     """
-    database = DatabaseFile(data_dir, "").path
+    database = DatabaseFile(data_dir, None).path
     if not is_file(database):
         raise StorageError(
             f"{data_dir} is not a node's data directory: {database.name} is missing"

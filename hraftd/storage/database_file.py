@@ -17,6 +17,10 @@ disk when its statement returns. SQLite syncs the directory only for a new ``-wa
 file, and ignores any error in doing so. This module therefore syncs the data directory
 after creating the database, and the parent directory after creating the data directory.
 
+*hraftd decides when the write-ahead log is checkpointed*, not SQLite, because it has to
+tie each new log to the database (:mod:`hraftd.storage.wal_pairing`). That takes three
+more syncs for each checkpoint, and none for an ordinary save.
+
 *Only one connection at a time can have the file open.* In SQLite's exclusive locking
 mode, a connection holds the lock until it is closed, even against other connections in
 this process. Never open the file in any other way: on POSIX systems, closing *any*
@@ -44,22 +48,29 @@ from hraftd.storage.tables import (
 )
 from hraftd.storage.wal_damage import describe_damage
 from hraftd.storage.wal_mark import SyncMark
+from hraftd.storage.wal_pairing import MixedFiles, Stamper, raise_serial, verify_pair
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
     from pathlib import Path
     from typing import Any
 
     from hraftd.storage.tables import Statement
 
-#: SQLite keeps the write-ahead log at about 4 MB, or at the size of a larger
-#: transaction, but does not report a failure to do so. Beyond this many bytes hraftd
-#: empties the log itself, to surface that failure.
+#: The write-ahead log is checkpointed and reused when it holds this many bytes. This is
+#: about SQLite's own default of 1,000 pages.
+_CHECKPOINT_BYTES = 4000 * 1024
+
+#: If a large transaction has made the write-ahead log longer than this many bytes, it
+#: is emptied instead of being reused.
 _WAL_LIMIT = 64 * 1024 * 1024
 
 #: The write-ahead log is extended by this many bytes whenever less than a quarter of
 #: this amount is free.
 _WAL_GROWTH = 1024 * 1024
+
+#: The endings of the files that exist only beside a database.
+_COMPANIONS = "-wal", "-synced", "-reserve", "-secure"
 
 #: SQLite's error codes for a file that is not as hraftd wrote it.
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
@@ -82,29 +93,53 @@ _NO_TRANSACTIONS: dict[str, Any] = (
 class DatabaseFile:
     """A node's SQLite file, which refuses all use after its first failure."""
 
-    def __init__(self, data_dir: Path, node_id: str) -> None:
-        """Store the data directory and node id, without touching the disk."""
+    def __init__(self, data_dir: Path, node_id: str | None) -> None:
+        """
+        Store the data directory and node id, without touching the disk.
+
+        :param node_id: ``None`` to accept any node's database, and never create one.
+        """
         self._directory = data_dir.absolute()
         self._node_id = node_id
         #: The path of the database, also for messages.
         self.path = self._directory / "hraftd.sqlite3"
         self._wal_path = self.path.with_name(self.path.name + "-wal")
         self._mark = SyncMark(self.path)
+        self._stamper = Stamper(self.path, self._wal_path)
         #: Whether a sync mark exists, or could reappear after a power cut.
         self._may_be_marked = True
+        #: Whether :meth:`empty_wal` has begun a write-ahead log since :meth:`open`.
+        self._is_writable = False
         #: ``None`` while the database is not open.
         self.connection: sqlite3.Connection | None = None
+        #: For the operator, if :meth:`open` could not verify the files.
+        self.warning: str | None = None
         self._failure: str | None = None
 
-    def open(self) -> sqlite3.Connection:
+    def open(self, make_room: Callable[[], None]) -> sqlite3.Connection:
         """
         Open and lock the database, creating it if needed; return the connection.
 
         The caller should pass any exception to :meth:`explain_refusal`.
+
+        :param make_room: called after the files have been accepted, and before anything
+            is written.
         """
         if not self._exists():
             self._create()
+        # The files mean nothing while another process is writing them.
+        if is_in_use(self.path):
+            raise self._in_use()
         self._refuse_damaged_wal()
+        self.warning = None
+        if not verify_pair(self.path, self._wal_path):
+            self.warning = (
+                f"cannot verify that the files in {self._directory} belong together, "
+                "because their last use was interrupted or was by an older hraftd or "
+                "another program; this is harmless unless they were copied in part or "
+                f"while the node was running, in which case {self._rejoin}"
+            )
+        make_room()
         self.connection = connect(self.path)
         return self.connection
 
@@ -112,16 +147,31 @@ class DatabaseFile:
         """
         Checkpoint the write-ahead log, then close and unlock the database.
 
-        Does nothing if the database is not open.
+        If the database was refused, its files stay as they are. Does nothing if the
+        database is not open.
         """
         connection, self.connection = self.connection, None
+        is_writable, self._is_writable = self._is_writable, False
         if connection is not None:
             # All that was saved is durable already, so a failure here loses nothing.
-            with suppress(OSError):
-                self._remove_mark()
+            with suppress(OSError, sqlite3.Error, StorageError):
+                if is_writable:
+                    self._finish(connection)
+                else:
+                    # This stops SQLite from checkpointing as it closes the file. Python
+                    # has a setting for that only since 3.12.
+                    connection.interrupt()
             with suppress(sqlite3.Error):
                 connection.close()
-            self._mark.close_database()
+            self._stamper.close()
+
+    def _finish(self, connection: sqlite3.Connection) -> None:
+        """Checkpoint the write-ahead log, and declare the database file complete."""
+        self._remove_mark()
+        if self._failure is None:
+            run_transaction(connection, raise_serial(connection))
+            self._checkpoint(connection)
+            run_transaction(connection, raise_serial(connection, is_complete=True))
 
     def wal_size(self) -> int:
         """Return the size of the write-ahead log on disk, in bytes."""
@@ -179,7 +229,7 @@ class DatabaseFile:
                 f"hraftd supports only format {FORMAT}; {_remedy(version)}, or use "
                 "another directory"
             ) from error
-        if meta.node_id != self._node_id:
+        if self._node_id not in (None, meta.node_id):
             raise StorageError(
                 f"{self.path} belongs to node {meta.node_id}, not to {self._node_id}; "
                 "start the node with that id, or use another directory"
@@ -188,7 +238,7 @@ class DatabaseFile:
 
     def empty_wal(self, connection: sqlite3.Connection) -> None:
         """
-        Checkpoint the whole write-ahead log into the database, and empty it.
+        Checkpoint the whole write-ahead log into the database, and begin a new one.
 
         If a crash left a partly written transaction (a torn tail) at the end of the
         log, emptying the log removes it. Its leftover frames then cannot be mistaken
@@ -200,6 +250,33 @@ class DatabaseFile:
         self._may_be_marked = True
         self._remove_mark()
         self._checkpoint(connection)
+        self._begin_wal(connection)
+        self._is_writable = True
+
+    def _begin_wal(self, connection: sqlite3.Connection) -> None:
+        """Write the first transaction after a checkpoint, and stamp the database."""
+        self._commit(connection, raise_serial(connection))
+        self._stamper.stamp()
+
+    def _renew_wal(self, connection: sqlite3.Connection) -> None:
+        """Checkpoint a full write-ahead log, and begin the next one."""
+        self._commit(connection, raise_serial(connection))
+        if self._mark.size > _WAL_LIMIT:
+            self.empty_wal(connection)
+        else:
+            # Overwriting the file is faster than letting it grow again.
+            self._checkpoint(connection, "RESTART")
+            self._begin_wal(connection)
+
+    def _commit(
+        self, connection: sqlite3.Connection, statements: Sequence[Statement]
+    ) -> int:
+        """Run a transaction, mark it as synced, and return the rows changed."""
+        changed = run_transaction(connection, statements)
+        # Set first: even if writing the mark fails, a file may exist.
+        self._may_be_marked = True
+        self._mark.advance()
+        return changed
 
     def _remove_mark(self) -> None:
         """
@@ -214,8 +291,10 @@ class DatabaseFile:
             sync_directory(self._directory)
             self._may_be_marked = False
 
-    def _checkpoint(self, connection: sqlite3.Connection) -> None:
-        busy, _, _ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+    def _checkpoint(
+        self, connection: sqlite3.Connection, mode: str = "TRUNCATE"
+    ) -> None:
+        busy, _, _ = connection.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()
         if busy:
             raise self._in_use()
 
@@ -230,16 +309,10 @@ class DatabaseFile:
         self.check_usable()
         assert self.connection is not None
         try:
-            changed = run_transaction(self.connection, [*statements])
-            # Set first: even if writing the mark fails, a file may exist.
-            self._may_be_marked = True
-            self._mark.advance()
-            size = self._mark.size
-            if size > _WAL_LIMIT:
-                # SQLite has failed to reset the log: find out why.
-                self._remove_mark()
-                self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-            elif size and size - self._mark.end < _WAL_GROWTH // 4:
+            changed = self._commit(self.connection, [*statements])
+            if self._mark.end >= _CHECKPOINT_BYTES:
+                self._renew_wal(self.connection)
+            elif self._mark.size - self._mark.end < _WAL_GROWTH // 4:
                 self._preallocate_wal()
         except Exception as error:
             raise self._latched(self._explain_failure(error, "written")) from error
@@ -264,10 +337,11 @@ class DatabaseFile:
         try:
             size = self.path.stat().st_size
         except FileNotFoundError:
-            if exists(self._wal_path):
-                raise CorruptionError(
-                    f"the file is missing, but {self._wal_path.name} exists"
-                ) from None
+            for ending in _COMPANIONS:
+                if exists(other := self.path.with_name(self.path.name + ending)):
+                    raise CorruptionError(
+                        f"the file is missing, but {other.name} exists"
+                    ) from None
             return False
         if size == 0:
             # SQLite would treat it as a new database, and delete the -wal file.
@@ -276,9 +350,11 @@ class DatabaseFile:
 
     def _create(self) -> None:
         """Create the database under a temporary name, then rename it."""
+        if self._node_id is None:
+            raise CorruptionError("the file is missing")
         make_directory(self._directory)
         new_file = self.path.with_name(self.path.name + ".new")
-        # SQLite would make the file readable foreverybody. The -wal file gets the same
+        # SQLite would make the file readable for everybody. The -wal file gets the same
         # mode as the database.
         os.close(os.open(new_file, os.O_RDWR | os.O_CREAT, 0o600))
         with closing(connect(new_file)) as connection:
@@ -298,13 +374,6 @@ class DatabaseFile:
 
     def _refuse_damaged_wal(self) -> None:
         """Check for damage that SQLite would mistake for the end of the WAL."""
-        synced = self._mark.read()
-        is_gone = synced is not None and self._mark.is_wal_lost(synced)
-        if not is_gone and describe_damage(self._wal_path, synced) is None:
-            return
-        # It may look damaged because another process is writing it at this moment.
-        if is_in_use(self.path):
-            raise self._in_use()
         synced = self._mark.read()
         damage = describe_damage(self._wal_path, synced)
         if damage is not None:
@@ -327,6 +396,12 @@ class DatabaseFile:
                 f"{self.path} cannot be opened because the disk is full; free some "
                 "space, then start the node again"
             )
+        if isinstance(error, MixedFiles):
+            return StorageError(
+                f"{self.path} does not match the files beside it ({error}); stop the "
+                "node that it was copied from and copy all of that node's files into "
+                f"an empty directory, or {self._rejoin}"
+            )
         return self._damaged(error) or StorageError(
             f"{self.path} cannot be opened for reading and writing: {error}"
         )
@@ -342,8 +417,15 @@ class DatabaseFile:
             return None
         return StorageError(
             f"{self.path} is damaged ({error}); restore an intact copy that includes "
-            "the node's latest writes, or remove the node from the cluster, delete "
-            f"{self._directory} and let the node rejoin as a new member"
+            f"the node's latest writes, or {self._rejoin}"
+        )
+
+    @property
+    def _rejoin(self) -> str:
+        """The advice for a node whose data cannot be trusted."""
+        return (
+            f"remove the node from the cluster, delete {self._directory} and let the "
+            "node rejoin as a new member"
         )
 
     def _in_use(self) -> StorageError:
@@ -381,6 +463,7 @@ def connect(file: Path) -> sqlite3.Connection:
     try:
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         connection.execute("PRAGMA synchronous = FULL")
+        connection.execute("PRAGMA wal_autocheckpoint = 0")
         # Some builds of SQLite truncate the write-ahead log when they reset it. It has
         # to keep its length, since hraftd.storage.wal_mark has it mapped into memory.
         connection.execute("PRAGMA journal_size_limit = -1")

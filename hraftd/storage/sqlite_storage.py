@@ -31,6 +31,7 @@ from typing import (
 
 from attrs import define, evolve, field
 from twisted.internet.defer import Deferred, fail, succeed
+from twisted.logger import Logger
 from zope.interface import implementer
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
@@ -50,6 +51,8 @@ _OTHERS_SHARE = 1.0
 #: Share of time for idle work, relative to all jobs. It deletes superseded rows, and
 #: must not fall behind permanently.
 _IDLE_SHARE = 0.5
+
+_log = Logger()
 
 _T = TypeVar("_T")
 _P = ParamSpec("_P")
@@ -145,6 +148,8 @@ class SqliteStorage:
             )
         stored = self._database.open()
         self._is_loaded = True
+        if self._database.warning is not None:
+            _log.warn("{warning}", warning=self._database.warning)
         if stored.snapshot is None:
             return stored
         return evolve(stored, pieces=self._read_stored_chunks(stored.pieces))

@@ -64,6 +64,8 @@ _VERSION = 3007000
 
 _PAGE_SIZES = frozenset(1 << power for power in range(9, 17))
 
+_DATABASE_HEADER_BYTES = 100
+
 
 class _Frame(msgspec.Struct, frozen=True):
     """A raw frame from the write-ahead log, which may be invalid."""
@@ -99,6 +101,43 @@ class Synced(msgspec.Struct, frozen=True):
         resets an open log.
         """
         return 0 < (salts[0] - self.salts[0]) & 0xFFFFFFFF < 1 << 31
+
+
+class Commit(msgspec.Struct, frozen=True):
+    """What a transaction in the write-ahead log does to the database as a whole."""
+
+    #: The size of the database afterwards, in pages.
+    pages: int
+    #: The database's header; empty if the transaction leaves page 1 alone.
+    header: bytes
+
+
+def read_commits(wal_file: Path) -> list[Commit]:
+    """
+    Return the transactions that SQLite would replay from a log that has no damage.
+
+    :raises OSError: if the file exists but cannot be read.
+    """
+    commits, database_header = [], b""
+    with suppress(FileNotFoundError), wal_file.open("rb") as file:
+        header = file.read(HEADER.size).ljust(HEADER.size, b"\0")
+        magic, _, page_size, _, salt_1, salt_2, *stored = HEADER.unpack(header)
+        if magic not in _WORD_PAIRS or page_size not in _PAGE_SIZES:
+            return []
+        checksum = stored[0], stored[1]
+        for frame in _frames(file, page_size):
+            if len(frame.page) < page_size or frame.salts != (salt_1, salt_2):
+                break
+            checksum = _forward(checksum, frame.head + frame.page, _WORD_PAIRS[magic])
+            if checksum != frame.checksum:
+                break
+            page_number, pages = unpack(">II", frame.head)
+            if page_number == 1:
+                database_header = frame.page[:_DATABASE_HEADER_BYTES]
+            if frame.is_last:
+                commits.append(Commit(pages, database_header))
+                database_header = b""
+    return commits
 
 
 def read_salts(wal_file: Path) -> _Salts | None:

@@ -18,8 +18,9 @@ not cover can then be lost to damage that looks like a torn tail; see
 the marker covers are in the database. Those frames must also be in the database if the
 log is missing, as it is after the ``sqlite3`` shell has been used. To verify this,
 hraftd checks that the database contains the *witness*: the latest version of a page
-that those frames have changed. Before hraftd itself empties or removes the log, it
-deletes the marker file and syncs the deletion.
+that those frames have changed. Since 0.7.0 that is always page 1, which the first frame
+of each log changes (:mod:`hraftd.storage.wal_pairing`). Before hraftd itself empties or
+removes the log, it deletes the marker file and syncs the deletion.
 
 The file holds these 32-bit fields: the two salts, the number of frames, the page size,
 the page number of the witness, the CRC-32 of that page, and a CRC-32 of all the
@@ -35,7 +36,7 @@ from errno import ENOENT
 from mmap import ACCESS_READ, mmap
 from struct import Struct
 from time import monotonic
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 from zlib import crc32
 
 from hraftd.storage.wal_damage import FRAME_HEADER, HEADER, Synced, read_salts
@@ -57,11 +58,11 @@ _CRC = Struct(">I")
 #: start at byte 8.
 _SALTS = slice(16, 24)
 
-#: A page's number, as it is in the write-ahead log, and its CRC-32.
-_Witness: TypeAlias = tuple[bytes, int]
+#: The number of the witness, as it is in a frame's header.
+_WITNESS = (1).to_bytes(4)
 
 #: Without this flag Windows would convert line ends.
-_BINARY = getattr(os, "O_BINARY", 0)
+BINARY = getattr(os, "OBINARY", 0)
 
 
 class SyncMark:
@@ -84,8 +85,8 @@ class SyncMark:
         self.end = 0
         self.size = 0
         self._page_size = 0
-        #: Kept until its page is written again, so that few saves have to look for one.
-        self._witness: _Witness | None = None
+        #: The CRC-32 of the latest version of the witness.
+        self._witness_crc = 0
         self._next_check = 0.0
         #: The descriptors of the write-ahead log and the mark; ``None`` before the
         #: first save.
@@ -94,8 +95,6 @@ class SyncMark:
         #: extra system call, during which the disk thread releases the interpreter
         #: lock.
         self._log: mmap | None = None
-        #: A descriptor of the database, once a page has been compared.
-        self._pages: int | None = None
 
     def read(self) -> Synced | None:
         """
@@ -160,7 +159,7 @@ class SyncMark:
             self._map(log)
             fields = self._next_fields(self._log) or fields
         if fields is not None:
-            _write_at_start(mark, fields + _CRC.pack(crc32(fields)))
+            write_at(mark, fields + _CRC.pack(crc32(fields)), 0)
 
     def unmap(self) -> None:
         """Unmap the write-ahead log from memory; call this when its size changes."""
@@ -186,63 +185,26 @@ class SyncMark:
         """
         salts = log[_SALTS]
         if salts != self._salts:
-            self._salts, self.end, self._witness = salts, HEADER.size, None
+            self._salts, self.end = salts, HEADER.size
             self._page_size = HEADER.unpack_from(log)[2]
         size = FRAME_HEADER.size + self._page_size
         end, last = self.end, len(log) - size
         # After the last frame there are older ones, with other salts, or zeros.
         while end <= last and log[end + 8 : end + 16] == salts:
+            if log[end : end + 4] == _WITNESS:
+                self._witness_crc = crc32(log[end + FRAME_HEADER.size : end + size])
             end += size
         if end == self.end:
             return None
-        starts, self.end = range(self.end, end, size), end
-        latest = {log[start : start + 4]: start + FRAME_HEADER.size for start in starts}
-        if self._witness is None or self._witness[0] in latest:
-            self._witness = self._find_witness(log, latest)
-        # If the database lacks none of these pages, any of them will do.
-        number, crc = self._witness or self._identify(log, *latest.popitem())
+        self.end = end
         frames = (end - HEADER.size) // size
-        return _COPIED_FIELDS.pack(salts, frames, self._page_size, number, crc)
-
-    def _find_witness(self, log: mmap, pages: dict[bytes, int]) -> _Witness | None:
-        """
-        Return a page that differs from the database, if there is one.
-
-        Not every page in the log does, because SQLite may rewrite one unchanged.
-
-        :param pages: the offset in the log of each new page, by its number.
-        """
-        for number, start in reversed(pages.items()):
-            _, crc = self._identify(log, number, start)
-            if crc != crc32(self._read_page(int.from_bytes(number))):
-                return number, crc
-        return None
-
-    def _identify(self, log: mmap, number: bytes, start: int) -> _Witness:
-        return number, crc32(log[start : start + self._page_size])
-
-    def _read_page(self, number: int) -> bytes:
-        if self._pages is None:
-            self._pages = os.open(self._database, os.O_RDONLY | _BINARY)
-        os.lseek(self._pages, (number - 1) * self._page_size, os.SEEK_SET)
-        return os.read(self._pages, self._page_size)
-
-    def close_database(self) -> None:
-        """
-        Close the descriptor with which the database's pages were read, if any.
-
-        Call this only after SQLite has closed the file, because closing any descriptor
-        releases this process's lock on it.
-        """
-        pages, self._pages = self._pages, None
-        if pages is not None:
-            with suppress(OSError):
-                os.close(pages)
+        crc = self._witness_crc
+        return _COPIED_FIELDS.pack(salts, frames, self._page_size, _WITNESS, crc)
 
     def _open(self) -> None:
-        log = os.open(self._wal_path, os.O_RDONLY | _BINARY)
+        log = os.open(self._wal_path, os.O_RDONLY | BINARY)
         try:
-            mark = os.open(self._path, os.O_RDWR | os.O_CREAT | _BINARY, 0o600)
+            mark = os.open(self._path, os.O_RDWR | os.O_CREAT | BINARY, 0o600)
         except BaseException:
             os.close(log)
             raise
@@ -265,9 +227,10 @@ class SyncMark:
                 os.close(descriptor)
 
 
-def _write_at_start(descriptor: int, data: bytes) -> None:
+def write_at(descriptor: int, data: bytes, offset: int) -> None:
+    """Write a few bytes at an offset, with one system call where that is possible."""
     if sys.platform == "win32":
-        os.lseek(descriptor, 0, os.SEEK_SET)
+        os.lseek(descriptor, offset, os.SEEK_SET)
         os.write(descriptor, data)
     else:
-        os.pwrite(descriptor, data, 0)
+        os.pwrite(descriptor, data, offset)

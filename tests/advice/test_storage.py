@@ -15,10 +15,11 @@ import pytest
 
 from hraftd.storage import database, tables
 from hraftd.storage.tables import FORMAT
-from tests.disks import FILE, change
+from tests.disks import FILE, MARK, WAL, change
+from tests.storage.histories import read_files, write_files
 
 if TYPE_CHECKING:
-    from tests.advice.hosts import Hosts
+    from tests.advice.hosts import Host, Hosts
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -41,6 +42,62 @@ def test_restore_an_intact_copy(hosts: Hosts) -> None:
     node.start().refuses("restore an intact copy that includes the node's latest")
     shutil.copytree(copy, node.data_dir, dirs_exist_ok=True)
     hosts.until_healthy(node.start())
+
+
+def kill_and_keep_files(node: Host) -> None:
+    """Leave a directory as a real kill does. ``Host.kill`` closes the database."""
+    files = read_files(node.data_dir)
+    node.kill()
+    write_files(node.data_dir, files)
+
+
+def test_copy_all_files_into_an_empty_directory(hosts: Hosts) -> None:
+    """A second pass of copying leaves the write-ahead log of the first one behind."""
+    [node] = hosts.cluster("a")
+    original, moved = node.data_dir, hosts.directory / "moved"
+    shutil.copytree(original, moved)
+    hosts.write(node, late="1")
+    node.kill()
+    node.data_dir = shutil.copytree(original, moved, dirs_exist_ok=True)
+    node.start().refuses("copy all of that node's files into an empty directory")
+    shutil.rmtree(moved)
+    shutil.copytree(original, moved)
+    hosts.until_healthy(node.start())
+    assert node.ask("GET", "/key/late") == {"late": "1"}
+    assert not any("cannot verify" in line for line in node.log)
+
+
+def test_delete_the_files_that_an_earlier_copy_left(hosts: Hosts) -> None:
+    """The manual suggests this if the original directory is gone."""
+    [node] = hosts.cluster("a")
+    leftovers = read_files(node.data_dir)
+    hosts.write(node, late="1")
+    node.kill()
+    write_files(node.data_dir, leftovers | read_files(node.data_dir))
+    node.start().refuses("is from another moment")
+    for name in WAL, MARK:
+        (node.data_dir / name).unlink()
+    hosts.until_healthy(node.start())
+    assert node.ask("GET", "/key/late") == {"late": "1"}
+
+
+@pytest.mark.parametrize("is_refused", [True, False], ids=["refusal", "warning"])
+def test_rejoin_if_a_killed_nodes_write_ahead_log_is_gone(
+    hosts: Hosts, is_refused: bool
+) -> None:
+    a, b, c = hosts.cluster()
+    kill_and_keep_files(c)
+    advice = f"remove the node from the cluster, delete {c.data_dir} and let the node"
+    if is_refused:
+        for name in WAL, MARK:
+            (c.data_dir / name).unlink()
+        assert "the latest writes are in a missing" in c.start().refuses(advice)
+    else:
+        # Another program merges the write-ahead log into the database.
+        change(c.data_dir, "PRAGMA wal_checkpoint")
+        assert "cannot verify that the files" in c.start().logs(advice)
+    hosts.change(a, "DELETE", f"/nodes/{c.id}")
+    hosts.until_healthy(a, b, c.empty().start())
 
 
 def test_run_the_version_that_wrote_the_directory(

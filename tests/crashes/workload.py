@@ -62,9 +62,9 @@ class ProcessRun:
     steps: tuple[Step, ...]
     #: Whether the storage is closed at the end; otherwise the process is killed.
     is_closed: bool
-    #: Pages after which SQLite copies its write-ahead log into the database.
-    autocheckpoint: int = 1000
-    #: The size in bytes above which hraftd empties the write-ahead log.
+    #: Pages after which the write-ahead log is copied into the database.
+    checkpoint_pages: int = 1000
+    #: The size in bytes above which the write-ahead log is then emptied, not reused.
     wal_limit: int = 1 << 26
     #: SQLite's cache size. With a small cache, pages reach the write-ahead log before
     #: their transaction commits.
@@ -185,7 +185,7 @@ LIVES = (
             save(None, commands(53, 1, term=10)),
         ),
         is_closed=False,
-        autocheckpoint=8,
+        checkpoint_pages=8,
     ),
     ProcessRun(
         (
@@ -193,6 +193,7 @@ LIVES = (
             save(HardState(14, NODE), commands(55, 1, term=14)),
         ),
         is_closed=True,
+        checkpoint_pages=6,
         wal_limit=24_000,
     ),
 )
@@ -290,9 +291,9 @@ def states_again(stored: PersistentState) -> tuple[PersistentState, ...]:
 def configure(storage: SqliteStorage, life: ProcessRun) -> None:
     """Apply the limits of a :class:`ProcessRun` to a loaded storage."""
     database_file._WAL_LIMIT, database_file._WAL_GROWTH = life.wal_limit, WAL_GROWTH
+    database_file._CHECKPOINT_BYTES = life.checkpoint_pages * 4096
     connection = storage._database._file.connection
     assert connection is not None
-    connection.execute(f"PRAGMA wal_autocheckpoint = {life.autocheckpoint}").fetchall()
     connection.execute(f"PRAGMA cache_size = {life.cached_pages}")
 
 
@@ -324,8 +325,8 @@ def live(
 WHOLE = ProcessRun(
     tuple(step for life in LIVES for step in life.steps),
     is_closed=True,
-    autocheckpoint=8,
-    wal_limit=24_000,
+    checkpoint_pages=8,
+    wal_limit=48_000,
 )
 
 

@@ -81,7 +81,7 @@ def test_advice_to_a_new_node(processes: Processes, tmp_path: Path) -> None:
     assert "has not finished joining; start it with --join" in refusal(node)
     refused = recover(node, members_file(tmp_path, [node]))
     assert "delete it, and start the node with --join" in refused.stderr
-    (node.data_dir / "hraftd.sqlite3").unlink()
+    shutil.rmtree(node.data_dir)
     node.join = [first.http]
     until_healthy(first, node.start())
 

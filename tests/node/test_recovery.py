@@ -23,7 +23,7 @@ from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece, Snapshot
 from hraftd.server.snapshots import restore_stored
 from hraftd.storage.database import Database
-from tests.disks import CLUSTER, FILE, NODE, crash_image, reload
+from tests.disks import CLUSTER, FILE, NODE, change, crash_image, reload
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -469,3 +469,32 @@ def test_recovery_refuses_a_log_with_an_unknown_command(data_dir: Path) -> None:
         database.write(None, [Entry(8, 4, b"X")], None)
     assert "entry 8 in" in (line := refusal_of(data_dir))
     assert "newer hraftd" in line
+
+
+def test_recovery_refuses_the_database_file_of_a_killed_node_until_told_otherwise(
+    tmp_path: Path,
+) -> None:
+    original, copy = tmp_path / "original", tmp_path / "copy"
+    filled(Database(original, NODE)).close()
+    with closing(Database(original, NODE)) as database:
+        database.open()
+        database.write(None, [put(LAST_INDEX + 1, LAST_TERM, lost="1")])
+        copy.mkdir()
+        shutil.copy(original / FILE, copy)
+    with pytest.raises(StorageError, match="does not match"), stopped_node(copy):
+        pass
+    change(copy, "PRAGMA application_id = 0")
+    with stopped_node(copy) as node:
+        assert node.last_index == LAST_INDEX
+
+
+def test_recovery_warns_about_files_that_it_cannot_verify(tmp_path: Path) -> None:
+    with closing(filled(Database(tmp_path / "original", NODE))):
+        killed = crash_image(tmp_path / "original", tmp_path / "killed")
+        merged = crash_image(tmp_path / "original", tmp_path / "merged")
+    with stopped_node(killed) as node:
+        assert node.storage_warnings == []
+    change(merged, "PRAGMA wal_checkpoint")
+    with stopped_node(merged) as node:
+        [warning] = node.storage_warnings
+        assert warning.startswith("cannot verify")

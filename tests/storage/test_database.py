@@ -123,14 +123,14 @@ class TestTransactions:
     def test_the_write_ahead_log_is_bounded(
         self, database: Database, directory: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """It is checkpointed regularly, or else emptied by force."""
+        """It is checkpointed regularly, and emptied after a large transaction."""
         wal = directory / WAL
         for index in range(1, 31):
             database.write(None, [Entry(index, 1, b"x" * 500_000)], None)
             assert wal.stat().st_size < 6_000_000
-        monkeypatch.setattr(database_file, "_WAL_LIMIT", 100_000)
-        database.write(None, [Entry(31, 1, b"x" * 500_000)], None)
-        assert wal.stat().st_size == 0
+        monkeypatch.setattr(database_file, "_WAL_LIMIT", 6_000_000)
+        database.write(None, [Entry(31, 1, b"x" * 7_000_000)], None)
+        assert wal.stat().st_size < 10_000
         database.write(None, commands(32, 1), None)
         database.close()
         assert len(reload(directory).entries) == 32

@@ -75,8 +75,9 @@ class TestCreation:
         monkeypatch.setattr(os, "replace", replace)
         reload(tmp_path / "a" / "b")
         top, a, b = ((tmp_path / name).stat().st_ino for name in (".", "a", "a/b"))
-        # The last sync is for the write-ahead log.
-        assert done == [top, a, FILE, b, a, b]
+        file = (tmp_path / "a" / "b" / FILE).stat().st_ino
+        # The last three are for the write-ahead log, the stamp and the deleted mark.
+        assert done == [top, a, FILE, b, a, b, file, b]
 
     @pytest.mark.parametrize("failing", ["replace", "run_transaction", "connect"])
     def test_interrupted_creation_is_not_treated_as_damage(
