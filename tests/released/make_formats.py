@@ -229,8 +229,16 @@ def make_keys(processes, folder):
         restart(node)
 
     def keep_backup(name):
-        expected[name] = contents(node, retries)
-        (folder / name).write_bytes(ask(node, "GET", "/backup").body)
+        def indexes(seen):
+            return [each["index"] for each in seen["keys"]]
+
+        def save():
+            expected[name] = contents(node, retries)
+            (folder / name).write_bytes(ask(node, "GET", "/backup").body)
+            return indexes(contents(node)) == indexes(expected[name])
+
+        # A restarted node adds its outage to the key "etcd/paused" at some point.
+        until(save, "no key changes during the backup")
 
     # Only the restore of a newer format into a cluster that has not used it writes U.
     lost = start(processes, "lost")
