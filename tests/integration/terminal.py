@@ -41,10 +41,11 @@ _RANDOM = re.compile(
 )
 _WORD = re.compile(rf"{_RANDOM.pattern}|\w+|[^\w\s]")
 #: Times, sizes, indexes derived from the wall clock, and a node's number of unapplied
-#: entries, which precedes the time of its last contact.
+#: entries, which precedes the time of its last contact. Also hraftd's version.
 _MEASURED = re.compile(
     r"\d+(?= ms ago| bytes| +(?:-|\d+ ms ago)  )"
     r'|(?<="last_contact_ms": )\d+|(?<="bytes": )\d+|\b\d{13,14}\b'
+    r'|(?:(?<=Version: )|(?<="version": "))\d+\.\d+\.\d+(?:\.dev0)?'
 )
 
 #: What curl prints after each request.
