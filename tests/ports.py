@@ -6,13 +6,10 @@ import os
 import random
 import socket
 import sys
-from collections import deque
 from contextlib import closing
 
 #: The workers of pytest-xdist take one share each, and all other processes the last.
-#: Workers on Windows have their own, because CI runs them under Wine beside the others.
-_WORKERS = 4
-_SHARES = 2 * _WORKERS + 1
+_SHARES = 5
 
 
 def reserved_ports(ports: range) -> range:
@@ -23,18 +20,15 @@ def reserved_ports(ports: range) -> range:
     its server.
     """
     worker = os.environ.get("PYTEST_XDIST_WORKER", "").removeprefix("gw")
-    if not worker.isdigit():
-        return ports[_SHARES - 1 :: _SHARES]
-    first = _WORKERS if sys.platform == "win32" else 0
-    return ports[first + int(worker) % _WORKERS :: _SHARES]
+    share = int(worker) % (_SHARES - 1) if worker.isdigit() else _SHARES - 1
+    return ports[share::_SHARES]
 
 
 #: Below the ephemeral ports of Linux, macOS and Windows, so that no outgoing connection
 #: takes the port of a server that is being restarted.
 _PORTS = reserved_ports(range(15_000, 32_000))
 
-#: The latest ports that were handed out. Older ones are reused, or none might be left.
-_taken: deque[int] = deque(maxlen=len(_PORTS) // 2)
+_taken: set[int] = set()
 
 
 def free_port() -> int:
@@ -51,5 +45,5 @@ def free_port() -> int:
                 probe.bind(("127.0.0.1", port))
             except OSError:
                 continue
-        _taken.append(port)
+        _taken.add(port)
         return port

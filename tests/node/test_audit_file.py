@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
+@pytest.mark.usefixtures("patient_log_writer")
 def test_lines_have_utc_timestamps_and_dropped_lines_are_counted(
     tmp_path: Path,
 ) -> None:

@@ -25,6 +25,8 @@ from hraftd.node.log_writer import LogLine, LogWriter
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+pytestmark = pytest.mark.usefixtures("patient_log_writer")
+
 moves_open_files = pytest.mark.skipif(
     sys.platform == "win32", reason="Windows moves and deletes no file that is open"
 )

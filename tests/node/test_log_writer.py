@@ -10,6 +10,8 @@ from hraftd.node import log_writer
 from hraftd.node.log_writer import LogLine, LogOutput, LogWriter
 from tests.processes import DEADLINE, until
 
+pytestmark = pytest.mark.usefixtures("patient_log_writer")
+
 
 class Output(LogOutput):
     """Keeps what is written, and can block or fail."""
@@ -40,12 +42,6 @@ def new() -> tuple[Output, LogWriter]:
 
 def line(text: object) -> LogLine:
     return LogLine(0.0, "info", str(text))
-
-
-@pytest.fixture(autouse=True)
-def _long_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a busy machine, a thread may not even start within the usual wait."""
-    monkeypatch.setattr(log_writer, "WAIT_SECONDS", DEADLINE)
 
 
 def record_waits(monkeypatch: pytest.MonkeyPatch) -> list[float]:
