@@ -30,18 +30,21 @@ ROOT = Path(__file__).parents[1]
 #: anything takes, so that a busy machine causes no failures.
 DEADLINE = 60.0
 
-#: Seconds between two polls of a condition.
+#: Seconds between two polls of a condition, at first and at most. A poll of a node's
+#: status takes about two milliseconds of processor time, so long waits slow down.
 PAUSE = 0.02
+_LONGEST_PAUSE = 0.1
 
 
 def until(
     condition: Callable[[], Any], what: str = "it", seconds: float = DEADLINE
 ) -> Any:
     """Wait for a condition, and return its true value."""
-    deadline = time.monotonic() + seconds
+    began = time.monotonic()
     while not (value := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting for: {what}"
-        time.sleep(PAUSE)
+        waited = time.monotonic() - began
+        assert waited < seconds, f"timed out waiting for: {what}"
+        time.sleep(min(max(PAUSE, waited / 20), _LONGEST_PAUSE))
     return value
 
 
