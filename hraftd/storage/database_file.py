@@ -338,7 +338,9 @@ class DatabaseFile:
             size = self.path.stat().st_size
         except FileNotFoundError:
             for ending in _COMPANIONS:
-                if exists(other := self.path.with_name(self.path.name + ending)):
+                other = self.path.with_name(self.path.name + ending)
+                # An empty reserve only asks a new node to reserve space at once.
+                if exists(other) and (ending != "-reserve" or other.stat().st_size):
                     raise CorruptionError(
                         f"the file is missing, but {other.name} exists"
                     ) from None

@@ -188,7 +188,7 @@ def test_directory_that_0_6_0_used_in_between_is_never_refused(
 def test_directory_that_has_lost_its_database_is_not_treated_as_new(
     tmp_path: Path, ending: str
 ) -> None:
-    (tmp_path / f"{FILE}{ending}").touch()
+    (tmp_path / f"{FILE}{ending}").write_bytes(bytes(1 if ending == "-reserve" else 0))
     assert f"the file is missing, but {FILE}{ending} exists" in refusal(tmp_path)
     assert [path.name for path in tmp_path.iterdir()] == [f"{FILE}{ending}"]
 

@@ -274,7 +274,7 @@ class Machine:
 
     def fill_disk(self) -> None:
         """Leave little free space, apart from the reserve that a node soon makes."""
-        if os.path.isdir(self.data_dir):
+        if os.path.isfile(self.data_dir / "hraftd.sqlite3"):
             reserve = self.data_dir / "hraftd.sqlite3-reserve"
             reserve.write_bytes(bytes(SIZE // 8))
             self.volume.sync_path(reserve)
