@@ -202,6 +202,23 @@ def test_command_fails_as_usual_if_no_endpoint_responds() -> None:
     assert "dead:1: connection refused; dead:2: connection refused" in ran.err
 
 
+def test_anonymous_client_may_import_without_the_right_to_see_a_status(
+    tmp_path: Path,
+) -> None:
+    class SecureNode(FakeNode):
+        def render(self, request) -> bytes:
+            if request.path != b"/status":
+                return super().render(request)
+            request.setResponseCode(401)
+            return b'{"error": "authentication required"}'
+
+    world, node = Endpoints(), SecureNode({})
+    world.serve("secure:1", node)
+    (tmp_path / "a.json").write_text('{"a": "1"}')
+    world.run(f"import {tmp_path / 'a.json'}", ["secure:1", "dead:1"])
+    assert node.requests
+
+
 def test_survey_can_be_interrupted() -> None:
     shell = Endpoints().shell
     running = shell.begin("remove node2 --endpoint hung:1,localhost:11000")
