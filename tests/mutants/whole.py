@@ -450,4 +450,81 @@ WHOLE_MUTANTS = (
         "since <= applied",
         only="late attempts",
     ),
+    # Acknowledgements that a power cut could take back.
+    _bug(
+        "a follower responds before its save if the disk is slow",
+        "server.raft_server",
+        "if self._core.is_durable(request, response):",
+        "if self._core.is_durable(request, response) or self._core.ticks_saving > 1:",
+        only="slow disk",
+    ),
+    _bug(
+        "a follower acknowledges an entry one beyond its saved log",
+        "raft.outbox",
+        "len(request.entries) <= self.stable_index",
+        "len(request.entries) <= self.stable_index + 1",
+    ),
+    _bug(
+        "a leader counts entries that are still being saved",
+        "raft.leader",
+        "else server.stable_index",
+        "else server.log.last_index if server.ticks_saving else server.stable_index",
+        only="slow disk",
+    ),
+    _bug(
+        "a vote is granted before it is saved",
+        "server.raft_server",
+        "return self._driver.hold(response)",
+        "return succeed(response) if hasattr(response, 'vote_granted') "
+        "else self._driver.hold(response)",
+    ),
+    # Saves and compactions that are not atomic.
+    _bug(
+        "a compaction deletes the entries before it stores the snapshot",
+        "storage.database",
+        "self._file.execute([*statements, *discarding])",
+        "self._file.execute(discarding); self._file.execute(statements)",
+    ),
+    _bug(
+        "a save stores its entries before its term",
+        "storage.database",
+        _SAVE,
+        "self._file.execute(chain(statements, rows)); self._file.execute(others)",
+    ),
+    # Requests that overlap long work.
+    _bug(
+        "a long read sees the writes that are applied meanwhile",
+        "gateway.etcd",
+        "begin(requests.store.etcd_state.freeze())",
+        "begin(requests.store.etcd_state)",
+        only="overlaps",
+    ),
+    _bug(
+        "a long read reports the revision at its end",
+        "gateway.etcd",
+        "self._clock.callLater), revision",
+        "self._clock.callLater), requests.applied_index",
+        only="overlaps",
+    ),
+    _bug(
+        "a watch that begins during a long command misses its changes",
+        "kv.history",
+        "position = first if marked is None else marked.changed_at",
+        "position = None if marked is None else marked.changed_at",
+        only="overlaps",
+    ),
+    _bug(
+        "a backup uses a snapshot that was begun before it",
+        "server.snapshots",
+        "while snapshot.last_index < applied:",
+        "while False:",
+        only="overlaps",
+    ),
+    _bug(
+        "a read at a revision is refused if a write overtakes it",
+        "kv.undo",
+        "if index > view.revision:\n                    return earlier",
+        "if index > view.revision:\n                    raise Forgotten",
+        only="overlaps",
+    ),
 )

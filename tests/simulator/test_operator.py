@@ -42,7 +42,7 @@ def test_node_fails_to_start_just_before_the_operator_asks_it(monkeypatch):
     schedule = WholeSchedule(1, seconds=3, servers=3, only=["demote"])
     until_listed = Members._until_listed
 
-    def after_a_failed_start(members, machine, condition):
+    async def after_a_failed_start(members, machine, condition):
         def repair():
             machine.has_disk_error = False
             machine.restart()
@@ -50,7 +50,8 @@ def test_node_fails_to_start_just_before_the_operator_asks_it(monkeypatch):
         machine.has_disk_error = True
         machine.restart()
         schedule.world.after(0.1, None, repair)
-        return until_listed(members, machine, condition)
+        await until_listed(members, machine, lambda _: True)
+        await until_listed(members, machine, condition)
 
     monkeypatch.setattr(Members, "_until_listed", after_a_failed_start)
     schedule.run()

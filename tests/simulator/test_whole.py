@@ -25,6 +25,7 @@ from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.faults import KINDS
 from hraftd.simulator.whole.operations.operator import ACTIONS
 from hraftd.simulator.whole.schedule import WholeSchedule
+from hraftd.simulator.whole.situations import Situation
 
 ROOT = Path(__file__).parent.parent.parent
 
@@ -167,3 +168,23 @@ def test_each_fault_and_action_happens_and_is_survived(kind: str) -> None:
         if result.seen[counted]:
             return
     pytest.fail(f"no schedule has {counted!r}")
+
+
+@not_on_windows
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("theme", "prefix"),
+    [
+        ("overlaps", "REQUESTS_DURING_"),
+        ("interrupted saves", "CRASH_DURING_"),
+    ],
+)
+def test_theme_reaches_its_rare_situations(theme, prefix) -> None:
+    missing = [each.value for each in Situation if each.name.startswith(prefix)]
+    assert missing
+    for seed in range(10):
+        result = run(partial(WholeSchedule, seconds=4, servers=3, only=[theme]), seed)
+        assert result.failure is None
+        if not (missing := [name for name in missing if not result.seen[name]]):
+            return
+    pytest.fail(f"no schedule has {missing}")

@@ -49,9 +49,13 @@ A schedule contains the following:
   at a follower whose long command then lasts until a snapshot arrives. One-way cuts hit
   a leader just as it proposes a write, hands over or is elected.
 - **Some requests are aimed** at a node that has just started, been elected or deposed,
-  or begun to load a snapshot.
+  or begun to load a snapshot. Others, with a watch and a backup, arrive while a long
+  command, a long read or a snapshot is held up between two steps (:mod:`.long_work`).
+- **A kill or a power cut** also strikes just before or just after a sync, most often
+  during a compaction or a save that replaces data.
 - **A power cut** strikes one node, a majority or all nodes, even in the middle of a
   transaction. It keeps an arbitrary part of the sectors and file names that were not
   synced. The simulator learns of syncs from ``os.fsync`` and from SQLite's VFS. If your
-  build of Python hides SQLite's functions from ``ctypes``, a power cut loses nothing.
+  build of Python hides SQLite's functions from ``ctypes``, a power cut loses nothing,
+  and acknowledgements are not checked.
 """

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from attrs import define, field
 
+from hraftd.common.steps import run_in_steps
 from hraftd.kv.commands import FIRST_VERSION
 from hraftd.raft.roles import Candidate
 from hraftd.simulator.whole.checks.availability import Availability, Period
@@ -17,16 +18,19 @@ from hraftd.simulator.whole.system.volume import SIZE, Usage, Volume
 
 if TYPE_CHECKING:
     import os
-    from collections.abc import Callable, Iterable
+    from collections.abc import Awaitable, Callable, Generator, Iterable
     from pathlib import Path
     from random import Random
 
+    from hraftd.common.steps import CallLater
     from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.machines import NodeOptions
     from hraftd.simulator.whole.system.network import Network
     from hraftd.simulator.whole.system.program import Program
     from hraftd.testbed.clock import World
     from hraftd.testbed.trace import Transcript
+
+_T = TypeVar("_T")
 
 
 @define(eq=False)
@@ -80,6 +84,8 @@ class Cluster:
     listeners: list[Callable[[Moment, Machine], None]] = field(factory=list)
     #: The latest warnings in the nodes' logs.
     warnings: deque[str] = field(factory=lambda: deque(maxlen=100))
+    #: The highest index that was acknowledged, by leader, term and follower.
+    acknowledged: Counter[tuple[str, int, str]] = field(factory=Counter)
     #: When a trouble last ended.
     repaired_at: float = -inf
     _troubles: list[Trouble] = field(factory=list)
@@ -143,6 +149,15 @@ class Cluster:
         """
         volumes = (each.volume for each in self.machines if each.data_dir == data_dir)
         return next((volume.usage() for volume in volumes), Usage(SIZE, SIZE))
+
+    def run_long_read(
+        self, steps: Generator[None, None, _T], call_later: CallLater
+    ) -> Awaitable[_T]:
+        """Replace :func:`~hraftd.common.steps.run_in_steps` for the running node."""
+        for running in (each.running for each in self.machines):
+            if running is not None and running.program.process is self.world.current:
+                steps = running.long_work[Moment.LONG_READ].in_steps(steps)
+        return run_in_steps(steps, call_later)
 
     @property
     def endpoints(self) -> list[str]:

@@ -37,8 +37,9 @@ KINDS = (
 
 #: The probability that an event triggers a fault, for those that are not rare.
 _CHANCES = {Moment.WRITE: 0.01, Moment.LOCK: 0.1, Moment.RENEWAL: 0.5}
-_CHANCES |= {Moment.VOTE: 0.3, Moment.LOG_SYNC: 0.005, Moment.OTHER_SYNC: 0.05}
-_CHANCES |= {Moment.LONG_COMMAND: 0.4, Moment.PROPOSAL: 0.01}
+_CHANCES |= {Moment.VOTE: 0.3, Moment.LOG_SYNC: 0.003, Moment.OTHER_SYNC: 0.03}
+_CHANCES |= {Moment.LONG_COMMAND: 0.4, Moment.PROPOSAL: 0.01, Moment.LONG_READ: 0.05}
+_CHANCES |= {Moment.REWRITE_SYNC: 0.1, Moment.SNAPSHOT_CHUNK: 0.05}
 
 #: The special partitions that strike at once after an event, instead of any fault.
 _PARTITIONS = {Moment.LONG_COMMAND: "slow command", Moment.BATCH: "deaf leader"}
@@ -54,7 +55,7 @@ _SLOW_COMMAND = 1.0
 _IN_FLIGHT = 10
 
 #: The faults that can strike in the middle of the disk's work.
-_POWER_CUTS = "power cut", "blackout"
+_CRASHES = "kill", "power cut", "blackout"
 
 #: Ends a fault.
 _Repair: TypeAlias = "Callable[[], object]"
@@ -121,7 +122,7 @@ class Faults:
             return
         if rng.random() < max(_CHANCES.get(moment, 0.6), self._plan.least_chance):
             if moment.is_sync:
-                self._strike_during_sync(machine)
+                self._strike_during_sync(moment, machine)
                 return
             if moment in _PARTITIONS:
                 if "partition" in self._plan.kinds:
@@ -141,11 +142,16 @@ class Faults:
             delay = rng.choice((0.0, 0.002, 0.02)) * rng.random()
             self._cluster.world.after(delay, None, self._strike, machine)
 
-    def _strike_during_sync(self, machine: Machine) -> None:
-        if kinds := [kind for kind in self._plan.kinds if kind in _POWER_CUTS]:
+    def _strike_during_sync(self, moment: Moment, machine: Machine) -> None:
+        if kinds := [kind for kind in self._plan.kinds if kind in _CRASHES]:
             self._strike(machine, kinds)
-            if machine.volume.is_frozen:
-                Situation.CUT_DURING_SYNC.count(self._cluster.transcript, machine.id)
+        volume, transcript = machine.volume, self._cluster.transcript
+        if not volume.has_power:
+            Situation.CUT_DURING_SYNC.count(transcript, machine.id)
+        elif volume.is_frozen:
+            Situation.KILL_DURING_SYNC.count(transcript, machine.id)
+        if volume.is_frozen and moment is Moment.REWRITE_SYNC:
+            Situation.CRASH_DURING_REWRITE.count(transcript, machine.id)
 
     def _strike(self, machine: Machine, kinds: Sequence[str] = ()) -> None:
         cluster, rng, running = self._cluster, self._rng, machine.running
@@ -176,7 +182,7 @@ class Faults:
     # ``None`` if the fault is impossible now.
 
     def _kill(self, machine: Machine, *_: object) -> _Repair:
-        machine.kill()
+        machine.crash()
         return machine.restart
 
     def _stop(self, machine: Machine, running: RunningNode, _: Trouble) -> _Repair:
@@ -339,9 +345,10 @@ class Faults:
 
         def repair() -> None:
             reconnect()
-            running.prolongs_commands = False
+            commands.until = -inf
 
-        running.prolongs_commands = True
+        commands = running.long_work[Moment.LONG_COMMAND]
+        commands.until = inf
         world.after(0.2, None, poll)
         return repair
 

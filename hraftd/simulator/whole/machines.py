@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-from contextlib import closing
 from enum import Enum
 from functools import cached_property, partial
 from math import inf
@@ -21,11 +20,13 @@ from hraftd.node.listening import CannotStart
 from hraftd.node.node import Node
 from hraftd.node.system import System
 from hraftd.raft.configuration import Server
+from hraftd.simulator.whole.checks.acknowledgements import Acknowledgements
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.snapshots import CheckedRestoration, checked_snapshot
 from hraftd.simulator.whole.checks.states import State
 from hraftd.simulator.whole.checks.storage import SavedData
 from hraftd.simulator.whole.checks.timeline import LOCKS, Cause, Step, cause_of
+from hraftd.simulator.whole.long_work import LongWork
 from hraftd.simulator.whole.probes import Probes, after, alongside, before
 from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.system.disk import SimulatedStorage
@@ -34,6 +35,7 @@ from hraftd.simulator.whole.system.volume import SIZE
 from hraftd.storage.memory_storage import MemoryStorage
 
 if TYPE_CHECKING:
+    from collections import Counter
     from collections.abc import Callable, Generator, Sequence
     from pathlib import Path
     from random import Random
@@ -82,20 +84,26 @@ class Moment(Enum):
     SNAPSHOT = "began to load a snapshot"
     VOTE = "saved its vote"
     COMPACTION = "saved a snapshot"
-    LONG_COMMAND = "has taken the first step of a long command"
+    LONG_COMMAND = "has taken a step of a long command"
+    LONG_READ = "has taken a step of a long read"
+    SNAPSHOT_CHUNK = "has written a chunk of its own snapshot"
     BATCH = "begins to save several entries at once"
-    #: These two are announced in the middle of the disk's work.
-    LOG_SYNC = "is about to sync its write-ahead log"
-    OTHER_SYNC = "is about to sync another file or a directory"
+    #: These three are announced just before each sync, and again just after it.
+    LOG_SYNC = "syncs its write-ahead log"
+    OTHER_SYNC = "syncs another file or a directory"
+    REWRITE_SYNC = "syncs during a compaction, or a save that is not a plain append"
 
     @cached_property
     def is_frequent(self) -> bool:
         changes = Moment.PROPOSAL, Moment.WRITE, Moment.LOCK, Moment.RENEWAL
-        return self.is_sync or self in (*changes, Moment.LONG_COMMAND, Moment.BATCH)
+        return self.is_sync or self in (*changes, Moment.BATCH, *_LONG_WORK)
 
     @cached_property
     def is_sync(self) -> bool:
-        return self in (Moment.LOG_SYNC, Moment.OTHER_SYNC)
+        return self in (Moment.LOG_SYNC, Moment.OTHER_SYNC, Moment.REWRITE_SYNC)
+
+
+_LONG_WORK = Moment.LONG_COMMAND, Moment.LONG_READ, Moment.SNAPSHOT_CHUNK
 
 
 @frozen
@@ -134,6 +142,7 @@ class Surroundings(Protocol):
     verdict: Verdict
     transcript: Transcript
     members: list[Machine]
+    acknowledged: Counter[tuple[str, int, str]]
 
     def announce(self, moment: Moment, machine: Machine) -> None: ...
 
@@ -235,7 +244,7 @@ class Machine:
                 server = running.node.server
                 saved = min(server.last_applied, server.consensus.stable_index)
                 self.saved = max(self.saved, saved)
-            running.program.kill(silently=self.volume.is_frozen)
+            running.program.kill(silently=not self.volume.has_power)
             with self.volume.releasing_files():
                 if not self.cluster.options.is_in_memory:
                     running.storage.crash()
@@ -244,6 +253,11 @@ class Machine:
     def cut_power(self) -> None:
         """Stop the machine, even in the middle of a sync, and lose unsynced data."""
         self.volume.cut_power(self.cluster.rng)
+        self.crash()
+
+    def crash(self) -> None:
+        """Kill the node, even in the middle of a sync."""
+        self.volume.freeze()
         if (running := self.running) is None:
             with self.volume.releasing_files():
                 return
@@ -259,18 +273,21 @@ class Machine:
         """Carry out a program's sync of a file or a directory."""
         if self.volume.is_frozen:
             return
-        if self.running is None:
+        if (running := self.running) is None:
             # The operator has opened the database, and may change it.
             self.durable.forget()
         elif self.has_disk_error:
-            self.running.has_failed_sync = True
+            running.has_failed_sync = True
             raise OSError(errno.EIO, os.strerror(errno.EIO))
-        else:
-            is_log = self.volume.name_of(status).endswith("-wal")
-            self.cluster.announce(
-                Moment.LOG_SYNC if is_log else Moment.OTHER_SYNC, self
-            )
+        is_log = self.volume.name_of(status).endswith("-wal")
+        moment = Moment.LOG_SYNC if is_log else Moment.OTHER_SYNC
+        if running is not None:
+            moment = Moment.REWRITE_SYNC if running.is_rewriting else moment
+            self.cluster.announce(moment, self)
         self.volume.sync(status, written)
+        if running is not None and not self.volume.is_frozen:
+            running.acknowledgements.synced(is_wal=is_log)
+            self.cluster.announce(moment, self)
 
     def fill_disk(self) -> None:
         """Leave little free space, apart from the reserve that a node soon makes."""
@@ -336,8 +353,6 @@ class RunningNode:
 
     #: A node with ``--inmem`` has none.
     storage: SimulatedStorage
-    #: Whether a long command takes more and more steps, as one with more keys would.
-    prolongs_commands = False
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
@@ -360,6 +375,13 @@ class RunningNode:
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
         self.has_failed_sync = False
+        self.acknowledgements = Acknowledgements(machine)
+        self.long_work = {
+            moment: LongWork(self.reactor, partial(cluster.announce, moment, machine))
+            for moment in _LONG_WORK
+        }
+        #: The latest compaction, and the latest save that is not a plain append.
+        self._rewrites: dict[str, Deferred[Any]] = {}
         #: The node has caught up once it has the writes acknowledged before this time.
         #: It cannot tell if the leader that it catches up with is deposed.
         now = cluster.network.world.now
@@ -371,6 +393,10 @@ class RunningNode:
     @property
     def leads(self) -> bool:
         return bool(self.node.running) and self.node.server.leads
+
+    @property
+    def is_rewriting(self) -> bool:
+        return not all(done.called for done in self._rewrites.values())
 
     def has_had_late_disk_since(self, time: float) -> bool:
         """Return whether the node's disk has been hung or slow since then."""
@@ -399,6 +425,11 @@ class RunningNode:
         alongside(storage, "save", self._saving)
         alongside(storage, "compact", saved.compacting)
         after(storage, "compact", partial(self._announce_after, Moment.COMPACTION))
+        after_chunk = self.long_work[Moment.SNAPSHOT_CHUNK].after_step
+        after(storage, "write_piece", lambda done: done.addCallback(after_chunk))
+        alongside(
+            storage, "compact", lambda done, *_: self._rewrites.update(compact=done)
+        )
         alongside(storage, "read_entries", saved.reading)
 
     def _loaded(self, state: PersistentState) -> PersistentState:
@@ -413,9 +444,12 @@ class RunningNode:
         hard_state: HardState | None,
         entries: Sequence[Entry],
         *_: Any,
+        pieces: Sequence[object] = (),
         **__: Any,
     ) -> None:
         done.addErrback(self._save_failed)
+        if hard_state or pieces or self._machine.durable.replaces(entries):
+            self._rewrites["save"] = done
         if self.leads and entries and isinstance(entries[-1].payload, bytes):
             self._cluster.announce(Moment.PROPOSAL, self._machine)
         if len(entries) > 1:
@@ -454,6 +488,8 @@ class RunningNode:
                 self._observe(storage)
                 # This tells the model what the node has saved while it started.
                 storage.load()
+            else:
+                self.acknowledgements.attach_to(self.node.server)
             self._probes.attach_to_node(self.node, storage)
             self._machine.check_state()
             self.node.server.on_change(self._server_changed)
@@ -518,29 +554,15 @@ class _ObservedStore(KeyValueStore):
         def observed(
             steps: Generator[None, None, Any],
         ) -> Generator[None, None, object]:
+            assert self._machine.running is not None
+            work = self._machine.running.long_work[Moment.LONG_COMMAND]
             observe = self._observer(index, command)
-            result = yield from self._prolonged(steps)
+            result = yield from work.in_steps(steps)
             observe()
             return result
 
         steps = super().apply_in_steps(index, command)
         return None if steps is None else observed(steps)
-
-    def _prolonged(
-        self, steps: Generator[None, None, object]
-    ) -> Generator[None, None, object]:
-        """Run a command's steps, adding idle ones after the first during a fault."""
-        machine = self._machine
-        with closing(steps):
-            try:
-                next(steps)
-            except StopIteration as end:
-                return end.value
-            machine.cluster.announce(Moment.LONG_COMMAND, machine)
-            yield
-            while machine.running is not None and machine.running.prolongs_commands:
-                yield
-            return (yield from steps)
 
     def restore(self) -> Restoration:
         machine, cluster = self._machine, self._machine.cluster

@@ -46,7 +46,7 @@ class Plan:
     is_bursty: bool
     #: The events after which all users act at once.
     alerts: tuple[Moment, ...]
-    #: Whether a user sends requests to each node that starts or changes its role.
+    #: Whether a user aims at nodes that start, change their role or do long work.
     aims_at_windows: bool
     #: Whether a user keeps loading new mirrors during writes.
     loads_mirrors: bool
@@ -227,6 +227,32 @@ def _power_cuts(plan: Plan, rng: Random) -> Plan:
     return evolve(plan, faults=faults, actions=actions, user_pause=0.5)
 
 
+def _interrupted_saves(plan: Plan, rng: Random) -> Plan:
+    """Crash nodes in the middle of compactions, and of saves that replace data."""
+    faults = FaultPlan(
+        ("kill", "power cut", *_some(rng, ("blackout", "deaf leader"), 0.4)),
+        rate=0.1,
+        triggers=(Moment.REWRITE_SYNC, Moment.SNAPSHOT_CHUNK, Moment.LOG_SYNC),
+        durations=(0.1, 0.5, 2.0),
+        outage_chance=0.7,
+    )
+    plan = evolve(_crowded(plan, faults), actions=("take snapshot",))
+    limits = "chunk_keys", "discarded_rows", "discarded_snapshot_bytes"
+    return evolve(plan, small_limits=limits, compaction_chance=1.0, user_pause=1.0)
+
+
+def _overlaps(plan: Plan, rng: Random) -> Plan:
+    """Aim requests at long commands, long reads and snapshots, with few faults."""
+    return evolve(
+        plan,
+        faults=evolve(plan.faults, limit=rng.choice((0, 2))),
+        actions=("take snapshot",),
+        tasks=_with_tasks(plan, ["etcd"]),
+        aims_at_windows=True,
+        small_limits=("step_keys", "etcd_step_keys"),
+    )
+
+
 def _upgrades(plan: Plan, rng: Random) -> Plan:
     """Upgrade a replicated class while it is in use."""
     actions = "upgrade class", *_some(rng, ("take snapshot", "transfer", "add"), 0.3)
@@ -277,7 +303,7 @@ def _partitioned_after(moment: Moment, plan: Plan, seconds: float) -> Plan:
 def _long_commands(plan: Plan, _: Random) -> Plan:
     """Let a follower need a snapshot while it is in the middle of a command."""
     plan = _partitioned_after(Moment.LONG_COMMAND, plan, seconds=8.0)
-    # The idle steps take much CPU time.
+    # The idle steps take CPU time.
     faults = evolve(plan.faults, limit=2)
     limits = "step_keys", "max_in_flight"
     return evolve(plan, faults=faults, small_limits=limits, compaction_chance=1.0)
@@ -351,6 +377,8 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "failovers": (_failovers, 4),
     "lagging nodes": (_lagging_nodes, 2),
     "power cuts": (_power_cuts, 2),
+    "interrupted saves": (_interrupted_saves, 1),
+    "overlaps": (_overlaps, 2),
     "upgrades": (_upgrades, 1),
     "outages": (_outages, 1),
     "interrupted restores": (_interrupted_restores, 1),

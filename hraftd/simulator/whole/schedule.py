@@ -153,6 +153,10 @@ class WholeSchedule:
                     patch(
                         "shutil.disk_usage", lambda path: self.cluster.disk_usage(path)
                     ),
+                    patch(
+                        "hraftd.gateway.etcd.run_in_steps",
+                        lambda *given: self.cluster.run_long_read(*given),
+                    ),
                     patch("os.posix_fallocate", allocate, create=True),
                 ):
                     self._run()

@@ -26,6 +26,9 @@ class Situation(Enum):
     WRITE_DURING_SNAPSHOT = "a write during a snapshot"
     SNAPSHOT_DURING_LONG_COMMAND = "a snapshot that arrives during a long command"
     READ_DURING_LONG_COMMAND = "a read during a long command"
+    REQUESTS_DURING_LONG_COMMAND = "requests that are aimed at a long command"
+    REQUESTS_DURING_LONG_READ = "requests that are aimed at a long read"
+    REQUESTS_DURING_SNAPSHOT = "requests that are aimed at a snapshot"
 
     # The log.
     TRUNCATION = "a truncation of the stored log"
@@ -33,6 +36,8 @@ class Situation(Enum):
 
     # Disks.
     CUT_DURING_SYNC = "a power cut during a sync"
+    KILL_DURING_SYNC = "a kill during a sync"
+    CRASH_DURING_REWRITE = "a crash during a compaction, or a save that replaces data"
     FAILED_SAVE = "a save that fails"
     ALL_DISKS_FULL = "a cluster whose disks are all full"
     HUNG_DISK = "a health check of a node with a hung disk"

@@ -10,5 +10,6 @@ the code that it judges. The :mod:`.states` are observed, so each must be explai
 a request, by the rules in :mod:`.transitions`, or by the models in :mod:`.restores` and
 :mod:`.recoveries`. :mod:`.snapshots` checks what nodes write and load, and
 :mod:`.idempotency` how long they remember writes. :mod:`.staleness` bounds what a read
-may miss.
+may miss. :mod:`.acknowledgements` compares what nodes tell each other with what their
+disks have synced.
 """

@@ -62,6 +62,10 @@ class Promise(Enum):
     #: After any crash, it starts with the term, the vote, the entries and the snapshot
     #: that its storage had reported as saved.
     DURABLE = "a node keeps what it has saved"
+    #: Its disk has synced each vote and each entry before the node responds, and after
+    #: every later sync still holds them, with a whole snapshot and a log without gaps.
+    #: A leader commits only what a majority has synced.
+    ACKNOWLEDGED = "a power cut keeps what a node has acknowledged"
     #: They have the same keys, indexes, TTLs, leases, idempotency keys and journal
     #: position after each log entry and each restart, and all catch up in the end.
     #: Every snapshot holds that state, and loads.

@@ -1,4 +1,4 @@
-"""A model of what the restore of a backup does to a cluster's state."""
+"""A model of what a backup holds, and of what restoring it does to a cluster."""
 
 from __future__ import annotations
 
@@ -7,13 +7,34 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from hraftd.kv.records import Versioned
-from hraftd.simulator.whole.checks.states import LEASES, PAUSED, VERSION_4, State
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.states import (
+    LEASES,
+    PAUSED,
+    VERSION_4,
+    State,
+    read_backup,
+)
 
 if TYPE_CHECKING:
+    from hraftd.simulator.whole.checks.history import Start
+    from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.checks.timeline import Step
 
 #: Keys in which the etcd API keeps its books, and which a restore may rewrite.
 _BOOKKEEPING = PAUSED, "etcd/created"
+
+
+def check_backup(file: bytes, start: Start, verdict: Verdict) -> tuple[int, State]:
+    """Check that a new backup is current and right; return its index and its state."""
+    index, found = read_backup(file)
+    expected = start.timeline.at(index).state
+    if index < (least := start.timeline.since(start.time)[0].index):
+        details = f"a backup ends at {index}, but was begun after {least}"
+        verdict.fail(Promise.BACKUPS, details)
+    if difference := found.difference(expected):
+        verdict.fail(Promise.BACKUPS, f"the backup at {index} has {difference}")
+    return index, evolve(expected, journal_data=found.journal_data)
 
 
 def restore_mistake(backup: State, steps: list[Step]) -> str | None:

@@ -113,6 +113,10 @@ class SavedData:
                     change(models[-1])
         return models
 
+    def replaces(self, entries: Sequence[Entry]) -> bool:
+        """Return whether saving these entries would overwrite others."""
+        return bool(entries and self._model and entries[0].index in self._model.log)
+
     def saving(
         self,
         done: Deferred[None],

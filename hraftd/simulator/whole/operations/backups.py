@@ -5,12 +5,11 @@ from __future__ import annotations
 from io import BytesIO
 from typing import TYPE_CHECKING
 
-from attrs import define, evolve, field, frozen
+from attrs import define, field, frozen
 
 from hraftd.client.errors import Failed, HraftdError, Refused
 from hraftd.simulator.whole.checks.promises import Promise
-from hraftd.simulator.whole.checks.restores import restore_mistake
-from hraftd.simulator.whole.checks.states import read_backup
+from hraftd.simulator.whole.checks.restores import check_backup, restore_mistake
 from hraftd.simulator.whole.checks.timeline import Cause
 from hraftd.simulator.whole.machines import Moment
 from hraftd.simulator.whole.operations.clocks import Clocks
@@ -19,7 +18,6 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hraftd.client.backup import Restored
-    from hraftd.simulator.whole.checks.history import Start
     from hraftd.simulator.whole.checks.states import State
     from hraftd.simulator.whole.machines import Machine
     from hraftd.simulator.whole.users.user import User
@@ -68,21 +66,9 @@ class Backups:
         except HraftdError as error:
             user.say("ops", f"the backup fails: {error}")
             return False
-        self._keep(file.getvalue(), start)
+        self._file = file.getvalue()
+        self._index, self._contents = check_backup(self._file, start, user.verdict)
         return True
-
-    def _keep(self, file: bytes, start: Start) -> None:
-        """Check that a new backup is current, and holds the state at its index."""
-        verdict = self._user.verdict
-        self._file, (self._index, found) = file, read_backup(file)
-        expected = start.timeline.at(self._index).state
-        self._contents = evolve(expected, journal_data=found.journal_data)
-        if self._index < (least := start.timeline.since(start.time)[0].index):
-            details = f"a backup ends at {self._index}, but was begun after {least}"
-            verdict.fail(Promise.BACKUPS, details)
-        if difference := found.difference(expected):
-            details = f"the backup at {self._index} has {difference}"
-            verdict.fail(Promise.BACKUPS, details)
 
     def _is_worth_saving(self) -> bool:
         """

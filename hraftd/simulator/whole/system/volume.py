@@ -70,7 +70,13 @@ class Volume:
         self._inodes: dict[int, _Inode] = {}
         #: What a power cut has left, until the programs have released their files.
         self._remains: _Image | None = None
+        #: The files and their content when a program was killed, until the same time.
+        self._at_kill: tuple[dict[Path, _Inode], _Image] | None = None
         self.sync_all()
+
+    @property
+    def has_power(self) -> bool:
+        return self._remains is None
 
     def close(self) -> None:
         while self._inodes:
@@ -138,6 +144,20 @@ class Volume:
         for inode in self._scan().values():
             self._sync(inode)
 
+    def synced(self, path: Path) -> bytearray:
+        """Return what is sure to survive of a file: nothing, if its name may not."""
+        inode = self._inode(self.root)
+        for name in path.parts[len(self.root.parts) :]:
+            if name not in inode.entries:
+                return bytearray()
+            inode = inode.entries[name]
+        return inode.content
+
+    def freeze(self) -> None:
+        """Keep the files as they are now, because their program is being killed."""
+        if not self.is_frozen:
+            self._at_kill, self.is_frozen = (self._scan(), _read(self.root)), True
+
     def cut_power(self, rng: Random) -> None:
         """
         Freeze the disk, and choose which unsynced changes survive.
@@ -169,22 +189,22 @@ class Volume:
     @contextmanager
     def releasing_files(self) -> Iterator[None]:
         """Let a dead program close its files, and undo whatever that writes."""
-        inodes = self._scan()
-        image = _read(self.root) if self._remains is None else self._remains
-        self.is_frozen = True
+        self.freeze()
         yield
         shutil.rmtree(self.root)
-        _write(self.root, image)
         if self._remains is not None:
+            _write(self.root, self._remains)
             self.sync_all()
-        else:
+        elif self._at_kill is not None:
+            inodes, image = self._at_kill
+            _write(self.root, image)
             # A kill loses nothing, but what was not synced still is not.
             for path, inode in inodes.items():
                 del self._inodes[os.fstat(inode.descriptor).st_ino]
                 os.close(inode.descriptor)
                 inode.descriptor = os.open(path, os.O_RDONLY)
                 self._inodes[os.fstat(inode.descriptor).st_ino] = inode
-        self.is_frozen, self._remains = False, None
+        self.is_frozen, self._remains, self._at_kill = False, None, None
 
 
 def allocate(descriptor: int, offset: int, size: int) -> None:

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from hraftd.client.responses import Page, VersionedValue
     from hraftd.kv.commands import Operation, Write
     from hraftd.kv.conditions import Condition
+    from hraftd.server.refusals import Refusal
     from hraftd.simulator.whole.checks.timeline import Timeline
     from hraftd.simulator.whole.users.user import User
 
@@ -54,7 +55,7 @@ _LEVELS: tuple[ReadLevel, ...] = (*ReadLevel, ReadLevel.LINEARIZABLE)
 #: In milliseconds.
 TTLS = 300, 1000, 2500
 
-Outcome: TypeAlias = "Applied | Acknowledged | Read | Listed"
+Outcome: TypeAlias = "Applied | Acknowledged | Read | Listed | Refusal"
 
 
 @frozen

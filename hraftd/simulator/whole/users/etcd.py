@@ -8,7 +8,7 @@ from collections import deque
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.etcd.layout import KEYS as STORED
@@ -18,6 +18,7 @@ from hraftd.kv.commands import Delete, DeletePrefix, Get, Set, Transaction
 from hraftd.kv.conditions import ChangedAt, Exists, HasValue
 from hraftd.kv.records import Versioned
 from hraftd.kv.results import TransactionResult
+from hraftd.server.refusals import invalid
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.states import VERSION_4
 from hraftd.simulator.whole.checks.timeline import ETCD
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from hraftd.client.responses import Reply
     from hraftd.kv.conditions import Condition
     from hraftd.simulator.whole.checks.timeline import Timeline
+    from hraftd.simulator.whole.users.connection import Response
     from hraftd.simulator.whole.users.user import User
 
 #: The keys, by the names under which they are stored.
@@ -89,7 +91,7 @@ def _found(response: Mapping[str, Any]) -> dict[str, Versioned]:
 
 
 async def use_etcd(user: User, who: str) -> None:
-    await pipeline(user, who, _Exchanges(user, Actions(user, who)).choose)
+    await pipeline(user, who, Exchanges(user, Actions(user, who)).choose)
 
 
 async def poll_etcd(user: User, who: str) -> None:
@@ -98,12 +100,12 @@ async def poll_etcd(user: User, who: str) -> None:
 
     The revisions in the responses must reflect those writes.
     """
-    exchanges = _Exchanges(user, Actions(user, who))
+    exchanges = Exchanges(user, Actions(user, who))
     await poll(user, who, user.rng.choice(KEYS), exchanges.choose_read)
 
 
 @define
-class _Exchanges:
+class Exchanges:
     _user: User
     _actions: Actions
 
@@ -116,8 +118,9 @@ class _Exchanges:
             self._delete,
             self._swap,
             self._compare,
+            self._refused,
         )
-        [kind] = rng.choices(kinds, (3, 2, 1, 1, 3, 2))
+        [kind] = rng.choices(kinds, (3, 2, 1, 1, 3, 2, 1))
         return kind(rng.choice(_KEYS))
 
     def choose_read(self) -> Exchange:
@@ -185,6 +188,15 @@ class _Exchanges:
         command = Transaction((condition,), (Set(((key, value),)),), (Get(key),))
         return Exchange("etcd txn", key, command, http, outcome)
 
+    def _refused(self, key: str) -> Exchange:
+        """Put a key in a transaction that then fails, because a lease is missing."""
+        value = self._actions.new_value()
+        put = {"key": _encoded(key), "value": _encoded(value)}
+        leased = {"key": _encoded(f"{ETCD}leased"), "lease": 1}
+        http = _post("kv/txn", success=[{"request_put": put}, {"request_put": leased}])
+        command, http = Set(((key, value),)), evolve(http, expected=(404,))
+        return Exchange("etcd txn", key, command, http, lambda it: invalid(it.message))
+
     def _compare(self, key: str) -> Exchange:
         """Read a key in a transaction that changes nothing."""
         name, timeline = _encoded(key), self._user.history.timeline
@@ -235,7 +247,7 @@ async def read_past(user: User, who: str) -> None:
     rng, actions = user.rng, Actions(user, who)
     seen: deque[tuple[Timeline, int]] = deque(maxlen=8)
     prefix = rng.choice((_PAST, _MIXED, _MIXED))
-    memory = _Memory(user) if prefix == _PAST else None
+    memory = Memory(user) if prefix == _PAST else None
     while await user.continues():
         timeline = user.history.timeline
         await request_once(user, _change(rng, prefix, actions.new_value()))
@@ -244,18 +256,17 @@ async def read_past(user: User, who: str) -> None:
         seen.append((timeline, int(now["header"]["revision"])))
         timeline, revision = rng.choice(seen)
         found = await _range_at(user, prefix, revision)
-        if found is None and memory is not None and timeline is user.history.timeline:
-            await memory.check(revision)
-        if found is not None and timeline is user.history.timeline:
-            user.cluster.transcript.seen["etcd ranges at a revision"] += 1
-            state = timeline.at(revision).state
-            expected = {key: state.keys[key] for key in state.values(prefix)}
-            if found != expected:
-                details = f"{found!r:.300} at {revision} should be {expected!r:.300}"
-                user.verdict.fail(Promise.PAST, details)
+        if timeline is not user.history.timeline:
+            continue
+        if found is not None:
+            _check_past(user, found, prefix, revision)
+        elif memory is not None and (connection := await Connection.open(user)):
+            if timeline is user.history.timeline:
+                await memory.read(connection, prefix, revision)
+            connection.close()
 
 
-class _Memory:
+class Memory:
     """Checks that nodes call a revision compacted only for the manual's reasons."""
 
     def __init__(self, user: User) -> None:
@@ -268,25 +279,45 @@ class _Memory:
         if moment in (Moment.START, Moment.SNAPSHOT, Moment.RESTORE):
             self._forgotten_at = self._user.now
 
-    async def check(self, revision: int) -> None:
-        """
-        Read at a revision, and check that the node has not forgotten it early.
-
-        Only etcd's API has ever written the keys that are read.
-        """
+    def check_forgotten(self, index: int, host: str) -> None:
+        """Check that a node had a reason to refuse the changes after an index."""
         user = self._user
-        step, limits = user.history.timeline.at(revision), user.cluster.options.limits
-        if not _HISTORY_LIMITS.isdisjoint(limits.names):
-            return
-        if (connection := await Connection.open(user)) is None:
-            return
-        request = _post("kv/range", **_with_prefix(_PAST), revision=revision)
-        reply = await connection.send(encode(request, user.rng))
-        connection.close()
+        step, limits = user.history.timeline.at(index), user.cluster.options.limits
         is_kept = step.time > self._forgotten_at and step.state.version >= VERSION_4
-        if is_kept and reply is not None and b"compacted" in reply.body:
-            details = f"{connection.host} has forgotten {revision} for no reason"
+        if is_kept and _HISTORY_LIMITS.isdisjoint(limits.names):
+            details = f"{host} has forgotten {index} for no reason"
             user.verdict.fail(Promise.PAST, details)
+
+    async def read(
+        self, connection: Connection, prefix: str, revision: int
+    ) -> Response | None:
+        """
+        Read keys that only etcd's API has ever written, and check the result.
+
+        :return: the response, unless the revision is compacted or its cluster is gone.
+        """
+        user, timeline = self._user, self._user.history.timeline
+        request = _post("kv/range", **_with_prefix(prefix), revision=revision)
+        reply = await connection.send(encode(request, user.rng))
+        if reply is None or timeline is not user.history.timeline:
+            return None
+        if reply.status == 200:
+            _check_past(user, _found(reply.content), prefix, revision)
+        elif b"compacted" in reply.body:
+            self.check_forgotten(revision, connection.host)
+            return None
+        return reply
+
+
+def _check_past(
+    user: User, found: dict[str, Versioned], prefix: str, revision: int
+) -> None:
+    user.cluster.transcript.seen["etcd ranges at a revision"] += 1
+    state = user.history.timeline.at(revision).state
+    expected = {key: state.keys[key] for key in state.values(prefix)}
+    if found != expected:
+        details = f"{found!r:.300} at {revision} should be {expected!r:.300}"
+        user.verdict.fail(Promise.PAST, details)
 
 
 def _change(rng: Random, prefix: str, value: str) -> Request:

@@ -29,7 +29,7 @@ from hraftd.simulator.whole.users.keys import perform
 from hraftd.testbed.checks.linearizability import FRESH
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from hraftd.client.messages.request import Request as HttpRequest
     from hraftd.client.responses import Reply
@@ -93,10 +93,15 @@ async def poll(user: User, who: str, key: str, choose: Callable[[], Exchange]) -
             connection.close()
 
 
-async def send_to(user: User, who: str, host: str, actions: list[Action]) -> None:
+async def send_to(
+    user: User, who: str, host: str, requests: Sequence[Action | Exchange]
+) -> None:
     """Pipeline some requests on a new connection to one node."""
     if (connection := await Connection.open(user, host)) is not None:
-        exchanges = [_exchange_for(user, action) for action in actions]
+        exchanges = [
+            each if isinstance(each, Exchange) else _exchange_for(user, each)
+            for each in requests
+        ]
         await _Batch(user, who, connection).run(exchanges)
         connection.close()
 

@@ -1,24 +1,41 @@
 """
-Sends requests to a node just as it starts, changes its role or loads a snapshot.
+Aims requests at a node that starts, changes its role, or is in the middle of long work.
 
 Such a window lasts for milliseconds, so requests at random times and to random nodes
-would hardly ever hit it.
+would hardly ever hit it. A long command, a long read or a snapshot is also held up
+after a random step, until requests, a watch and a backup have arrived. The usual models
+judge the responses, and a refusal needs one of the manual's reasons.
 """
 
 from __future__ import annotations
 
+import json
 from itertools import count
 from typing import TYPE_CHECKING
 
+from attrs import evolve
+
 from hraftd.gateway.reads import ReadLevel
-from hraftd.simulator.whole.checks.timeline import OWN
+from hraftd.simulator.whole.checks.availability import Call
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.restores import check_backup
+from hraftd.simulator.whole.checks.timeline import ETCD, OWN
+from hraftd.simulator.whole.checks.watches import Change, Watched
 from hraftd.simulator.whole.machines import Moment
+from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.users.actions import KEYS, Actions
-from hraftd.simulator.whole.users.pipelining import send_to
+from hraftd.simulator.whole.users.conformance.http_watch import server_sent_events
+from hraftd.simulator.whole.users.conformance.rounds import http_request
+from hraftd.simulator.whole.users.connection import Connection
+from hraftd.simulator.whole.users.etcd import Exchanges, Memory
+from hraftd.simulator.whole.users.pipelining import ErrorResponse, send_to
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from hraftd.simulator.whole.machines import Machine
     from hraftd.simulator.whole.users.actions import Action
+    from hraftd.simulator.whole.users.connection import Response
     from hraftd.simulator.whole.users.user import User
 
 #: A request that is sent to a candidate arrives about when it has won.
@@ -32,19 +49,32 @@ _WAITING = ReadLevel.WEAK, ReadLevel.AUTO, ReadLevel.LEASE, ReadLevel.LINEARIZAB
 #: How many windows of each kind one schedule uses.
 _LIMIT = 4
 
+_LONG_WORK = {
+    Moment.LONG_COMMAND: Situation.REQUESTS_DURING_LONG_COMMAND,
+    Moment.LONG_READ: Situation.REQUESTS_DURING_LONG_READ,
+    Moment.SNAPSHOT_CHUNK: Situation.REQUESTS_DURING_SNAPSHOT,
+}
+
+#: Seconds for which long work is held up, and the probability of that after a step.
+_HOLD, _CHANCE = 0.1, 0.2
+
 
 class Windows:
     def __init__(self, user: User) -> None:
         self._user, self._who = user, f"{user.name}.windows"
         self._actions = Actions(user, self._who)
+        self._etcd, self._memory = Exchanges(user, self._actions), Memory(user)
         self._numbers = count()
-        self._left = dict.fromkeys(_WINDOWS, _LIMIT)
+        self._left = dict.fromkeys(_WINDOWS, _LIMIT) | dict.fromkeys(_LONG_WORK, 2)
         user.cluster.listeners.append(self._opened)
 
     def _opened(self, moment: Moment, machine: Machine) -> None:
         user = self._user
         has_data = bool(user.history.timeline.acknowledged)
         if not self._left.get(moment) or user.is_done or not has_data:
+            return
+        if moment in _LONG_WORK:
+            self._hold_up(moment, machine)
             return
         self._left[moment] -= 1
         who = f"{self._who}.{next(self._numbers)}"
@@ -76,3 +106,91 @@ class Windows:
         own = (key for key in keys if key.startswith(OWN))
         latest = max(own, key=lambda key: keys[key].index, default=KEYS[0])
         return self._actions.read(latest, level)
+
+    # Long work.
+
+    def _hold_up(self, moment: Moment, machine: Machine) -> None:
+        user = self._user
+        assert machine.running is not None
+        work = machine.running.long_work[moment]
+        # The requests cause long work of their own, which would use up the limit.
+        if user.now < work.until + 10 * _HOLD or user.rng.random() > _CHANCE:
+            return
+        self._left[moment] -= 1
+        work.until = user.now + _HOLD
+        user.count(_LONG_WORK[moment])
+        for use in (self._use_keys, self._read_past, self._watch, self._back_up):
+            who = f"{self._who}.{next(self._numbers)}"
+            user.start(who, self._connected(who, machine, use))
+
+    async def _connected(
+        self,
+        who: str,
+        machine: Machine,
+        use: Callable[[Call, Connection], Awaitable[None]],
+    ) -> None:
+        user = self._user
+        await user.sleep(user.rng.uniform(0, _HOLD / 2))
+        if (connection := await Connection.open(user, machine.host)) is not None:
+            if machine.timeline is user.history.timeline:
+                call = Call(who, "overlap long work", user.now, host=connection.host)
+                await use(call, connection)
+            connection.close()
+
+    async def _use_keys(self, call: Call, connection: Connection) -> None:
+        kinds = self._actions.choose, self._etcd.choose, self._etcd.choose
+        requests = [self._user.rng.choice(kinds)() for _ in range(6)]
+        await send_to(self._user, call.who, connection.host, requests)
+
+    def _recent_index(self) -> int:
+        return self._user.rng.choice(self._user.history.timeline.steps[-4:]).index
+
+    async def _read_past(self, call: Call, connection: Connection) -> None:
+        revision = self._recent_index() or 1
+        self._judge(call, await self._memory.read(connection, ETCD, revision))
+
+    async def _watch(self, call: Call, connection: Connection) -> None:
+        """Watch until after one more write, which would reveal a missed change."""
+        user, stream, ended = self._user, bytearray(), list["Response | None"]()
+        watched = Watched(call.who, user.history.timeline, OWN, self._recent_index())
+        connection.on_chunk = stream.extend
+        request = http_request("GET", f"/watch?prefix={OWN}&after={watched.after}")
+        connection.send(request).addCallback(ended.append)
+        await user.sleep(_HOLD)
+        await send_to(user, call.who, connection.host, [self._actions.write(KEYS[0])])
+        await user.sleep(_HOLD)
+        if watched.timeline is not user.history.timeline:
+            return
+        for response in filter(None, ended):
+            if response.status == 410:
+                self._memory.check_forgotten(watched.after, connection.host)
+            else:
+                self._judge(call, response)
+        for fields in server_sent_events(stream):
+            if (kind := fields.get("event")) in ("set", "delete", "expire"):
+                data = json.loads(fields["data"])
+                change = data["index"], data["key"], data["value"], kind == "expire"
+                watched.changes.append(Change(*change))
+        if mistake := watched.mistake():
+            user.verdict.fail(Promise.WATCHES, mistake)
+
+    async def _back_up(self, call: Call, connection: Connection) -> None:
+        user, start = self._user, self._user.history.start()
+        response = await connection.send(
+            http_request("GET", "/backup?level=linearizable")
+        )
+        if response is None or start.timeline is not user.history.timeline:
+            return
+        if response.status == 200:
+            check_backup(response.body, start, user.verdict)
+        # A node refuses while it is sending or installing another snapshot.
+        elif response.content.get("code") != "not_ready":
+            self._judge(call, response)
+
+    def _judge(self, call: Call, response: Response | None) -> None:
+        """Check that a valid request is refused only with a 503 during a fault."""
+        if response is not None and response.status != 200:
+            call = evolve(call, error=ErrorResponse(response.status, response.content))
+            self._user.judge(call)
+            if response.status != 503:
+                self._user.verdict.fail(Promise.OWN_RESPONSE, str(call))
