@@ -62,7 +62,7 @@ _SALTS = slice(16, 24)
 _WITNESS = (1).to_bytes(4)
 
 #: Without this flag Windows would convert line ends.
-BINARY = getattr(os, "OBINARY", 0)
+BINARY = getattr(os, "O_BINARY", 0)
 
 
 class SyncMark:
