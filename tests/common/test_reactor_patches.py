@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import socket
 import sys
 import time
@@ -203,12 +204,14 @@ class Receiver(Protocol):
 
 
 @pytest.fixture
-def reactor() -> Iterator[Any]:
+def reactor(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     """Create a reactor for the test to run, and close its connections afterwards."""
     if sys.platform != "linux":
         pytest.skip("only Linux has epoll: run this test there")
     from twisted.internet.epollreactor import EPollReactor
 
+    # An iteration that takes long leaves sockets for the next, and a test can stall.
+    monkeypatch.setattr("hraftd.common.reactor_patches._MAX_SECONDS", math.inf)
     reactor = EPollReactor()
     install_epoll_loop(reactor)
     yield reactor
