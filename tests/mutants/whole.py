@@ -486,6 +486,14 @@ WHOLE_MUTANTS = (
         "self._file.execute(discarding); self._file.execute(statements)",
     ),
     _bug(
+        "a save stores the cluster's id in a transaction of its own",
+        "storage.database",
+        _SAVE,
+        "self._file.execute(chain(statements, rows, others[:1])); "
+        "self._file.execute(others[1:])",
+        only="interrupted saves",
+    ),
+    _bug(
         "a save stores its entries before its term",
         "storage.database",
         _SAVE,
