@@ -31,11 +31,17 @@ def delay_write(cluster: Cluster, headers: dict[str, str]) -> None:
 
 
 def deliver_delayed_write(cluster: Cluster) -> None:
-    """Let the leader receive the write, and check that it reaches the log."""
-    leader = cluster.group.leader()
-    before = leader.last_applied
+    """Let the leader receive the write, and wait until it has the outcome."""
+    leader, outcomes = cluster.group.leader(), []
+    serve = leader.serve
+
+    def record(outcome: object) -> object:
+        outcomes.append(outcome)
+        return outcome
+
+    leader.serve = lambda request: serve(request).addCallback(record)
     cluster.group.deliver()
-    cluster.group.until(lambda: leader.last_applied > before)
+    cluster.group.until(lambda: bool(outcomes))
 
 
 @pytest.fixture
