@@ -16,6 +16,7 @@ from twisted.internet.defer import DeferredList
 
 from hraftd.cli.exit_codes import FAILED, CommandError
 from hraftd.client import HraftdError, Refused, Unavailable
+from hraftd.client.responses import NOT_HRAFTD
 from hraftd.common.addresses import split_https
 from hraftd.server.cluster_ids import ClusterId
 from hraftd.server.other_clusters import OtherCluster, find_other_clusters
@@ -30,6 +31,9 @@ if TYPE_CHECKING:
 #: Timeout in seconds for each node's status. It is short so that a node that is down
 #: does not hold up the command.
 _STATUS_TIMEOUT = 2.0
+
+#: Every release has these fields, and other services with a ``/status`` do not.
+_FIELDS = {"cluster", "leader", "me", "members", "role", "term"}
 
 
 @define
@@ -48,9 +52,9 @@ class Survey:
         survey = cls(client, min(options.timeout, _STATUS_TIMEOUT))
         addresses = _addresses(options)
         if len(addresses) == 1:
-            survey.statuses[addresses[0]] = await client.status()
+            survey._record(addresses[0], await client.status())
         await survey.query(addresses)
-        if not survey.statuses:
+        if not survey.statuses and len(addresses) > 1:
             # The nodes may be slow or restarting. Wait for one, or fail as usual.
             await client.status()
             survey.errors.clear()
@@ -70,10 +74,16 @@ class Survey:
         )
         for address, (has_responded, outcome) in zip(new, outcomes, strict=True):
             if has_responded:
-                self.statuses[address] = outcome
+                self._record(address, outcome)
             else:
                 outcome.trap(HraftdError)
                 self.errors[address] = str(outcome.value)
+
+    def _record(self, address: str, status: Mapping[str, Any]) -> None:
+        if status.keys() >= _FIELDS:
+            self.statuses[address] = status
+        else:
+            self.errors[address] = f"{address}: {NOT_HRAFTD}"
 
     def ranked(self) -> list[str]:
         """

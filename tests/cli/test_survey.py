@@ -43,6 +43,7 @@ CLUSTERS = {
     "dead:1": None,
     "hung:1": None,
     "waiting:1": None,
+    "another-service:1": None,
     "a-stray:1": "stray",
     "old-stray:1": "old stray",
     "recovered:1": "recovered",
@@ -83,6 +84,7 @@ class Endpoints:
             "catching-up:1": outside
             | {"role": "learner", "leader": ours["leader"], "members": []},
             "waiting:1": outside | {"role": "learner", "cluster": None, "members": []},
+            "another-service:1": {"status": "ok"},
             "a-stray:1": alone | {"cluster": "zzz"},
             "old-stray:1": {name: alone[name] for name in OLDEST_FIELDS}
             | {"cluster": "000"},
