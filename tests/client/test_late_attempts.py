@@ -1,8 +1,10 @@
 """The client says how old each attempt is, and takes a newer index only if it may."""
 
 import pytest
+from twisted.internet.defer import gatherResults
 
 from hraftd.client import OutcomeUnknown
+from hraftd.client.transport.connection_limit import MAX_IN_FLIGHT
 from tests.client import SILENT, A, FakeResponse, World, done
 
 #: The client waits this many seconds for a response before it tries again.
@@ -57,7 +59,23 @@ def test_index_is_renewed_after_a_lost_attempt_that_would_be_remembered(remember
 def test_outcome_is_unknown_if_a_lost_attempt_could_run_too(refusal):
     world = World(A)
     write(world, done(7))
+    world[A].otherwise = refusal
     with pytest.raises(OutcomeUnknown) as raised:
-        write(world, SILENT, refusal)
+        write(world, SILENT)
     assert raised.value.code == "attempt_too_old"
-    assert indexes(world) == [0, 7, 7]
+    assert set(indexes(world)[1:]) == {7}
+
+
+def test_another_node_may_know_more_than_one_that_has_just_started():
+    world = World(A)
+    assert write(world, SILENT, too_old(500, 0.1), done(501)) == 501
+
+
+def test_queued_calls_take_the_index_that_earlier_ones_have_learned():
+    world, count = World(A), 4 * MAX_IN_FLIGHT
+    world[A].otherwise = lambda asked: (
+        too_old(500, 0.0) if asked.headers["hraftd-since"] == "0" else done(501)
+    )
+    calls = [world.client.set(str(number), "") for number in range(count)]
+    assert world.result_of(gatherResults(calls)) == [501] * count
+    assert indexes(world).count(0) <= MAX_IN_FLIGHT

@@ -15,10 +15,10 @@ each attempt first waits for a connection
 - If the response to a write is lost, the outcome is *unknown*. The client retries the
   write, which carries an ``Idempotency-Key`` and so is applied only once. The retries
   stop after :data:`REPEATED_FOR` seconds, because nodes before 0.7.0 treat a forgotten
-  idempotency key as a new one; only a call that has a ``late_retry``
-  continues. Once a response has been lost, the request ends either with a definite
-  response from the cluster or with :exc:`~hraftd.client.errors.OutcomeUnknown`, never
-  with an error that claims that nothing happened.
+  idempotency key as a new one; only a call that has a ``late_retry`` continues. Once a
+  response has been lost, the request ends either with a definite response from the
+  cluster or with :exc:`~hraftd.client.errors.OutcomeUnknown`, never with an error that
+  claims that nothing happened.
 - Every attempt of a write also carries the index of the client's last write, so that a
   node can refuse it however long a proxy has held it (:mod:`hraftd.gateway.attempts`).
   If that index is too old, the refusal offers a newer one. The client takes it unless
@@ -219,9 +219,9 @@ class RetryingRequest(Generic[_T]):
         self._deadline = session.seconds() + session.timeout_of(call.timeout)
         #: When the outcome became unknown; ``None`` if it has not.
         self._unknown_since: float | None = None
-        #: An index up to which no attempt has run; ``None`` without an idempotency key.
-        has_key = "Idempotency-Key" in call.request.headers
-        self._since = session.last_index if has_key else None
+        #: An index up to which no attempt has run; ``None`` before the first attempt,
+        #: and for a request without an idempotency key.
+        self._since: int | None = None
         #: For each node, why its last attempt failed.
         self._reasons: dict[str, str] = {}
         #: The delay that a node has requested, in seconds.
@@ -416,7 +416,10 @@ class RetryingRequest(Generic[_T]):
         if is_first_renewal and session.connections.has_several_ips(address):
             # A lock is lost if its renewal spends all its time on one frozen node.
             head_timeout = min(head_timeout, left / 2)
-        if self._since is not None:
+        if "Idempotency-Key" in request.headers:
+            if self._since is None:
+                # Other calls may have learned a newer index while this one was queued.
+                self._since = session.last_index
             request = request.since(self._since)
         sent = request.forwarded() if forward else request
         self._is_retry = True
@@ -476,6 +479,10 @@ class RetryingRequest(Generic[_T]):
             self._rejected_by_proxy(address, reply)
         if reply.code == "attempt_too_old":
             self._renew_index(address, reply)
+            if reply.status not in self._request.node_specific:
+                # A node that has been running for longer may know more.
+                self._code = reply.code
+                raise _RetryLater
         if reply.status in self._request.node_specific:
             self._refused_by(address, reply)
         if not reply.is_error:
@@ -517,6 +524,7 @@ class RetryingRequest(Generic[_T]):
         """Retry with the index that a refusal offers, or return if that is unsafe."""
         offer, session = read(reply.content, TooOld), self._session
         session.last_index = offer.index
+        self._record(address, reply.message)
         if self._unknown_since is not None:
             age = (session.seconds() - self._unknown_since) * _CLOCK_MARGIN
             remembered = offer.remembered_seconds
@@ -526,7 +534,6 @@ class RetryingRequest(Generic[_T]):
                 # The cluster was replaced. Its index may yet reach the one in the lost
                 # attempt, which would then look new.
                 return
-        self._record(address, reply.message)
         if offer.index == self._since:
             raise _RetryLater
         self._since = offer.index
