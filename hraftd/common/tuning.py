@@ -41,6 +41,11 @@ class SharedTuning:
     segment_keys: int = 256
     segments: int = 512
 
+    @property
+    def remembered_calls(self) -> int:
+        """How many of the latest remote calls are always remembered."""
+        return (self.segments - 1) * self.segment_keys
+
 
 @frozen(kw_only=True)
 class Tuning:

@@ -43,8 +43,11 @@ class CallAttempts:
 
     def poll(self) -> None:
         """Relate the replica's progress to the log. Call this after it has worked."""
+        self._replica.remote_calls.set_index(self._requests.applied_index)
+        self._advance()
+
+    def _advance(self) -> None:
         replica, applied = self._replica, self._requests.applied_index
-        replica.remote_calls.set_index(applied)
         index, target = self._next
         if replica.progress >= target:
             self._index = applied if replica.progress == replica.target else index
@@ -58,6 +61,7 @@ class CallAttempts:
             new.
         :return: ``None`` if this member cannot tell.
         """
+        self._advance()
         if since is None:
             return self._index
         if self._replica.remote_calls.find(tag) is not None:
@@ -77,6 +81,12 @@ class CallAttempts:
         :param unapplied: the sizes of the journal entries that are only in the log.
         :raises Overloaded: if one of its calls could run twice.
         """
+        # Usually too few entries follow the index to matter. The replica is then not
+        # consulted, because a long query may be holding it back.
+        entries = max(0, self._requests.applied_index - since) + len(unapplied) + 1
+        shared = self._requests.tuning.shared
+        if entries * DEFAULT_TUNING.batch_calls <= shared.remembered_calls:
+            return
         replica, journal = self._replica, self._replica.journal
         if replica.epoch != journal.epoch or replica.position < journal.start:
             raise Overloaded("the leader is still loading its object; try again")

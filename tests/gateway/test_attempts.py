@@ -280,3 +280,13 @@ def test_large_results_cannot_push_a_key_out_before_its_retry_is_applied():
         requests.write(Idempotent(str(number), Transaction((), (Get("large"),))))
     assert writes.ask("a", "retried", since) == "ran"
     assert writes.runs()["retried"] == 1
+
+
+def test_leader_whose_object_is_held_back_still_accepts_calls():
+    """Judged by its size alone, each of these calls could be a full batch."""
+    tuning = Tuning(shared=SharedTuning(segments=40))
+    calls, padding = Calls(tuning=tuning), "x" * 40 * tuning.batch_calls
+    calls.cluster.lead("a")
+    calls.cluster.services["a"].replica.poll = lambda: None
+    for number in range(2 * tuning.shared.remembered_calls // tuning.batch_calls):
+        assert calls.ask("b", f"{number}{padding}", calls.index("b")) == "ran"
