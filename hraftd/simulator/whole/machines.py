@@ -375,7 +375,13 @@ class RunningNode:
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
         self.has_failed_sync = False
-        self.acknowledgements = Acknowledgements(machine)
+        self.acknowledgements = Acknowledgements(
+            machine.id,
+            machine.volume,
+            machine.data_dir,
+            cluster.acknowledged,
+            cluster.verdict,
+        )
         self.long_work = {
             moment: LongWork(self.reactor, partial(cluster.announce, moment, machine))
             for moment in _LONG_WORK

@@ -27,21 +27,33 @@ from hraftd.simulator.whole.probes import alongside, before
 from hraftd.simulator.whole.system.syncs import can_intercept_sqlite
 
 if TYPE_CHECKING:
+    from collections import Counter
+    from pathlib import Path
+
     from twisted.internet.defer import Deferred
 
     from hraftd.raft.messages import Request, Response
     from hraftd.server.raft_server import RaftServer
-    from hraftd.simulator.whole.machines import Machine
+    from hraftd.simulator.whole.checks.promises import Verdict
+    from hraftd.simulator.whole.system.volume import Volume
 
 
 class Acknowledgements:
     """What one run of a node with a disk has promised."""
 
-    def __init__(self, machine: Machine) -> None:
-        self._machine = machine
+    def __init__(
+        self,
+        name: str,
+        volume: Volume,
+        data_dir: Path,
+        acknowledged: Counter[tuple[str, int, str]],
+        verdict: Verdict,
+    ) -> None:
+        self._name, self._volume = name, volume
+        self._acknowledged, self._verdict = acknowledged, verdict
         can_read = hasattr(sqlite3.Connection, "deserialize")
         self._is_possible = can_read and can_intercept_sqlite()
-        self._log = SyncedLog(machine.volume, machine.data_dir / "hraftd.sqlite3")
+        self._log = SyncedLog(volume, data_dir / "hraftd.sqlite3")
         #: The term and the candidate of the latest vote.
         self._vote: tuple[int, str] | None = None
         #: The latest leader's term, and the index and term of the highest entry.
@@ -83,9 +95,8 @@ class Acknowledgements:
     def _record(
         self, request: AppendEntries | InstallSnapshot, index: int, term: int
     ) -> None:
-        acknowledged = self._machine.cluster.acknowledged
-        key = request.leader_id, request.term, self._machine.id
-        acknowledged[key] = max(acknowledged[key], index)
+        key = request.leader_id, request.term, self._name
+        self._acknowledged[key] = max(self._acknowledged[key], index)
         self._entry = max(self._entry, (request.term, index, term))
 
     def _check(self) -> None:
@@ -98,10 +109,10 @@ class Acknowledgements:
 
     def _committing(self, server: RaftServer, index: int) -> None:
         """Check that a leader counts only acknowledgements and its own synced log."""
-        term, me = server.consensus.led_term, self._machine.id
+        term, me = server.consensus.led_term, self._name
         if term is None or index <= server.consensus.commit_index:
             return
-        acknowledged = self._machine.cluster.acknowledged
+        acknowledged = self._acknowledged
         voters = server.configuration.voter_ids
         holders = {each for each in voters if acknowledged[me, term, each] >= index}
         if self._log.holds(index, term):
@@ -110,9 +121,6 @@ class Acknowledgements:
             self._fail(f"commits entry {index}, synced only by {sorted(holders)}")
 
     def _fail(self, details: str) -> None:
-        machine = self._machine
         # The code of a node that has crashed runs on until it returns.
-        if self._is_possible and not machine.volume.is_frozen:
-            machine.cluster.verdict.fail(
-                Promise.ACKNOWLEDGED, f"{machine.id} {details}"
-            )
+        if self._is_possible and not self._volume.is_frozen:
+            self._verdict.fail(Promise.ACKNOWLEDGED, f"{self._name} {details}")
