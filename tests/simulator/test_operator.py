@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from hraftd.simulator.whole.operations.members import Members
+from hraftd.simulator.whole.operations.operator import Operator
 from hraftd.simulator.whole.operations.upkeep import Upkeep
 from hraftd.simulator.whole.schedule import WholeSchedule
 
@@ -15,6 +16,13 @@ pytestmark = [
     pytest.mark.skipif(os.name == "nt", reason="--whole needs POSIX"),
     pytest.mark.slow,
 ]
+
+
+@pytest.fixture(autouse=True)
+def _act_at_once(monkeypatch):
+    """Keep the seed from choosing a pause that outlasts the schedule."""
+    run = Operator.run
+    monkeypatch.setattr(Operator, "run", lambda it, actions, _: run(it, actions, 0.001))
 
 
 @pytest.mark.parametrize("action", ["upgrade class", "start from copy", "recover"])
