@@ -48,7 +48,13 @@ from hraftd.storage.tables import (
 )
 from hraftd.storage.wal_damage import describe_damage
 from hraftd.storage.wal_mark import SyncMark
-from hraftd.storage.wal_pairing import MixedFiles, Stamper, raise_serial, verify_pair
+from hraftd.storage.wal_pairing import (
+    MixedFiles,
+    Stamper,
+    is_merged,
+    raise_serial,
+    verify_pair,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -137,7 +143,8 @@ class DatabaseFile:
                 f"cannot verify that the files in {self._directory} belong together, "
                 "because their last use was interrupted or was by an older hraftd or "
                 "another program; this is harmless unless they were copied in part or "
-                f"while the node was running, in which case {self._rejoin}"
+                "while the node was running, in which case stop the node and copy the "
+                f"original again, into an empty directory, or {self._rejoin}"
             )
         make_room()
         self.connection = connect(self.path)
@@ -384,6 +391,9 @@ class DatabaseFile:
             synced is not None
             and self._mark.is_wal_lost(synced)
             and not self._mark.is_in_database(synced)
+            # Another program may have merged more than the mark covers. An earlier
+            # release writes no stamp, so only its witness shows that its WAL is lost.
+            and not (synced.page_number == 1 and is_merged(self.path))
         ):
             raise CorruptionError(
                 f"{self._wal_path.name} is missing or has been replaced"
@@ -427,7 +437,8 @@ class DatabaseFile:
         """The advice for a node whose data cannot be trusted."""
         return (
             f"remove the node from the cluster, delete {self._directory} and let the "
-            "node rejoin as a new member"
+            "node rejoin as a new member (but if no other node has the data, keep the "
+            "directory, and restore a backup into a new cluster)"
         )
 
     def _in_use(self) -> StorageError:

@@ -19,6 +19,11 @@ before its second. That first transaction holds the header without a stamp, so *
 program that merges the WAL removes the stamp, even an earlier release or the
 ``sqlite3`` shell. A stamp without its WAL is thus never the result of a crash.
 
+An earlier release also starts *without* that WAL, and would keep the stamp. So a stamp
+counts only while the file's header says that WAL mode is off, which is written along
+with it. Every release turns that mode on if it finds no WAL, and so voids the stamp.
+SQLite replays a WAL that exists, whatever the database file's header says.
+
 Earlier releases change neither field, so their files often cannot be judged. Nor can
 those of an interrupted checkpoint, which look as if such a release had merged the WAL.
 """
@@ -45,9 +50,12 @@ if TYPE_CHECKING:
 _FORMAT, _COUNTER = 1 << 24, (1 << 24) - 1
 
 #: The fields of :class:`_Header`; see "Database File Format", section 1.3.
-_HEADER = Struct(">16s12xI8s20xI4xI")
+_HEADER = Struct(">16s2x2s8xI8s20xI4xI")
 _MAGIC = b"SQLite format 3\0"
-_STAMP_OFFSET = 68
+_MODE, _STAMP = slice(18, 20), slice(68, 72)
+
+#: The file format versions that mean that WAL mode is off.
+_WAL_MODE_OFF = b"\1\1"
 
 
 class MixedFiles(Exception):
@@ -58,6 +66,7 @@ class _Header(msgspec.Struct, frozen=True):
     """The start of page 1, in the database file or in a WAL frame."""
 
     magic: bytes
+    mode: bytes
     pages: int
     free_list: bytes
     serial: int
@@ -67,10 +76,15 @@ class _Header(msgspec.Struct, frozen=True):
     def parse(cls, page: bytes) -> _Header:
         return cls(*_HEADER.unpack_from(page.ljust(_HEADER.size, b"\0")))
 
+    @classmethod
+    def read(cls, database: Path) -> _Header:
+        with database.open("rb") as file:
+            return cls.parse(file.read(_HEADER.size))
+
     def follows(self, other: _Header) -> bool:
         """Whether :func:`raise_serial` alone turns the other header into this one."""
         serial = _next_serial(other.serial, is_complete=self.serial % 2 == 0)
-        return self == msgspec.structs.replace(other, serial=serial)
+        return self == msgspec.structs.replace(other, serial=serial, stamp=0)
 
 
 def verify_pair(database: Path, wal_file: Path) -> bool:
@@ -84,12 +98,11 @@ def verify_pair(database: Path, wal_file: Path) -> bool:
     :raises MixedFiles: if they do not belong together.
     :raises OSError: if a file cannot be read.
     """
-    with database.open("rb") as file:
-        stored = _Header.parse(file.read(_HEADER.size))
+    stored = _Header.read(database)
     if stored.magic != _MAGIC:
         # SQLite reports this as damage, unless the WAL holds an intact header.
         return False
-    if stored.stamp:
+    if stored.stamp and stored.mode == _WAL_MODE_OFF:
         if (stamp := _stamp_of(wal_file)) is None:
             raise MixedFiles(f"the latest writes are in a missing {wal_file.name}")
         if stamp != stored.stamp:
@@ -99,13 +112,23 @@ def verify_pair(database: Path, wal_file: Path) -> bool:
     headers = [_Header.parse(each.header) for each in commits if each.header]
     is_unused = len(commits) == len(headers) == 1 and headers[0].follows(stored)
     if is_unused or not commits:
-        return stored.serial % 2 == 0
+        return stored.serial % 2 == 0 and not stored.stamp
     # This is the WAL of an interrupted checkpoint, or of an earlier release. Either way
     # it must end with the database's serial, and a database never shrinks.
     serial = headers[-1].serial if headers else stored.serial
     if serial != stored.serial or commits[-1].pages < stored.pages:
         raise MixedFiles(f"{wal_file.name} is from another moment")
     return False
+
+
+def is_merged(database: Path) -> bool:
+    """
+    Whether a database was left in use, and has lost its stamp to a checkpoint.
+
+    As with :func:`verify_pair`, no connection may have the database open.
+    """
+    stored = _Header.read(database)
+    return stored.serial % 2 == 1 and not stored.stamp
 
 
 def raise_serial(
@@ -155,7 +178,10 @@ class Stamper:
             raise FileNotFoundError(f"{self._wal_file} is missing")
         if self._descriptor is None:
             self._descriptor = os.open(self._database, os.O_RDWR | BINARY)
-        write_at(self._descriptor, stamp.to_bytes(4), _STAMP_OFFSET)
+        os.lseek(self._descriptor, 0, os.SEEK_SET)
+        header = bytearray(os.read(self._descriptor, _HEADER.size))
+        header[_MODE], header[_STAMP] = _WAL_MODE_OFF, stamp.to_bytes(4)
+        write_at(self._descriptor, bytes(header), 0)
         os.fsync(self._descriptor)
 
     def close(self) -> None:

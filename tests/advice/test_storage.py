@@ -100,6 +100,26 @@ def test_rejoin_if_a_killed_nodes_write_ahead_log_is_gone(
     hosts.until_healthy(a, b, c.empty().start())
 
 
+def test_copy_the_original_again_after_a_warning(hosts: Hosts) -> None:
+    [node] = hosts.cluster("a")
+    hosts.write(node, late="1")
+    kill_and_keep_files(node)
+    original = read_files(node.data_dir)
+    change(node.data_dir, "PRAGMA wal_checkpoint")
+    node.start().logs("stop the node and copy the original again")
+    node.kill()
+    write_files(node.data_dir, original)
+    hosts.until_healthy(node.start())
+    assert node.ask("GET", "/key/late") == {"late": "1"}
+
+
+def test_only_node_is_told_to_keep_its_directory(hosts: Hosts) -> None:
+    [node] = hosts.cluster("a")
+    kill_and_keep_files(node)
+    (node.data_dir / WAL).unlink()
+    node.start().refuses("if no other node has the data, keep the directory")
+
+
 def test_run_the_version_that_wrote_the_directory(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:

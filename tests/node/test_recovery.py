@@ -483,9 +483,33 @@ def test_recovery_refuses_the_database_file_of_a_killed_node_until_told_otherwis
         shutil.copy(original / FILE, copy)
     with pytest.raises(StorageError, match="does not match"), stopped_node(copy):
         pass
-    change(copy, "PRAGMA application_id = 0")
+    change(copy, "PRAGMA journal_mode = WAL")
     with stopped_node(copy) as node:
         assert node.last_index == LAST_INDEX
+
+
+def test_recovery_of_a_young_nodes_database_file_points_to_its_lost_wal(
+    tmp_path: Path,
+) -> None:
+    original, copy = tmp_path / "original", tmp_path / "copy"
+    copy.mkdir()
+    with closing(filled(Database(original, NODE))):
+        shutil.copy(original / FILE, copy)
+    change(copy, "PRAGMA journal_mode = WAL")
+    assert "all of its data was in a -wal file that is missing" in refusal_of(copy)
+
+
+def test_recovery_changes_no_file_until_it_is_confirmed(tmp_path: Path) -> None:
+    stopped = tmp_path / "stopped"
+    with closing(filled(Database(stopped, NODE))):
+        killed = crash_image(stopped, tmp_path / "killed")
+        merged = crash_image(stopped, tmp_path / "merged")
+    change(merged, "PRAGMA wal_checkpoint")
+    for directory in stopped, killed, merged:
+        before = contents(directory)
+        with stopped_node(directory) as node:
+            assert node.last_index == LAST_INDEX
+        assert contents(directory) == before
 
 
 def test_recovery_warns_about_files_that_it_cannot_verify(tmp_path: Path) -> None:

@@ -18,17 +18,27 @@ import subprocess
 import sys
 from collections import Counter
 from contextlib import closing
-from itertools import product
+from itertools import pairwise, product
 from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
-from attrs import frozen
+from attrs import evolve, frozen
 
 from hraftd.interfaces import StorageError
 from hraftd.storage.database import Database
 from tests.crashes.conftest import memory  # noqa: F401
-from tests.disks import FILE, MARK, NODE, WAL, commands, crash_image, refusal, reload
+from tests.disks import (
+    FILE,
+    MARK,
+    NODE,
+    WAL,
+    change,
+    commands,
+    crash_image,
+    refusal,
+    reload,
+)
 from tests.integration.releases import RELEASED, unpack
 from tests.seeds import SEED
 from tests.storage import histories
@@ -182,6 +192,59 @@ def test_directory_that_0_6_0_used_in_between_is_never_refused(
         history.moments.clear()
         history.run(3, is_killed=False, release=release, after=moment)
         history.check_moments()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_refused_database_that_0_6_0_has_used_since_opens_with_a_warning(
+    memory: Path,  # noqa: F811
+    tmp_path_factory: pytest.TempPathFactory,
+    is_killed: bool,
+) -> None:
+    release = unpack("0.6.0", RELEASED["0.6.0"], tmp_path_factory).parent
+    history = History(memory)
+    history.run(4, is_killed=False)
+    history.run(0, is_killed=True)
+    alone = evolve(history.moments[-1], files={FILE: history.moments[-1].files[FILE]})
+    assert history.open(alone.files)[0] is None
+    history.moments.clear()
+    history.run(8, is_killed=is_killed, release=release, after=alone)
+    for moment in history.moments:
+        data, message = history.open(moment.files)
+        assert data in moment.possible, message
+        assert message.startswith("cannot verify")
+    history.run(4, is_killed=False)
+    history.check_moments()
+
+
+@pytest.mark.parametrize("sql", ["SELECT * FROM log", "ANALYZE", "VACUUM"])
+def test_killed_nodes_database_opens_after_another_program_has_merged_its_wal(
+    memory: Path,  # noqa: F811
+    sql: str,
+) -> None:
+    history = History(memory)
+    history.run(12, is_killed=True)
+    # A kill can come between a transaction and the update of the mark.
+    for earlier, moment in pairwise(history.moments):
+        mark = {MARK: earlier.files[MARK]} if MARK in earlier.files else {}
+        write_files(history.directory, moment.files | mark)
+        change(history.directory, sql)
+        data, message = history.open(read_files(history.directory))
+        assert data in moment.possible, message
+
+
+@pytest.mark.slow
+def test_lost_wal_of_0_6_0_is_not_mistaken_for_a_merged_one(
+    memory: Path,  # noqa: F811
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
+    release = unpack("0.6.0", RELEASED["0.6.0"], tmp_path_factory).parent
+    history = History(memory)
+    history.run(4, is_killed=True)
+    history.run(1, is_killed=True, release=release)
+    files = history.moments[-1].files
+    _, message = history.open({name: files[name] for name in (FILE, MARK)})
+    assert "missing or has been replaced" in message
 
 
 @pytest.mark.parametrize("ending", ["-synced", "-reserve", "-secure"])
