@@ -7,9 +7,9 @@ that *the write has not run at or before that index*. A client can take any inde
 it saw before its first attempt. If the table has forgotten nothing after that index, a
 missing key is new. The index is not stored in the log.
 
-The node that receives an attempt checks it against its own table, and moves ``since``
-up to its applied index. The leader checks again just before it appends the command,
-because a forwarded command may have been delayed too.
+The node that receives an attempt checks it against its own table, and moves an old
+``since`` up to its applied index. The leader checks again just before it appends the
+command, because a forwarded command may have been delayed too.
 
 Entries that are not applied yet may still push a key out of the table, and nobody knows
 the size of their results in advance. The leader therefore never appends a checked
@@ -52,6 +52,11 @@ DELAYED = (
 )
 
 
+#: An index counts as recent for this many entries. The leader keeps their idempotency
+#: keys at hand, so the writes of a busy client need no lookup in the large table.
+_RECENT_ENTRIES = 32
+
+
 def too_old(index: int, remembered_seconds: float) -> Refusal:
     """
     Return the refusal of an attempt whose key is missing, but may have been forgotten.
@@ -81,8 +86,10 @@ class Attempts:
     )
     #: The term in which this server has appended the following.
     _term: int = field(default=0, init=False)
-    #: The log index of each unapplied idempotency key, and the same by entry.
-    _unapplied: dict[str, int] = field(factory=dict, init=False)
+    #: The log index of every idempotency key in the entries after ``_recent_from``,
+    #: and the same by entry. That includes all unapplied entries.
+    _recent: dict[str, int] = field(factory=dict, init=False)
+    _recent_from: int = field(default=0, init=False)
     _keyed_entries: deque[tuple[int, list[str]]] = field(factory=deque, init=False)
     #: The log index and the size of each unapplied journal entry.
     _journal_entries: deque[tuple[int, int]] = field(factory=deque, init=False)
@@ -95,16 +102,19 @@ class Attempts:
 
     def renew(self, idempotency_key: str, since: int | None) -> int | None:
         """
-        Return the highest index up to which a write is known not to have run.
+        Return a recent index up to which a write is known not to have run.
 
         :param since: the client's index; ``None`` to assume that a missing key is new.
         :return: ``None`` if this node cannot tell.
         """
         store = self._store
+        applied = self._server.last_applied + store.history.index_offset
+        is_covered = since is None or store.forgotten_index <= since <= applied
+        if since is not None and is_covered and applied - since < _RECENT_ENTRIES:
+            return since
         if (known := store.idempotency_table.find(idempotency_key)) is not None:
             return known.index - 1
-        applied = store.client_index(self._server.last_applied)
-        if since is None or store.forgotten_index <= since <= applied:
+        if since is None or is_covered:
             return applied
         return since if since > applied and not self.is_ahead(since) else None
 
@@ -120,7 +130,7 @@ class Attempts:
         keys, kind = idempotency_keys_in(command), kind_of(command)
         if not keys and kind is not JournalEntry:
             return None
-        self._drop_applied()
+        self._drop_old()
         index = self._server.consensus.log.last_index + 1
         if kind is JournalEntry:
             if since is not None:
@@ -128,18 +138,27 @@ class Attempts:
                 self.check_journal_entry(command, since, sizes)
             self._journal_entries.append((index, len(command)))
             return None
-        if since is not None:
-            is_known = any(map(self._store.idempotency_table.find, keys))
-            if is_known or not self._unapplied.keys().isdisjoint(keys):
+        if since is not None and not self._are_new(keys, since):
+            if any(map(self._is_used, keys)):
                 if kind is Batch:
                     # The sender then submits the writes one by one.
                     raise Overloaded("the batch contains a retry; try again")
                 return self._replay(command, keys[0], since)
             if since < self._store.forgotten_index:
                 raise Overloaded(DELAYED)
-        self._unapplied.update(dict.fromkeys(keys, index))
+        self._recent.update(dict.fromkeys(keys, index))
         self._keyed_entries.append((index, keys))
         return None
+
+    def _are_new(self, keys: list[str], since: int) -> bool:
+        """Return whether the recent entries alone show that no key has been used."""
+        is_recent = since >= self._store.client_index(self._recent_from)
+        return is_recent and self._recent.keys().isdisjoint(keys)
+
+    def _is_used(self, key: str) -> bool:
+        """Return whether a key is in the table or in an unapplied entry."""
+        is_unapplied = self._recent.get(key, 0) > self._server.last_applied
+        return is_unapplied or self._store.idempotency_table.find(key) is not None
 
     def _replay(self, command: bytes, key: str, since: int) -> Deferred[Applied]:
         """Answer a retry from the record, once the earlier attempt is applied."""
@@ -150,20 +169,22 @@ class Attempts:
             return server.flush().addCallback(lambda _: server.propose(command, since))
         return succeed(Applied(server.last_applied, plain(result)))
 
-    def _drop_applied(self) -> None:
-        """Forget the entries that are applied, and those of an earlier term."""
-        applied, term = self._server.last_applied, self._server.consensus.current_term
-        if term != self._term:
+    def _drop_old(self) -> None:
+        """Forget the entries that are no longer recent, or of an earlier term."""
+        applied, consensus = self._server.last_applied, self._server.consensus
+        if consensus.current_term != self._term:
             # A command with an index to check waits until earlier terms are applied.
-            self._term = term
-            self._unapplied.clear()
+            self._term = consensus.current_term
+            self._recent_from = consensus.log.last_index
+            self._recent.clear()
             self._keyed_entries.clear()
             self._journal_entries.clear()
         while self._journal_entries and self._journal_entries[0][0] <= applied:
             self._journal_entries.popleft()
-        while self._keyed_entries and self._keyed_entries[0][0] <= applied:
-            index, keys = self._keyed_entries.popleft()
+        oldest = applied - _RECENT_ENTRIES
+        while self._keyed_entries and self._keyed_entries[0][0] <= oldest:
+            self._recent_from, keys = self._keyed_entries.popleft()
             for key in keys:
                 # An unchecked retry may have the same key in a later entry.
-                if self._unapplied.get(key) == index:
-                    del self._unapplied[key]
+                if self._recent.get(key) == self._recent_from:
+                    del self._recent[key]
