@@ -99,7 +99,7 @@ def test_every_kind_of_write_is_batched_under_heavy_client_load() -> None:
     missing = {f"batched {kind}" for kind in ("set", "delete", "transaction", "retry")}
     missing.add("skipped in a batch")
     # Few schedules batch a retry, so start with a seed that did.
-    for seed in range(160, 160 + 20 * TRIES):
+    for seed in range(396, 396 + 20 * TRIES):
         schedule = Schedule(seed, seconds=3.0, servers=3, only=["reset"])
         if schedule.clients.is_burst:
             schedule.check = must_be_linearizable
