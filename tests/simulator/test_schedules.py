@@ -98,8 +98,8 @@ def test_each_requested_fault_or_action_is_observed_in_the_transcript(
 def test_every_kind_of_write_is_batched_under_heavy_client_load() -> None:
     missing = {f"batched {kind}" for kind in ("set", "delete", "transaction", "retry")}
     missing.add("skipped in a batch")
-    # Few schedules batch a retry, so start with a seed that did.
-    for seed in range(396, 396 + 20 * TRIES):
+    # Few schedules batch a retry, so start with seeds that had everything.
+    for seed in (185, *range(396, 396 + 20 * TRIES)):
         schedule = Schedule(seed, seconds=3.0, servers=3, only=["reset"])
         if schedule.clients.is_burst:
             schedule.check = must_be_linearizable
