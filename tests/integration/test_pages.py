@@ -37,7 +37,7 @@ pytestmark = pytest.mark.skipif(
 
 #: Patterns for the start of commands to skip, and where those are tested instead.
 ELSEWHERE = {
-    r"(sudo|pip|python3 -m venv|venv/bin/(pip|python)) ": ".ci/run",
+    r"(sudo|pip|python3 -m venv|venv/bin/(pip|python)|\.ci/run) ": ".ci/run",
     'watch "curl .*patroni': "tests/integration/test_patroni.py, with PostgreSQL",
     "etcdctl --endpoints ": "the tests of etcd's own programs in tests/integration",
 }
