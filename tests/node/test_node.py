@@ -434,7 +434,9 @@ class TestOnDisk:
     ) -> None:
         settings = evolve(SETTINGS, data_dir=tmp_path / "new")
         self.run(evolve(settings, join=("localhost:9",)))
-        for _ in range(2):
+        # Only the end of the process closes the sync mark of a node that is refused,
+        # and Windows cannot delete that file for a second start until then.
+        for _ in range(1 if sys.platform == "win32" else 2):
             node = Node(settings, Reactor(), fail)
             with pytest.raises(CannotStart, match="has not finished joining"):
                 node.startService()
