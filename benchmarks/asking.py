@@ -15,7 +15,19 @@ if TYPE_CHECKING:
 
     from benchmarks.requests import Pattern
 
-__all__ = ["TlsPort", "Unanswered", "ask", "ask_raw", "fill", "until"]
+__all__ = [
+    "PASSWORD",
+    "USER",
+    "TlsPort",
+    "Unanswered",
+    "ask",
+    "ask_raw",
+    "fill",
+    "until",
+]
+
+#: The user of every secure cluster, who may write the keys of the benchmarks.
+USER, PASSWORD = "benchmark", "hraftd_only-for-benchmarks-0123456789"
 
 #: The number of connections used to fill a cluster.
 _FILLERS = 8

@@ -7,6 +7,7 @@ package main
 
 import (
 	"context"
+	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"log"
@@ -18,6 +19,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 )
 
@@ -37,6 +39,17 @@ type rangeRequest struct {
 	RangeEnd     []byte `protobuf:"bytes,2,opt,name=rangeend,proto3"`
 	Limit        int64  `protobuf:"varint,3,opt,name=limit,proto3"`
 	Serializable bool   `protobuf:"varint,7,opt,name=serializable,proto3"`
+	KeysOnly     bool   `protobuf:"varint,8,opt,name=keysonly,proto3"`
+}
+
+type keyValue struct {
+	Key         []byte `protobuf:"bytes,1,opt,name=key,proto3"`
+	ModRevision int64  `protobuf:"varint,3,opt,name=modrevision,proto3"`
+}
+
+// A rangeResponse whose keys are decoded.
+type revisionsResponse struct {
+	Kvs []*keyValue `protobuf:"bytes,2,rep,name=kvs,proto3"`
 }
 
 type rangeResponse struct {
@@ -52,18 +65,29 @@ type deleteResponse struct {
 }
 
 type compare struct {
-	Result int32  `protobuf:"varint,1,opt,name=result,proto3"`
-	Target int32  `protobuf:"varint,2,opt,name=target,proto3"`
-	Key    []byte `protobuf:"bytes,3,opt,name=key,proto3"`
+	Result      int32  `protobuf:"varint,1,opt,name=result,proto3"`
+	Target      int32  `protobuf:"varint,2,opt,name=target,proto3"`
+	Key         []byte `protobuf:"bytes,3,opt,name=key,proto3"`
+	ModRevision int64  `protobuf:"varint,6,opt,name=modrevision,proto3"`
 }
 
 type operation struct {
-	Put *putRequest `protobuf:"bytes,2,opt,name=put,proto3"`
+	Range *rangeRequest `protobuf:"bytes,1,opt,name=range,proto3"`
+	Put   *putRequest   `protobuf:"bytes,2,opt,name=put,proto3"`
 }
 
 type txnRequest struct {
 	Compare []*compare   `protobuf:"bytes,1,rep,name=compare,proto3"`
 	Success []*operation `protobuf:"bytes,2,rep,name=success,proto3"`
+	Failure []*operation `protobuf:"bytes,3,rep,name=failure,proto3"`
+}
+
+type responseHeader struct {
+	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3"`
+}
+
+type operationResponse struct {
+	Range *revisionsResponse `protobuf:"bytes,1,opt,name=range,proto3"`
 }
 
 type txnResponse struct {
@@ -78,53 +102,114 @@ type leaseResponse struct {
 	ID int64 `protobuf:"varint,2,opt,name=id,proto3"`
 }
 
+// A txnResponse with the parts that tell a key's revision.
+type updateResponse struct {
+	Header    *responseHeader      `protobuf:"bytes,1,opt,name=header,proto3"`
+	Succeeded bool                 `protobuf:"varint,2,opt,name=succeeded,proto3"`
+	Responses []*operationResponse `protobuf:"bytes,3,rep,name=responses,proto3"`
+}
+
+type authRequest struct {
+	Name     string `protobuf:"bytes,1,opt,name=name,proto3"`
+	Password string `protobuf:"bytes,2,opt,name=password,proto3"`
+}
+
+type authResponse struct {
+	Token string `protobuf:"bytes,2,opt,name=token,proto3"`
+}
+
+type watchCreateRequest struct {
+	Key      []byte `protobuf:"bytes,1,opt,name=key,proto3"`
+	RangeEnd []byte `protobuf:"bytes,2,opt,name=rangeend,proto3"`
+}
+
+type watchRequest struct {
+	Create *watchCreateRequest `protobuf:"bytes,1,opt,name=create,proto3"`
+}
+
+type watchResponse struct {
+	Created  bool     `protobuf:"varint,3,opt,name=created,proto3"`
+	Canceled bool     `protobuf:"varint,4,opt,name=canceled,proto3"`
+	Events   [][]byte `protobuf:"bytes,11,rep,name=events,proto3"`
+}
+
 // The methods of proto.Message.
 
-func (m *putRequest) Reset()     { *m = putRequest{} }
-func (m *putResponse) Reset()    { *m = putResponse{} }
-func (m *rangeRequest) Reset()   { *m = rangeRequest{} }
-func (m *rangeResponse) Reset()  { *m = rangeResponse{} }
-func (m *deleteRequest) Reset()  { *m = deleteRequest{} }
-func (m *deleteResponse) Reset() { *m = deleteResponse{} }
-func (m *compare) Reset()        { *m = compare{} }
-func (m *operation) Reset()      { *m = operation{} }
-func (m *txnRequest) Reset()     { *m = txnRequest{} }
-func (m *txnResponse) Reset()    { *m = txnResponse{} }
-func (m *leaseRequest) Reset()   { *m = leaseRequest{} }
-func (m *leaseResponse) Reset()  { *m = leaseResponse{} }
+func (m *putRequest) Reset()         { *m = putRequest{} }
+func (m *putResponse) Reset()        { *m = putResponse{} }
+func (m *rangeRequest) Reset()       { *m = rangeRequest{} }
+func (m *keyValue) Reset()           { *m = keyValue{} }
+func (m *revisionsResponse) Reset()  { *m = revisionsResponse{} }
+func (m *rangeResponse) Reset()      { *m = rangeResponse{} }
+func (m *deleteRequest) Reset()      { *m = deleteRequest{} }
+func (m *deleteResponse) Reset()     { *m = deleteResponse{} }
+func (m *compare) Reset()            { *m = compare{} }
+func (m *operation) Reset()          { *m = operation{} }
+func (m *txnRequest) Reset()         { *m = txnRequest{} }
+func (m *responseHeader) Reset()     { *m = responseHeader{} }
+func (m *operationResponse) Reset()  { *m = operationResponse{} }
+func (m *txnResponse) Reset()        { *m = txnResponse{} }
+func (m *leaseRequest) Reset()       { *m = leaseRequest{} }
+func (m *leaseResponse) Reset()      { *m = leaseResponse{} }
+func (m *updateResponse) Reset()     { *m = updateResponse{} }
+func (m *authRequest) Reset()        { *m = authRequest{} }
+func (m *authResponse) Reset()       { *m = authResponse{} }
+func (m *watchCreateRequest) Reset() { *m = watchCreateRequest{} }
+func (m *watchRequest) Reset()       { *m = watchRequest{} }
+func (m *watchResponse) Reset()      { *m = watchResponse{} }
 
-func (*putRequest) String() string     { return "putRequest" }
-func (*putResponse) String() string    { return "putResponse" }
-func (*rangeRequest) String() string   { return "rangeRequest" }
-func (*rangeResponse) String() string  { return "rangeResponse" }
-func (*deleteRequest) String() string  { return "deleteRequest" }
-func (*deleteResponse) String() string { return "deleteResponse" }
-func (*compare) String() string        { return "compare" }
-func (*operation) String() string      { return "operation" }
-func (*txnRequest) String() string     { return "txnRequest" }
-func (*txnResponse) String() string    { return "txnResponse" }
-func (*leaseRequest) String() string   { return "leaseRequest" }
-func (*leaseResponse) String() string  { return "leaseResponse" }
+func (*putRequest) String() string         { return "putRequest" }
+func (*putResponse) String() string        { return "putResponse" }
+func (*rangeRequest) String() string       { return "rangeRequest" }
+func (*keyValue) String() string           { return "keyValue" }
+func (*revisionsResponse) String() string  { return "revisionsResponse" }
+func (*rangeResponse) String() string      { return "rangeResponse" }
+func (*deleteRequest) String() string      { return "deleteRequest" }
+func (*deleteResponse) String() string     { return "deleteResponse" }
+func (*compare) String() string            { return "compare" }
+func (*operation) String() string          { return "operation" }
+func (*txnRequest) String() string         { return "txnRequest" }
+func (*responseHeader) String() string     { return "responseHeader" }
+func (*operationResponse) String() string  { return "operationResponse" }
+func (*txnResponse) String() string        { return "txnResponse" }
+func (*leaseRequest) String() string       { return "leaseRequest" }
+func (*leaseResponse) String() string      { return "leaseResponse" }
+func (*updateResponse) String() string     { return "updateResponse" }
+func (*authRequest) String() string        { return "authRequest" }
+func (*authResponse) String() string       { return "authResponse" }
+func (*watchCreateRequest) String() string { return "watchCreateRequest" }
+func (*watchRequest) String() string       { return "watchRequest" }
+func (*watchResponse) String() string      { return "watchResponse" }
 
-func (*putRequest) ProtoMessage()     {}
-func (*putResponse) ProtoMessage()    {}
-func (*rangeRequest) ProtoMessage()   {}
-func (*rangeResponse) ProtoMessage()  {}
-func (*deleteRequest) ProtoMessage()  {}
-func (*deleteResponse) ProtoMessage() {}
-func (*compare) ProtoMessage()        {}
-func (*operation) ProtoMessage()      {}
-func (*txnRequest) ProtoMessage()     {}
-func (*txnResponse) ProtoMessage()    {}
-func (*leaseRequest) ProtoMessage()   {}
-func (*leaseResponse) ProtoMessage()  {}
+func (*putRequest) ProtoMessage()         {}
+func (*putResponse) ProtoMessage()        {}
+func (*rangeRequest) ProtoMessage()       {}
+func (*keyValue) ProtoMessage()           {}
+func (*revisionsResponse) ProtoMessage()  {}
+func (*rangeResponse) ProtoMessage()      {}
+func (*deleteRequest) ProtoMessage()      {}
+func (*deleteResponse) ProtoMessage()     {}
+func (*compare) ProtoMessage()            {}
+func (*operation) ProtoMessage()          {}
+func (*txnRequest) ProtoMessage()         {}
+func (*responseHeader) ProtoMessage()     {}
+func (*operationResponse) ProtoMessage()  {}
+func (*txnResponse) ProtoMessage()        {}
+func (*leaseRequest) ProtoMessage()       {}
+func (*leaseResponse) ProtoMessage()      {}
+func (*updateResponse) ProtoMessage()     {}
+func (*authRequest) ProtoMessage()        {}
+func (*authResponse) ProtoMessage()       {}
+func (*watchCreateRequest) ProtoMessage() {}
+func (*watchRequest) ProtoMessage()       {}
+func (*watchResponse) ProtoMessage()      {}
 
 type settings struct {
 	Port        int
 	Connections int
 	Clients     int
 	Seconds     float64
-	// Seconds after which a response counts as late.
+	// The deadline of each call, in seconds.
 	Timeout float64
 	// A value of Kind in requests.py.
 	Kind string
@@ -133,22 +218,40 @@ type settings struct {
 	Value    string
 	PageKeys int64
 	TTL      int64
+	// The total numbers of watches and of their streams, for the kind "watch".
+	Watches, Streams int
+	// The certificate that the node's is verified with, in PEM; empty without TLS.
+	Authority string
+	// Empty if the clients do not authenticate.
+	User, Password string
 
 	// The lease that all keys with a TTL share.
 	lease int64
 }
 
-// What one client has seen.
-type outcome struct {
-	took              []time.Duration
-	bad, broken, late int
+func (given *settings) timeout() time.Duration {
+	return time.Duration(given.Timeout * float64(time.Second))
 }
 
-// The values of Compare.CompareResult and Compare.CompareTarget. The operand of a
-// comparison is left out, which etcd reads as zero.
+// key returns the key of the call with this number.
+func (given *settings) key(call uint64) string {
+	return fmt.Sprintf("key%09d", given.Keys.First+call*given.Keys.Stride%given.Keys.Count)
+}
+
+// The range that contains every key.
+var firstKey, endOfKeys = []byte("key"), []byte("kez")
+
+// What one client has seen.
+type outcome struct {
+	took                        []time.Duration
+	requests, bad, broken, late int
+}
+
+// The values of Compare.CompareResult and Compare.CompareTarget. An operand of zero is
+// left out of a comparison, and etcd reads it as zero.
 const (
-	equal, greater          = 0, 1
-	version, createRevision = 0, 1
+	equal, greater                       = 0, 1
+	version, createRevision, modRevision = 0, 1, 2
 )
 
 // expect turns a response without the intended effect into an error.
@@ -205,31 +308,95 @@ func send(ctx context.Context, connection *grpc.ClientConn, given *settings, key
 	panic("unknown kind of request: " + given.Kind)
 }
 
-func grantLease(connection *grpc.ClientConn, ttl int64) int64 {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
-	response := &leaseResponse{}
-	err := connection.Invoke(ctx, "/etcdserverpb.Lease/LeaseGrant", &leaseRequest{TTL: ttl}, response)
-	if err != nil {
-		log.Fatal("unable to get a lease: ", err)
+// update sends Kubernetes' transaction: if the key still has the revision that this client
+// last saw, put it, and otherwise get it. It records the key's new revision.
+func update(ctx context.Context, connection *grpc.ClientConn, given *settings, key string, revisions map[string]int64) error {
+	name := []byte(key)
+	request := &txnRequest{
+		Compare: []*compare{{Result: equal, Target: modRevision, Key: name, ModRevision: revisions[key]}},
+		Success: []*operation{{Put: &putRequest{Key: name, Value: []byte(given.Value)}}},
+		Failure: []*operation{{Range: &rangeRequest{Key: name}}},
 	}
-	return response.ID
+	response := &updateResponse{}
+	if err := connection.Invoke(ctx, "/etcdserverpb.KV/Txn", request, response); err != nil {
+		return err
+	}
+	if response.Succeeded {
+		revisions[key] = response.Header.Revision
+	} else if found := response.Responses[0].Range.Kvs; len(found) > 0 {
+		revisions[key] = found[0].ModRevision
+	} else {
+		delete(revisions, key)
+	}
+	return expect(nil, response.Succeeded)
 }
 
-func (seen *outcome) client(ctx context.Context, connection *grpc.ClientConn, given *settings, calls *uint64) {
-	timeout := time.Duration(given.Timeout * float64(time.Second))
-	for ctx.Err() == nil {
-		call := atomic.AddUint64(calls, 1) - 1
-		key := fmt.Sprintf("key%09d", given.Keys.First+call*given.Keys.Stride%given.Keys.Count)
-		start := time.Now()
-		err := send(ctx, connection, given, []byte(key))
-		took := time.Since(start)
-		if took > timeout {
-			seen.late++
+// mustCall makes a call that the load cannot do without, and exits if it fails.
+func mustCall(connection *grpc.ClientConn, given *settings, method string, request, response interface{}) {
+	ctx, cancel := context.WithTimeout(context.Background(), given.timeout())
+	defer cancel()
+	if err := connection.Invoke(ctx, "/etcdserverpb."+method, request, response); err != nil {
+		log.Fatalf("%s failed: %v", method, err)
+	}
+}
+
+// login adds a user's token to each call, once there is one, as etcd's client does.
+type login struct{ metadata map[string]string }
+
+func (user *login) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	return user.metadata, nil
+}
+
+func (*login) RequireTransportSecurity() bool { return true }
+
+// connect opens the connections, and authenticates if there is a user.
+func connect(given *settings, count int) []*grpc.ClientConn {
+	// A client whose connection is lost waits for the next one.
+	options := []grpc.DialOption{grpc.WithReturnConnectionError(), grpc.WithDefaultCallOptions(grpc.WaitForReady(true))}
+	if given.Authority == "" {
+		options = append(options, grpc.WithInsecure())
+	} else {
+		roots := x509.NewCertPool()
+		roots.AppendCertsFromPEM([]byte(given.Authority))
+		options = append(options, grpc.WithTransportCredentials(credentials.NewClientTLSFromCert(roots, "")))
+	}
+	user := &login{}
+	if given.User != "" {
+		options = append(options, grpc.WithPerRPCCredentials(user))
+	}
+	address := fmt.Sprintf("127.0.0.1:%d", given.Port)
+	connections := make([]*grpc.ClientConn, count)
+	for place := range connections {
+		patience, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		connection, err := grpc.DialContext(patience, address, options...)
+		cancel()
+		if err != nil {
+			log.Fatalf("unable to connect to %s: %v", address, err)
 		}
+		connections[place] = connection
+	}
+	if given.User != "" {
+		response := &authResponse{}
+		mustCall(connections[0], given, "Auth/Authenticate", &authRequest{Name: given.User, Password: given.Password}, response)
+		user.metadata = map[string]string{"token": response.Token}
+	}
+	return connections
+}
+
+// client makes one call after another until ctx ends. Each call has its own deadline, so
+// its grpc-timeout header varies, like that of a real client.
+func (seen *outcome) client(ctx context.Context, timeout time.Duration, call func(context.Context) error) {
+	for ctx.Err() == nil {
+		start := time.Now()
+		limited, cancel := context.WithTimeout(ctx, timeout)
+		err := call(limited)
+		cancel()
 		switch status.Code(err) {
 		case codes.Canceled:
 			// The request was still in flight when the time ran out.
+			continue
+		case codes.DeadlineExceeded:
+			seen.late++
 			continue
 		case codes.Unavailable:
 			seen.broken++
@@ -238,30 +405,42 @@ func (seen *outcome) client(ctx context.Context, connection *grpc.ClientConn, gi
 		default:
 			seen.bad++
 		}
-		seen.took = append(seen.took, took)
+		seen.requests++
+		seen.took = append(seen.took, time.Since(start))
 	}
 }
 
-func main() {
-	var given settings
-	if err := json.NewDecoder(os.Stdin).Decode(&given); err != nil {
-		log.Fatal("no settings: ", err)
+// updater returns the calls of one client that updates keys. The clients divide the keys
+// among themselves, so that none makes another's revisions stale.
+func updater(connection *grpc.ClientConn, given *settings, place int, stored map[string]int64) func(context.Context) error {
+	var keys []string
+	revisions := map[string]int64{}
+	for number := uint64(place) % given.Keys.Count; number < given.Keys.Count; number += uint64(given.Clients) {
+		key := given.key(number)
+		keys, revisions[key] = append(keys, key), stored[key]
 	}
-	connections := make([]*grpc.ClientConn, given.Connections)
-	for place := range connections {
-		patience, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-		address := fmt.Sprintf("127.0.0.1:%d", given.Port)
-		connection, err := grpc.DialContext(patience, address, grpc.WithInsecure(), grpc.WithReturnConnectionError(),
-			// A client whose connection is lost waits for the next one.
-			grpc.WithDefaultCallOptions(grpc.WaitForReady(true)))
-		cancel()
-		if err != nil {
-			log.Fatalf("unable to connect to %s: %v", address, err)
+	calls := 0
+	return func(ctx context.Context) error {
+		calls++
+		return update(ctx, connection, given, keys[calls%len(keys)], revisions)
+	}
+}
+
+// closedLoop runs the clients, and returns what each has seen, and the time they took.
+func closedLoop(given *settings) ([]outcome, time.Duration) {
+	connections := connect(given, given.Connections)
+	stored := map[string]int64{}
+	switch given.Kind {
+	case "put with ttl":
+		response := &leaseResponse{}
+		mustCall(connections[0], given, "Lease/LeaseGrant", &leaseRequest{TTL: given.TTL}, response)
+		given.lease = response.ID
+	case "update":
+		response := &revisionsResponse{}
+		mustCall(connections[0], given, "KV/Range", &rangeRequest{Key: firstKey, RangeEnd: endOfKeys, KeysOnly: true}, response)
+		for _, each := range response.Kvs {
+			stored[string(each.Key)] = each.ModRevision
 		}
-		connections[place] = connection
-	}
-	if given.Kind == "put with ttl" {
-		given.lease = grantLease(connections[0], given.TTL)
 	}
 
 	ctx, cancel := context.WithCancel(context.Background())
@@ -271,18 +450,111 @@ func main() {
 	start := time.Now()
 	time.AfterFunc(time.Duration(given.Seconds*float64(time.Second)), cancel)
 	for place := range outcomes {
+		connection := connections[place%len(connections)]
+		call := func(ctx context.Context) error {
+			return send(ctx, connection, given, []byte(given.key(atomic.AddUint64(&calls, 1)-1)))
+		}
+		if given.Kind == "update" {
+			call = updater(connection, given, place, stored)
+		}
 		running.Add(1)
-		go func(place int) {
+		go func(seen *outcome) {
 			defer running.Done()
-			outcomes[place].client(ctx, connections[place%len(connections)], &given, &calls)
-		}(place)
+			seen.client(ctx, given.timeout(), call)
+		}(&outcomes[place])
 	}
 	running.Wait()
-	seconds := time.Since(start).Seconds()
+	return outcomes, time.Since(start)
+}
+
+// watch opens a stream with several watches of all keys, and waits until they exist. It
+// then reports the number of events in each message, from another goroutine.
+func watch(connection *grpc.ClientConn, given *settings, report func(events int)) {
+	check := func(err error) {
+		if err != nil {
+			log.Fatal("a watch failed: ", err)
+		}
+	}
+	description := &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}
+	stream, err := connection.NewStream(context.Background(), description, "/etcdserverpb.Watch/Watch")
+	check(err)
+	receive := func() *watchResponse {
+		response := &watchResponse{}
+		err := stream.RecvMsg(response)
+		check(expect(err, !response.Canceled))
+		return response
+	}
+	for count := 0; count < given.Watches/given.Streams; count++ {
+		check(stream.SendMsg(&watchRequest{Create: &watchCreateRequest{Key: firstKey, RangeEnd: endOfKeys}}))
+		check(expect(nil, receive().Created))
+	}
+	go func() {
+		for {
+			if events := len(receive().Events); events > 0 {
+				report(events)
+			}
+		}
+	}()
+}
+
+// fanOut has each client put a key, waits until every watch has all of these events, and
+// repeats that. It counts events as requests, and measures the latency of a whole round.
+func fanOut(given *settings) ([]outcome, time.Duration) {
+	connections := connect(given, given.Connections+1)
+	writer, watchers := connections[0], connections[1:]
+	perRound := given.Watches * given.Clients
+	var events int64
+	arrived := make(chan bool, 1)
+	for place := 0; place < given.Streams; place++ {
+		watch(watchers[place%len(watchers)], given, func(count int) {
+			if atomic.AddInt64(&events, int64(count))%int64(perRound) == 0 {
+				arrived <- true
+			}
+		})
+	}
+
+	var seen outcome
+	var calls uint64
+	start := time.Now()
+	for time.Since(start).Seconds() < given.Seconds {
+		began := time.Now()
+		var puts sync.WaitGroup
+		for place := 0; place < given.Clients; place++ {
+			request := &putRequest{Key: []byte(given.key(calls)), Value: []byte(given.Value)}
+			calls++
+			puts.Add(1)
+			go func() {
+				defer puts.Done()
+				mustCall(writer, given, "KV/Put", request, &putResponse{})
+			}()
+		}
+		puts.Wait()
+		select {
+		case <-arrived:
+		case <-time.After(given.timeout()):
+			log.Fatalf("%d events arrived instead of %d", atomic.LoadInt64(&events), seen.requests+perRound)
+		}
+		seen.requests += perRound
+		seen.took = append(seen.took, time.Since(began))
+	}
+	return []outcome{seen}, time.Since(start)
+}
+
+func main() {
+	var given settings
+	if err := json.NewDecoder(os.Stdin).Decode(&given); err != nil {
+		log.Fatal("no settings: ", err)
+	}
+	run := closedLoop
+	if given.Kind == "watch" {
+		run = fanOut
+	}
+	outcomes, elapsed := run(&given)
 
 	var all outcome
 	for _, each := range outcomes {
 		all.took = append(all.took, each.took...)
+		all.requests += each.requests
 		all.bad += each.bad
 		all.broken += each.broken
 		all.late += each.late
@@ -294,6 +566,6 @@ func main() {
 	sort.Slice(all.took, func(one, other int) bool { return all.took[one] < all.took[other] })
 	fmt.Printf("figures {\"requests\": %d, \"seconds\": %.6f, \"p50_us\": %d, \"p99_us\": %d, "+
 		"\"bad\": %d, \"socket_errors\": %d, \"timeouts\": %d}\n",
-		count, seconds, all.took[count/2].Microseconds(), all.took[count*99/100].Microseconds(),
+		all.requests, elapsed.Seconds(), all.took[count/2].Microseconds(), all.took[count*99/100].Microseconds(),
 		all.bad, all.broken, all.late)
 }

@@ -2,7 +2,8 @@
 Compiling and running grpc.go, the load generator for etcd's gRPC API.
 
 It uses Go's gRPC library, as etcd's own client does. It sends the same keys and values
-as wrk and prints the same figures, but its clients share a few connections.
+as wrk and prints the same figures, but its clients share a few connections. Each
+call has its own deadline.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import ssl
 import subprocess
 from functools import cache
 from pathlib import Path
@@ -17,14 +19,15 @@ from typing import TYPE_CHECKING
 
 from attrs import asdict
 
+from benchmarks.asking import PASSWORD, USER, TlsPort
 from benchmarks.processes import ROOT, run_clients
-from benchmarks.requests import PAGE_KEYS, TTL_SECONDS
+from benchmarks.requests import PAGE_KEYS, TTL_SECONDS, Kind
 from benchmarks.wrk import TIMEOUT, Result, read_output
 
 if TYPE_CHECKING:
     from benchmarks.requests import Workload
 
-__all__ = ["CONNECTIONS", "INSTALL", "run_grpc", "why_no_grpc"]
+__all__ = ["CONNECTIONS", "INSTALL", "WATCHES", "run_grpc", "why_no_grpc"]
 
 INSTALL = (
     "install Go with gRPC (Debian: apt-get install golang-go golang-google-grpc-dev)"
@@ -32,6 +35,9 @@ INSTALL = (
 
 #: The maximum number of connections, shared by all clients.
 CONNECTIONS = 4
+
+#: The watches of a fan-out, and the streams and connections that they share.
+WATCHES, _WATCH_STREAMS, _WATCH_CONNECTIONS = 1000, 100, 10
 
 #: Where Debian's packages put the source of Go's libraries.
 _GOPATH = Path("/usr/share/gocode")
@@ -69,6 +75,8 @@ def run_grpc(port: int, workload: Workload) -> Result:
     """
     Run a workload against one node of etcd or hraftd.
 
+    On a port with TLS, the clients authenticate as :data:`~benchmarks.asking.USER`.
+
     :raises ValueError: with the generator's output, if it fails.
     """
     settings = {
@@ -83,6 +91,19 @@ def run_grpc(port: int, workload: Workload) -> Result:
         "pageKeys": PAGE_KEYS,
         "ttl": TTL_SECONDS,
     }
+    if workload.kind is Kind.WATCH:
+        settings |= {
+            "watches": WATCHES,
+            "streams": _WATCH_STREAMS,
+            "connections": _WATCH_CONNECTIONS,
+        }
+    if isinstance(port, TlsPort):
+        [authority] = port.context.get_ca_certs(binary_form=True)
+        settings |= {
+            "authority": ssl.DER_cert_to_PEM_cert(authority),
+            "user": USER,
+            "password": PASSWORD,
+        }
     command = [str(_program())]
     output = run_clients(command, workload.seconds + 60, json.dumps(settings))
     return read_output(output)

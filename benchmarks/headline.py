@@ -70,11 +70,15 @@ def _beside_etcd(results: Results) -> str:
     own = _ratios(results, (load for load in LOADS["requests"] if load.clients > 1))
     grpc = _ratios(results, (load for load in LOADS["grpc"] if load.features.grpc))
     version = results.record["versions"]["etcd"].partition(" ")[0]
+    lowest, highest = min(grpc.values()), max(grpc.values())
+    if highest < 1:
+        with_grpc = f"etcd is {1 / highest:.1f} to {1 / lowest:.1f} times as fast"
+    else:
+        with_grpc = f"hraftd has {lowest:.1f} to {highest:.1f} times etcd's throughput"
     text = (
         f"With each system's own API, hraftd has {min(own.values()):.1f} to "
         f"{max(own.values()):.1f} times the throughput of etcd {version}, depending on "
-        f"the request. For programs that use etcd's gRPC API, etcd is "
-        f"{1 / max(grpc.values()):.1f} to {1 / min(grpc.values()):.1f} times as fast."
+        f"the request. For programs that use etcd's gRPC API, {with_grpc}."
     )
     others = [it for group in LOADS.values() for it in group if not it.features.grpc]
     wins = [

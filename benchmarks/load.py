@@ -18,6 +18,7 @@ from attrs import define, evolve, field, frozen
 from benchmarks.grpc import why_no_grpc
 from benchmarks.measurements import MIB, Figures, Measurement, Setting, Trial, Turn
 from benchmarks.requests import Keys, Kind, Workload, value_of
+from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.hraftd import Features, Hraftd
 from benchmarks.wrk import INSTALL
 
@@ -85,6 +86,8 @@ class Load(Measurement):
     def _start(self, system: System, trial: Trial, stack: ExitStack) -> _Contender:
         if isinstance(system, Hraftd):
             system = evolve(system, features=self.features)
+        elif isinstance(system, Etcd):
+            system = evolve(system, is_secure=self.features.user)
         setting = self.setting
         if self.kind is Kind.DELETE:
             setting = evolve(setting, keys=_DELETABLE_KEYS * trial.seconds)

@@ -9,6 +9,7 @@ from attrs import evolve
 from benchmarks.clients import ClientCalls
 from benchmarks.distance import CatchUp, LargeWrites, Latency
 from benchmarks.failover import Failover
+from benchmarks.grpc import WATCHES
 from benchmarks.library import TUNED, LibraryCalls
 from benchmarks.load import Load
 from benchmarks.measurements import Measurement, Setting
@@ -56,15 +57,23 @@ def _request(name: str, title: str, kind: Kind, target: float, **fields: Any) ->
     )
 
 
-def _grpc(name: str, title: str, kind: Kind) -> Load:
+def _grpc(
+    name: str, title: str, kind: Kind, *, is_secure: bool = False, **fields: Any
+) -> Load:
     """
     Return a load that is sent to both hraftd and etcd through etcd's gRPC API.
 
     It has no regression target, because hraftd 0.5.0 does not serve that API.
     """
-    features = Features(grpc=True)
+    features = Features(grpc=True, tls=is_secure, user=is_secure)
     return Load(
-        name, title, _DURABLE, kind=kind, features=features, regression_target=None
+        name,
+        title,
+        _DURABLE,
+        kind=kind,
+        features=features,
+        regression_target=None,
+        **fields,
     )
 
 
@@ -149,8 +158,29 @@ LOADS: dict[str, tuple[Load, ...]] = {
     ),
     "grpc": (
         _grpc("grpc-put", "Put", Kind.PUT),
+        _grpc("grpc-put-lease", "Put with a lease", Kind.PUT_WITH_TTL),
+        _grpc("grpc-put-secure", "Put with TLS and a user", Kind.PUT, is_secure=True),
         _grpc("grpc-txn", "Txn", Kind.TRANSACTION),
+        _grpc("grpc-update", "Txn as Kubernetes sends it", Kind.UPDATE),
         _grpc("grpc-get", "Range, linearizable", Kind.LINEARIZABLE_READ),
+        _grpc(
+            "grpc-get-secure",
+            "Range with TLS and a user",
+            Kind.LINEARIZABLE_READ,
+            is_secure=True,
+        ),
+        _grpc(
+            "grpc-watch-1",
+            f"Events for {WATCHES:,} watches, one put at a time",
+            Kind.WATCH,
+            clients=1,
+        ),
+        _grpc(
+            "grpc-watch-16",
+            f"Events for {WATCHES:,} watches, 16 puts at a time",
+            Kind.WATCH,
+            clients=16,
+        ),
         Load(
             "gateway-get",
             "Range through the JSON API",

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import evolve, frozen
 
-from benchmarks.asking import fill
+from benchmarks.asking import TlsPort, fill
 from benchmarks.requests import value_of
 
 if TYPE_CHECKING:
@@ -92,7 +92,10 @@ class Setting:
     def fill(self, system: System, cluster: Cluster, keys: int) -> None:
         """Write the first ``keys`` keys, and wait until the cluster is idle again."""
         request = system.body_of_many(value_of(self.value_bytes))
-        fill(cluster.until_led().http, request.pattern(min(keys, _FILL_KEYS)), keys)
+        port = cluster.until_led().http
+        if isinstance(port, TlsPort):
+            request = request.with_headers(f"Authorization: {port.authorization}")
+        fill(port, request.pattern(min(keys, _FILL_KEYS)), keys)
         cluster.until_at_rest()
 
 

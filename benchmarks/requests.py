@@ -22,6 +22,7 @@ __all__ = [
     "KEY",
     "PAGE_KEYS",
     "PREFIX",
+    "SINCE",
     "TOKEN",
     "TTL_SECONDS",
     "Keys",
@@ -42,6 +43,9 @@ PREFIX = "@PREFIX@"
 
 #: The placeholder for an idempotency key that has not been used before.
 TOKEN = "@TOKEN@"
+
+#: The placeholder for the log index in the latest response to a write.
+SINCE = "@SINCE@"
 
 #: The number of keys that share a :data:`PREFIX`, and the limit of a listing.
 PAGE_KEYS = 10
@@ -67,6 +71,12 @@ class Kind(Enum):
     DELETE = "delete"
     #: Sets a key in a transaction, on the condition that it exists.
     TRANSACTION = "transaction"
+    #: Kubernetes' transaction: sets a key if it has the revision that the client last
+    #: saw, and otherwise reads it. Only for gRPC.
+    UPDATE = "update"
+    #: Each client sets a key, and all wait until many watches have these events. The
+    #: events are counted instead of the requests. Only for gRPC.
+    WATCH = "watch"
     #: Reads :data:`PAGE_KEYS` keys from the node's own state.
     LIST = "list"
     #: Reads a key from the node's own state, which may be stale.

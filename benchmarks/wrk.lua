@@ -26,6 +26,7 @@ warm_up_requests, warm_up_seconds, unexpected = 0, 0, 0
 local calls = 0
 local is_warm = settings.warm_up == 0
 local started
+local since = string.format("%d", settings.since)
 
 function init(arguments)
    started = now()
@@ -57,6 +58,7 @@ end
 local placeholders = {
    ["@KEY@"] = settings.is_base64 == 1 and key_in_base64 or key,
    ["@PREFIX@"] = function() return string.sub(key(), 1, -2) end,
+   ["@SINCE@"] = function() return since end,
    ["@TOKEN@"] = function() return string.format("%s%012d", settings.nonce, calls) end,
 }
 
@@ -88,11 +90,18 @@ end
 
 -- This function makes wrk copy every response into Lua, which takes processor time from
 -- the servers. So it is only defined where the status is not enough.
-if settings.expected ~= "" then
+local is_checked, has_since = settings.expected ~= "", settings.since >= 0
+if is_checked or has_since then
    function response(status, headers, body)
       -- wrk itself counts a status of 400 or more.
-      if status < 400 and occurrences(body, settings.expected) ~= settings.expected_count then
+      if status >= 400 then
+         return
+      end
+      if is_checked and occurrences(body, settings.expected) ~= settings.expected_count then
          unexpected = unexpected + 1
+      end
+      if has_since then
+         since = headers["Hraftd-Index"] or string.match(body, '"index": ?(%d+)') or since
       end
    end
 end

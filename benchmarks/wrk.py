@@ -14,7 +14,7 @@ from attrs import asdict, frozen
 
 from benchmarks.asking import TlsPort
 from benchmarks.processes import run_clients
-from benchmarks.requests import KEY, PREFIX, TOKEN
+from benchmarks.requests import KEY, PREFIX, SINCE, TOKEN
 
 if TYPE_CHECKING:
     from benchmarks.requests import Keys, Request, Workload
@@ -67,7 +67,7 @@ class Result:
         return self.bad + self.socket_errors + self.timeouts
 
 
-def _script(request: Request, keys: Keys, warm_up: int) -> str:
+def _script(request: Request, keys: Keys, warm_up: int, since: int) -> str:
     """Return wrk.lua with its settings."""
     settings = {
         **asdict(keys),
@@ -76,11 +76,13 @@ def _script(request: Request, keys: Keys, warm_up: int) -> str:
         # Together with a counter, this makes 32 characters, the length that the Python
         # clients send.
         "nonce": secrets.token_hex(10),
+        # The index to send until a response has a later one; -1 if none is sent.
+        "since": since if SINCE in request.template() else -1,
         "is_base64": int(request.is_base64),
         "expected": request.expected,
         "expected_count": request.expected_count,
     }
-    parts = re.split(f"({KEY}|{PREFIX}|{TOKEN})", request.template())
+    parts = re.split(f"({KEY}|{PREFIX}|{SINCE}|{TOKEN})", request.template())
     # For this ASCII text, JSON's escapes are also valid in Lua.
     fields = [f"{name} = {json.dumps(value)}" for name, value in settings.items()]
     fields.append(f"parts = {{{', '.join(map(json.dumps, parts))}}}")
@@ -99,8 +101,12 @@ def read_output(text: str) -> Result:
     return Result(**json.loads(found[1]))
 
 
-def run_wrk(port: int, request: Request, workload: Workload) -> Result:
-    """Run wrk against one server, with one connection per client."""
+def run_wrk(port: int, request: Request, workload: Workload, since: int = 0) -> Result:
+    """
+    Run wrk against one server, with one connection per client.
+
+    :param since: the first value of :data:`~benchmarks.requests.SINCE`.
+    """
     wrk = shutil.which("wrk")
     assert wrk is not None, INSTALL
     scheme, warm_up = "http", 0
@@ -108,7 +114,7 @@ def run_wrk(port: int, request: Request, workload: Workload) -> Result:
         scheme, warm_up = "https", _HANDSHAKE_SECONDS
     with tempfile.NamedTemporaryFile("w", suffix=".lua") as file:
         request = request.with_headers(*workload.headers)
-        file.write(_script(request, workload.keys, warm_up))
+        file.write(_script(request, workload.keys, warm_up, since))
         file.flush()
         output = run_clients(
             [

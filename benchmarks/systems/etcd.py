@@ -10,17 +10,19 @@ from __future__ import annotations
 
 import re
 import shutil
+import ssl
 from base64 import b64encode
 from typing import TYPE_CHECKING, Any
 
 from attrs import define
 
-from benchmarks.asking import ask, fill
+from benchmarks.asking import PASSWORD, USER, TlsPort, ask, fill
 from benchmarks.grpc import run_grpc, why_no_grpc
 from benchmarks.processes import free_port, run
 from benchmarks.requests import KEY, Kind, Request, gateway_request, key_name
 from benchmarks.systems.cluster import Cluster, Node, System
 from benchmarks.wrk import run_wrk
+from hraftd.security.certificates import new_authority, new_certificate
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -43,18 +45,22 @@ _SNAPSHOT_COUNT = 500
 class EtcdCluster(Cluster):
     """An etcd cluster with a static list of initial members."""
 
+    #: Whether clients and peers use TLS, and clients have to authenticate.
+    is_secure: bool = False
+
     def start(self, size: int) -> None:
         """Start all members at once, and wait for a leader."""
         routes = {f"etcd{number}": self.route(number) for number in range(size)}
         members = ",".join(
             f"{name}={self._url(route.advertised)}" for name, route in routes.items()
         )
+        context = self._set_up_tls() if self.is_secure else None
         for name, route in routes.items():
             http = free_port()
             client = self._url(http)
             self.add(
                 name,
-                http,
+                http if context is None else TlsPort(http, context),
                 *("etcd", "--name", name, "--data-dir", "data"),
                 *("--listen-client-urls", client, "--advertise-client-urls", client),
                 *("--listen-peer-urls", self._url(route.listen)),
@@ -63,10 +69,29 @@ class EtcdCluster(Cluster):
                 *("--quota-backend-bytes", str(_QUOTA), "--log-level", "error"),
                 *self.options,
             ).child.start()
-        self.until_led()
+        leader = self.until_led()
+        if self.is_secure:
+            token = _enable_authentication(leader.http)
+            for node in self.nodes:
+                assert isinstance(node.http, TlsPort)
+                node.http.authorization = token
+
+    def _set_up_tls(self) -> ssl.SSLContext:
+        """Give the members a certificate like hraftd's; return a client's context."""
+        ca_pem, ca_key = new_authority()
+        authority, own = self.folder / "ca.pem", self.folder / "node.pem"
+        authority.write_bytes(ca_pem)
+        own.write_bytes(new_certificate(ca_pem, ca_key, ["127.0.0.1"]).pem)
+        self.options = (
+            *self.options,
+            *(f"--cert-file={own}", f"--key-file={own}"),
+            *(f"--peer-cert-file={own}", f"--peer-key-file={own}"),
+            *(f"--peer-trusted-ca-file={authority}", "--peer-client-cert-auth"),
+        )
+        return ssl.create_default_context(cafile=authority)
 
     def _url(self, port: int) -> str:
-        return f"http://127.0.0.1:{port}"
+        return f"{'https' if self.is_secure else 'http'}://127.0.0.1:{port}"
 
     def _statuses(self) -> list[tuple[Node, dict[str, Any]]]:
         return [
@@ -107,6 +132,8 @@ class Etcd(System):
     SHORT_LOG_OPTIONS = ("--snapshot-count", str(_SNAPSHOT_COUNT))
 
     name: str = "etcd"
+    #: See :attr:`EtcdCluster.is_secure`.
+    is_secure: bool = False
 
     def why_missing(self) -> str | None:
         """Return installation instructions if etcd, Go or gRPC is missing."""
@@ -123,7 +150,7 @@ class Etcd(System):
 
     def cluster(self, folder: Path) -> EtcdCluster:
         """Return an unstarted cluster."""
-        return EtcdCluster(folder)
+        return EtcdCluster(folder, is_secure=self.is_secure)
 
     def request(self, kind: Kind, value: str) -> Request:
         """Return a ``put`` for a write, or a ``range`` for a read."""
@@ -152,6 +179,23 @@ class Etcd(System):
         if workload.headers:
             return run_wrk(port, self.request(workload.kind, workload.value), workload)
         return run_grpc(port, workload)
+
+
+def _enable_authentication(port: int) -> str:
+    """Add the user of the benchmarks, and return a token of etcd's administrator."""
+
+    def call(path: str, **content: object) -> Any:
+        return ask(port, "POST", f"/v3/auth/{path}", content)
+
+    for name in ("root", USER):
+        call("user/add", name=name, password=PASSWORD)
+        call("role/add", name=name)
+        call("user/grant", user=name, role=name)
+    keys = {"key": _encoded("key"), "range_end": _encoded("kez")}
+    call("role/grant", name=USER, perm={"permType": "READWRITE", **keys})
+    call("enable")
+    token: str = call("authenticate", name="root", password=PASSWORD)["token"]
+    return token
 
 
 def _encoded(value: str) -> str:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, assert_never
 
 from attrs import define, field, frozen
 
-from benchmarks.asking import TlsPort, ask, until
+from benchmarks.asking import PASSWORD, USER, TlsPort, ask, until
 from benchmarks.grpc import run_grpc
 from benchmarks.machine import checkout_version
 from benchmarks.processes import ROOT, free_port
@@ -16,6 +16,7 @@ from benchmarks.requests import (
     KEY,
     PAGE_KEYS,
     PREFIX,
+    SINCE,
     TOKEN,
     TTL_SECONDS,
     Kind,
@@ -40,8 +41,7 @@ __all__ = ["OTHER_CHECKOUT", "Features", "Hraftd", "HraftdCluster"]
 #: The name of the system that ``--beside`` adds.
 OTHER_CHECKOUT = "other checkout"
 
-_PASSWORD = "hraftd_only-for-benchmarks-0123456789"
-_AUTHORIZATION = f"Bearer {_PASSWORD}"
+_AUTHORIZATION = f"Bearer {PASSWORD}"
 
 
 @frozen
@@ -101,7 +101,7 @@ class HraftdCluster(Cluster):
         directory = self.folder / "secure"
         if not directory.exists():
             make_directory(directory)
-            lines = [user_line("benchmark", _PASSWORD, ["write:key"])]
+            lines = [user_line(USER, PASSWORD, ["write:key", "write:etcd/key"])]
             if not self.features.user:
                 lines.append(user_line("anyone", None, ["write:key"]))
             (directory / "users").write_text("\n".join([*lines, ""]), "utf-8")
@@ -194,15 +194,20 @@ class Hraftd(System):
     def body_of_many(self, value: str) -> Request:
         if self.features.grpc or self.features.etcd_keys:
             return Etcd().body_of_many(value)
-        return self.request(Kind.WRITE, value)
+        return _request(Kind.WRITE, value)
 
     def run_load(self, port: int, workload: Workload) -> Result:
         if self.features.grpc:
             return run_grpc(port, workload)
         request = self.request(workload.kind, workload.value)
-        if workload.has_idempotency_key:
-            request = request.with_headers(f"Idempotency-Key: {TOKEN}")
-        return run_wrk(port, request, workload)
+        if not workload.has_idempotency_key:
+            return run_wrk(port, request, workload)
+        # The Python clients send these two headers in this order.
+        request = request.with_headers(
+            f"Idempotency-Key: {TOKEN}", f"Hraftd-Since: {SINCE}"
+        )
+        since = ask(port, "GET", "/status")["last_applied"]
+        return run_wrk(port, request, workload, since)
 
 
 def _request(kind: Kind, value: str) -> Request:
@@ -233,5 +238,7 @@ def _request(kind: Kind, value: str) -> Request:
             return Request("GET", f"{path}?level=linearizable")
         case Kind.GATEWAY_PUT | Kind.GATEWAY_TRANSACTION | Kind.GATEWAY_READ:
             return gateway_request(kind, value)
+        case Kind.UPDATE | Kind.WATCH:
+            raise NotImplementedError(kind)
         case _:
             assert_never(kind)

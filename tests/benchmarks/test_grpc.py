@@ -15,8 +15,8 @@ if not sys.platform.startswith("linux"):
     pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
 from benchmarks import grpc
-from benchmarks.asking import ask
-from benchmarks.grpc import INSTALL, run_grpc, why_no_grpc
+from benchmarks.asking import TlsPort, Unanswered, ask
+from benchmarks.grpc import INSTALL, WATCHES, run_grpc, why_no_grpc
 from benchmarks.requests import Keys, Kind, Workload, key_name
 from benchmarks.systems.etcd import Etcd
 
@@ -26,6 +26,9 @@ if TYPE_CHECKING:
     from benchmarks.wrk import Result
 
 needs_grpc = pytest.mark.skipif(why_no_grpc() is not None, reason=INSTALL)
+needs_etcd = pytest.mark.skipif(shutil.which("etcd") is None, reason="install etcd")
+
+CLIENTS = 4
 
 
 @pytest.mark.parametrize("has_go", [False, True])
@@ -42,7 +45,7 @@ def test_grpc_load_needs_both_go_and_its_grpc_library(
 
 def load(port: int, kind: Kind, value: str = "") -> Result:
     """Send requests for ten keys for a second."""
-    return run_grpc(port, Workload(kind, 4, 1, Keys(10), value))
+    return run_grpc(port, Workload(kind, CLIENTS, 1, Keys(10), value))
 
 
 def stored(port: int) -> list[dict[str, Any]]:
@@ -58,9 +61,37 @@ def values(port: int) -> dict[str, bytes]:
     }
 
 
+def puts_so_far(port: int) -> int:
+    return sum(int(pair["version"]) for pair in stored(port))
+
+
 @pytest.mark.slow
 @needs_grpc
-@pytest.mark.skipif(shutil.which("etcd") is None, reason="install etcd")
+@needs_etcd
+def test_updates_and_events_on_a_secure_cluster_match_its_writes(
+    tmp_path: Path,
+) -> None:
+    with Etcd(is_secure=True).cluster(tmp_path) as cluster:
+        cluster.start(1)
+        port = cluster.until_led().http
+        assert isinstance(port, TlsPort)
+        with pytest.raises(Unanswered, match="user name is empty"):
+            stored(TlsPort(port, port.context))
+
+        events = load(port, Kind.WATCH, "a").good
+        before = puts_so_far(port)
+        assert events == WATCHES * before > 0
+
+        result = load(port, Kind.UPDATE, "b")
+        assert result.errors == 0
+        assert set(values(port).values()) == {b"b"}
+        # Each client may leave a request in flight.
+        assert 0 <= puts_so_far(port) - before - result.good <= CLIENTS
+
+
+@pytest.mark.slow
+@needs_grpc
+@needs_etcd
 def test_only_requests_that_take_effect_count_as_successful(tmp_path: Path) -> None:
     names = [key_name(number) for number in range(10)]
     with Etcd().cluster(tmp_path) as cluster:

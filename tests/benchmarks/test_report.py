@@ -221,6 +221,16 @@ def test_readme_summary_names_the_requests_for_which_etcd_is_faster() -> None:
     )
 
 
+def test_readme_summary_gives_our_share_if_etcd_does_not_win_every_grpc_row() -> None:
+    run = everything()
+    for each in run.record["turns"]:
+        if each["contender"] == "etcd":
+            is_slower = each["measurement"] == "grpc-watch-16"
+            each["figures"].update(rate=500.0 if is_slower else 2000.0)
+    text = " ".join(headline(run).split())
+    assert "gRPC API, hraftd has 0.5 to 2.0 times etcd's throughput." in text
+
+
 def test_report_files_are_identical_for_identical_results(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib", reason='pip install ".[bench]"')
     written = []

@@ -22,6 +22,7 @@ from benchmarks.asking import TlsPort
 from benchmarks.requests import (
     KEY,
     PREFIX,
+    SINCE,
     TOKEN,
     Keys,
     Kind,
@@ -128,7 +129,7 @@ def test_read_request_has_its_key_and_consistency_level_in_the_url(
 
 
 RESPONSES = [
-    (b"200 OK", b"item item"),
+    (b"200 OK", b'item item {"index": 42}'),
     (b"200 OK", b"item"),
     (b"503 Service Unavailable", b""),
 ]
@@ -211,6 +212,16 @@ def test_response_without_the_expected_content_counts_as_failed(
     assert result.good > 0
     assert abs(result.good - len(recorder.requests) // 3) <= 1
     assert recorder.requests[0].startswith(b"GET /?prefix=key00000012 HTTP/1.1")
+
+
+@pytest.mark.slow
+@needs_wrk
+def test_since_is_the_index_of_the_latest_response(recorder: Recorder) -> None:
+    request = Request("DELETE", f"/{KEY}", headers=(f"Hraftd-Since: {SINCE}",))
+    run_wrk(recorder.port, request, one_client(Keys(1)), since=7)
+    sent = re.findall(rb"Hraftd-Since: (.*)\r\n", b"".join(recorder.requests))
+    # Every third response has an index.
+    assert sent[:7] == [b"7"] * 3 + [b"42"] * 4
 
 
 @pytest.mark.slow
