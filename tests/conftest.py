@@ -57,18 +57,22 @@ _SLOW = {
 #: In a slow folder, but always run: three real nodes whose leader is killed.
 _ALWAYS = {"integration/test_walkthrough.py"}
 
-#: Files that take half a minute or more, and so start first. One that started last
-#: would keep one worker busy while the others are idle.
+#: Files that take a minute or so, and so start first. One that started last would keep
+#: one worker busy while the others are idle.
 _LONGEST = (
-    *("faults/test_runs.py", "specification/test_specification.py"),
-    *("project/test_docs_as_html.py", "crashes/test_power_cuts.py"),
-    *("integration/test_patroni.py", "integration/test_membership.py"),
-    *("integration/test_upgrade.py", "faults/test_degraded.py"),
-    *("client/test_processes.py", "cli/test_dev.py", "page/test_tour.py"),
-    *("integration/test_security_migration.py", "crashes/test_failing_disk.py"),
-    *("integration/test_stopping.py", "fuzz/test_short_runs.py"),
-    *("integration/test_etcd_upgrade.py", "faults/test_etcd_histories.py"),
-    "integration/test_kubernetes.py",
+    # These often wait, and CI runs its other stages beside the first tests.
+    *("integration/test_patroni.py", "faults/test_runs.py", "page/test_tour.py"),
+    *("integration/test_upgrade.py", "integration/test_pages.py"),
+    *("integration/test_recovery.py", "integration/test_etcd_upgrade.py"),
+    *("integration/test_systemd.py", "client/test_processes.py", "cli/test_dev.py"),
+    *("integration/test_moving.py", "integration/test_following_advice.py"),
+    *("integration/test_bootstrap.py", "integration/test_security_migration.py"),
+    # These keep a processor busy.
+    *("simulator/test_whole.py", "replicated/test_processes.py", "page/test_stage.py"),
+    *("project/test_docs_as_html.py", "specification/test_specification.py"),
+    *("crashes/test_power_cuts.py", "crashes/test_failing_disk.py"),
+    *("replicated/edits/test_edits.py", "replicated/test_simulate.py"),
+    *("simulator/test_schedules.py", "replicated/test_examples.py"),
 )
 
 #: Seconds of processor time that a test may take in CI without being marked as slow. On
