@@ -37,9 +37,13 @@ def processes(tmp_path: Path) -> Iterator[Processes]:
     yield from _processes(tmp_path)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def _trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
-    """Run one shared cluster of three, because starting one takes seconds."""
+    """
+    Run one cluster of three for the tests of a file, as starting one takes seconds.
+
+    Left running for the whole session, its heartbeats would cost more than that.
+    """
     for processes in _processes(tmp_path_factory.mktemp("trio")):
         members = processes.cluster(3)
         yield members
