@@ -71,6 +71,9 @@ class Member(Program):
     name: str
     sql_port: int = field(factory=free_port)
     api_port: int = field(factory=free_port)
+    #: Each thread's session for :meth:`role`, which is polled. For every new session,
+    #: PostgreSQL starts a process.
+    _sessions: dict[int, Any] = field(factory=dict, init=False)
 
     def configure(self, store: dict[str, Any]) -> None:
         """Write Patroni's configuration: the sample, with other paths and ports."""
@@ -105,19 +108,23 @@ class Member(Program):
 
     def role(self) -> str | None:
         """Return PostgreSQL's role, or ``None`` if it does not respond."""
-        try:
-            connection = self.connect()
-        except psycopg2.Error:
-            return None
-        try:
-            with connection.cursor() as cursor:
-                cursor.execute("SELECT pg_is_in_recovery()")
-                [is_replica] = cursor.fetchone()
-        except psycopg2.Error:
-            return None
-        finally:
-            connection.close()
-        return "replica" if is_replica else "primary"
+        thread = threading.get_ident()
+        # The first attempt fails if the server has been restarted since the last poll.
+        for _ in range(2):
+            try:
+                if thread not in self._sessions:
+                    self._sessions[thread] = self.connect()
+            except psycopg2.Error:
+                return None
+            try:
+                with self._sessions[thread].cursor() as cursor:
+                    cursor.execute("SELECT pg_is_in_recovery()")
+                    [is_replica] = cursor.fetchone()
+            except psycopg2.Error:
+                self._sessions.pop(thread).close()
+            else:
+                return "replica" if is_replica else "primary"
+        return None
 
     def streams(self) -> bool:
         """Whether it follows the primary, and could take over."""
