@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.client.blocking import Client
-from tests.integration.releases import BEFORE_0_5, upgrade
+from tests.integration.releases import BEFORE_0_5, PREVIOUS, upgrade
 from tests.integration.test_recovery import members_file, recovered
 from tests.nodes import ask_leader, leader_among, write
 from tests.ports import free_port
@@ -141,13 +141,19 @@ def test_recovered_node_does_not_wait_for_the_expected_voters(
     write([b], color="red")
 
 
-@pytest.mark.parametrize("old_ids", ["a", "bc"], ids=["old founder", "new founder"])
+# 0.1.0 has no --expect, and 0.5.0 changed the cluster's id. Both before and after that,
+# an old node is the founder "a" in some cases, and joins in others.
+@pytest.mark.parametrize(
+    ("released", "old_ids"),
+    [
+        *(("0.2.0", "bc"), ("0.3.0", "a"), ("0.4.0", "bc")),
+        *(("0.5.0", "a"), (PREVIOUS, "a"), (PREVIOUS, "bc")),
+    ],
+    indirect=["released"],
+)
 def test_old_and_new_nodes_form_a_cluster_that_can_shrink_and_be_upgraded(
     processes: Processes, released: Path, old_ids: str
 ) -> None:
-    sources = (file.read_bytes() for file in released.parent.rglob("*.py"))
-    if not any(b"--expect" in source for source in sources):
-        pytest.skip("this release has no --expect")
     a, b, c = nodes = prepare(processes)
     for node in nodes:
         if node.id in old_ids:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
@@ -22,10 +23,12 @@ from tests.integration.releases import (
     BEFORE_WIRE_4,
     EACH_WIRE_VERSION,
     PREVIOUS,
+    RELEASED,
     SINCE_WIRE_4,
     is_before_0_6,
     speaks_wire_4,
     transfer_leadership_to,
+    unpack,
     upgrade,
 )
 from tests.integration.test_starting import first_answers
@@ -221,12 +224,19 @@ def test_rolling_upgrade_under_load_loses_no_writes(
         assert "Traceback" not in node.log
 
 
-@pytest.mark.parametrize("released", BEFORE_WIRE_4, indirect=True)
+def until_too_old(node: Node, wire_version: int, told: Sequence[Node]) -> None:
+    """Wait until the logs of some nodes say that a node's wire version is too old."""
+    reason = f"{node.id} is too old for this cluster, .* up to version {wire_version}"
+    until(lambda: all(re.search(reason, each.log) for each in told), reason)
+
+
 def test_outdated_nodes_are_refused_once_the_log_contains_a_batch(
-    processes: Processes, released: Path
+    processes: Processes, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """Both joining and returning nodes are refused, even after a restart."""
-    old_version = [sys.executable, str(released)]
+    releases = [
+        unpack(name, RELEASED[name], tmp_path_factory) for name in BEFORE_WIRE_4
+    ]
     nodes = processes.cluster(3)
     returning = next(node for node in nodes if node is not leader_among(nodes))
     returning.kill()
@@ -238,14 +248,18 @@ def test_outdated_nodes_are_refused_once_the_log_contains_a_batch(
         node.kill()
         node.start()
     leader = leader_among(others)
-    joining = processes.prepare("node3", join=[leader.http], prefix=old_version)
-    joining.launch()
-    until(lambda: "node3 is too old for this cluster" in joining.log, "it is told why")
-    assert len(leader.status()["members"]) == 3
-    returning.prefix = old_version
-    returning.launch()
-    reason = f"{returning.id} is too old for this cluster"
-    until(lambda: reason in returning.log and reason in leader.log, "both say why")
+    for wire_version, released in enumerate(releases, 1):
+        returning.kill()
+        returning.prefix = old_version = [sys.executable, str(released)]
+        joining = processes.prepare(
+            f"joining{wire_version}", join=[leader.http], prefix=old_version
+        )
+        joining.launch()
+        until_too_old(joining, wire_version, told=[joining])
+        assert len(leader.status()["members"]) == 3
+        joining.kill()
+        returning.launch()
+        until_too_old(returning, wire_version, told=[returning, leader])
     upgrade(returning, VOTES_MOVE)
     until(lambda: returning.ask("GET", "/key/count/0").status == 200, "it catches up")
 
@@ -437,27 +451,32 @@ task.react(lambda reactor: defer.ensureDeferred(main(reactor)))
 
 
 def test_old_and_new_client_versions_can_share_a_lock(
-    processes: Processes, released: Path, tmp_path: Path
+    processes: Processes, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """
-    A waiting old client gets its turns among new ones, and holds the lock alone.
+    A waiting client of each release gets its turns among new ones, and holds the lock
+    alone.
 
     Other writes are batched with theirs meanwhile.
     """
     node = processes.start("node0", options=["--inmem"])
-    old = Program(tmp_path / "old", environment={"PYTHONPATH": str(released.parent)})
-    programs = [old, *(Program(tmp_path / f"new{number}") for number in range(5))]
-    for program in programs:
-        times = "10" if program is old else "-1"
-        program.line = [sys.executable, "-c", TAKES_LOCKS, node.http, times]
-        program.launch()
+    line = [sys.executable, "-c", TAKES_LOCKS, node.http]
+    new = [Program(tmp_path / f"new{n}", line=[*line, "-1"]) for n in range(5)]
+    old = []
+    for name, commit in RELEASED.items():
+        source = {"PYTHONPATH": str(unpack(name, commit, tmp_path_factory).parent)}
+        old.append(Program(tmp_path / name, line=[*line, "10"], environment=source))
     try:
+        for program in new:
+            program.launch()
         with Counters([node]) as counters:
-            counters.until_batched()
-            assert old.ended() == 0, old.log
+            for program in old:
+                program.launch()
+                counters.until_batched()
+                assert program.ended() == 0, f"{program.directory.name}: {program.log}"
         node.set(stop="now")
-        for program in programs:
+        for program in new:
             assert program.ended() == 0, program.log
     finally:
-        for program in programs:
+        for program in (*old, *new):
             program.kill()
