@@ -78,10 +78,12 @@ def test_message_labels_never_overlap_anything(
     box = film.bounding_box()
     assert size[0] < 500 or box["y"] + box["height"] <= size[1]
     film.press("Home")
-    while page.get_by_role("button", name="End").is_enabled():
+    # There are hundreds of steps, and a locator would search the page again in each.
+    end = page.get_by_role("button", name="End").element_handle()
+    while end.evaluate("(button) => !button.disabled"):
         check_no_text_overlaps(page)
-        seen += page.locator(".flights text").count()
-        film.press("PageDown")
+        seen += page.evaluate("document.querySelectorAll('.flights text').length")
+        page.keyboard.press("PageDown")
     assert seen > 9
 
 

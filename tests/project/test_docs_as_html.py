@@ -7,9 +7,11 @@ installs.
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
+from functools import cache
 from html.parser import HTMLParser
 from importlib.util import find_spec
 from pathlib import Path
@@ -75,27 +77,31 @@ class Page(HTMLParser):
                 self.targets.add(value)
 
 
+#: Syntax highlighting, which is most of the markup and has neither links nor anchors.
+_HIGHLIGHTING = re.compile(r'<span class="[\w-]+">|</span>')
+
+
 @pytest.fixture(scope="module")
 def pages(html: Path) -> dict[Path, Page]:
     found = {}
     for path in html.rglob("*.html"):
         found[path] = page = Page()
-        page.feed(path.read_text("utf-8"))
+        page.feed(_HIGHLIGHTING.sub("", path.read_text("utf-8")))
     return found
 
 
 def test_html_docs_have_no_broken_internal_links(pages: dict[Path, Page]) -> None:
     """Every internal link points to an existing page and anchor."""
     dead, count = [], 0
+    # All pages of a folder have the same links in their table of contents.
+    resolve = cache(Path.resolve)
     for path, page in pages.items():
         for link in page.links:
             parts = urlsplit(link)
             if parts.scheme or parts.netloc:
                 continue
             count += 1
-            target = (
-                (path.parent / unquote(parts.path)).resolve() if parts.path else path
-            )
+            target = resolve(path.parent / unquote(parts.path)) if parts.path else path
             if (
                 target not in pages
                 or unquote(parts.fragment) not in pages[target].targets
