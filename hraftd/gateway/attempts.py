@@ -29,6 +29,7 @@ from attrs import define, field
 from twisted.internet.defer import succeed
 
 from hraftd.errors import Overloaded
+from hraftd.etcd.commands import EtcdCommand
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import STAMP_BYTES, idempotency_keys_in, kind_of, needs_stamp
 from hraftd.kv.commands import Batch, JournalEntry
@@ -127,7 +128,9 @@ class Attempts:
 
     def admit(self, command: bytes, since: int | None) -> Deferred[Applied] | None:
         """See :attr:`hraftd.server.raft_server.RaftServer.admit_command`."""
-        keys, kind = idempotency_keys_in(command), kind_of(command)
+        if (kind := kind_of(command)) is EtcdCommand:
+            return None
+        keys = idempotency_keys_in(command)
         if not keys and kind is not JournalEntry:
             return None
         self._drop_old()

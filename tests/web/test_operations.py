@@ -346,7 +346,7 @@ def test_failure_counters_start_at_zero() -> None:
     for of in (("/key/{key}", "GET"), ("/key", "POST"), ("/readyz", "HEAD")):
         for status in ("500", "503", "504"):
             assert (*of, status) in zeros
-    site._traffic.record(b"GET", b"/key/a", 500, 0.1)
+    site.traffic.record(b"GET", b"/key/a", 500, 0.1)
     [requests, *_] = http_figures(site)
     labels = {"route": "/key/{key}", "method": "GET", "status": "500"}
     [failed] = [sample for sample in requests.samples if sample.labels == labels]

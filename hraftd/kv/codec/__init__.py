@@ -94,13 +94,14 @@ from hraftd.kv.codec.headers import (
     stamped,
     version_of,
 )
-from hraftd.kv.codec.messagepack import idempotency_keys_in
+from hraftd.kv.codec.messagepack import decode_etcd, idempotency_keys_in
 from hraftd.kv.codec.sets import decode_pairs
 
 __all__ = [
     "STAMP_BYTES",
     "allowed_when_full",
     "decode_command",
+    "decode_etcd",
     "decode_long",
     "decode_pairs",
     "encode_command",

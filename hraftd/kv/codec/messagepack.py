@@ -14,7 +14,15 @@ import msgspec
 
 from hraftd.encoding.entries import CodecError
 from hraftd.etcd.commands import EtcdCommand
-from hraftd.kv.codec.headers import KINDS, VERSIONED, kind_of, read_envelope
+from hraftd.kv.codec.fields import read_milliseconds
+from hraftd.kv.codec.headers import (
+    KINDS,
+    STAMP,
+    STAMP_BYTES,
+    VERSIONED,
+    kind_of,
+    read_envelope,
+)
 from hraftd.kv.commands import NEWEST_VERSION, Batch
 from hraftd.kv.declarations import letter_of, required_version
 
@@ -25,6 +33,10 @@ if TYPE_CHECKING:
 LAST_UNPREFIXED_VERSION = 4
 
 _ENCODER = msgspec.msgpack.Encoder()
+_ETCD, _decode_etcd = (
+    letter_of(EtcdCommand),
+    msgspec.msgpack.Decoder(EtcdCommand).decode,
+)
 
 #: What error messages call a command.
 _NAMES: dict[type, str] = {Batch: "batch", EtcdCommand: "etcd command"}
@@ -54,6 +66,21 @@ def idempotency_keys_in(command: bytes) -> list[str]:
     position += 3 if command[position : position + 1] == VERSIONED else 1
     writes = _KEYED_BATCH.decode(memoryview(command)[position:]).writes
     return [each.idempotency_key for each in writes if each.idempotency_key]
+
+
+def decode_etcd(data: bytes) -> tuple[int, EtcdCommand] | None:
+    """
+    Quickly decode an etcd command with its timestamp, for a shortcut.
+
+    :return: ``None`` for any other command, and for a malformed one.
+    """
+    if data[:1] != STAMP or data[STAMP_BYTES : STAMP_BYTES + 1] != _ETCD:
+        return None
+    try:
+        now, _ = read_milliseconds(data, 1)
+        return now, _decode_etcd(data[STAMP_BYTES + 1 :])
+    except (CodecError, msgspec.DecodeError, RecursionError):
+        return None
 
 
 def encode_messagepack(command: Command) -> bytes:

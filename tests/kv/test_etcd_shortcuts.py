@@ -1,0 +1,137 @@
+"""The shortcuts for etcd's requests, judged by a store that takes none."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+
+import pytest
+
+from hraftd.common.steps import run_to_completion
+from hraftd.common.tuning import Tuning
+from hraftd.etcd import shortcuts
+from hraftd.etcd.commands import EtcdCommand, evaluate
+from hraftd.etcd.requests import (
+    Compare,
+    DeleteRange,
+    Grant,
+    Operation,
+    Put,
+    Range,
+    Revoke,
+    Txn,
+)
+from hraftd.etcd.view import View
+from hraftd.kv import store as store_module
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Set, Timestamped
+from hraftd.kv.store import KeyValueStore
+
+
+class Generator(Random):
+    """Makes requests that are mostly like the common ones, and differ in any field."""
+
+    index = 0
+
+    def rarely(self, *values, usually=0):
+        return self.choice(values) if self.random() < 0.07 else usually
+
+    def flag(self) -> bool:
+        return self.rarely(True, usually=False)
+
+    def key(self) -> bytes:
+        return self.choice([b"a", b"a", b"a", b"\xff"])
+
+    def end(self) -> bytes:
+        return self.rarely(b"\0", b"b", usually=b"")
+
+    def value(self) -> bytes:
+        return self.choice([b"", b"v", b"\xfe", b"1 1 1 text\n"])
+
+    def revision(self) -> int:
+        return self.choice([-1, 0, 1, self.index - 2, self.index - 1, self.index + 1])
+
+    def put(self) -> Put:
+        lease = self.choice([0, 0, 7, 7, 8])
+        return Put(self.key(), self.value(), lease, *(self.flag() for _ in range(3)))
+
+    def range(self) -> Range:
+        limit, revision = self.rarely(-1, 1), self.rarely(self.revision())
+        sorting = self.rarely(1, 2), self.rarely(1, 2, 3, 4)
+        flags = [self.flag() for _ in range(3)]
+        filters = [self.rarely(self.revision()) for _ in range(4)]
+        return Range(
+            self.key(), self.end(), limit, revision, *sorting, *flags, *filters
+        )
+
+    def compare(self) -> Compare:
+        how = self.randrange(5), self.randrange(4)
+        numbers = [self.revision() for _ in range(3)]
+        operands = *numbers, self.value(), self.choice([0, 7])
+        return Compare(self.key(), self.end(), *how, *operands)
+
+    def operation(self, usually: str) -> Operation:
+        kind = self.rarely("put", "range", "delete_range", usually=usually)
+        return Operation(**{f"request_{kind}": getattr(self, kind)()})
+
+    def delete_range(self) -> DeleteRange:
+        return DeleteRange(self.key(), self.end())
+
+    def txn(self) -> Txn:
+        counts = [self.rarely(0, 2, usually=1) for _ in range(2)]
+        return Txn(
+            [self.compare() for _ in range(counts[0])],
+            [self.operation("put") for _ in range(counts[1])],
+            [self.operation("range") for _ in range(self.choice([0, 1, 1, 1, 2]))],
+        )
+
+    def command(self):
+        lease, name = self.choice([7, 8]), "etcd/key/" + self.key().decode("latin-1")
+        if self.random() < 0.1:
+            # hraftd's own API can give any of these names any value, or a TTL.
+            name = self.choice([name, name, "etcd/created", "etcd/leased/7/a"])
+            value = self.choice(["plain", "0 0 0 base64\n?", "3 4 9 text\nv"])
+            return Set(((name, value),), self.choice([None, 50]))
+        if self.random() < 0.05:
+            return None
+        others = Grant(lease, 1), Grant(lease, 1), Revoke(lease), self.delete_range()
+        request = self.choice([self.put(), self.txn(), self.txn()])
+        request = self.choice(others) if self.random() < 0.2 else request
+        return EtcdCommand.of(request, self.rarely(("etcd/key/a",), usually=None))
+
+
+def observe(store: KeyValueStore, index: int):
+    """Return all that a client or another node could learn about a store."""
+    changes, _ = store.history.read(
+        store.history.position_after(index - 1), "", 0, 99, 9999
+    )
+    return [*store.snapshot()], changes, [*store.undo._records.items()][-3:]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_shortcuts_agree_with_the_general_evaluation(seed, monkeypatch) -> None:
+    rng, now, taken = Generator(seed), 0, Counter()
+    quick, general = KeyValueStore(), KeyValueStore(Tuning(shortcuts=False))
+
+    def plan_put(get, index, command):
+        if plan := shortcuts.plan_put(get, index, command):
+            taken[bool(command.txn), len(plan[1])] += 1
+        return plan
+
+    monkeypatch.setattr(store_module, "plan_put", plan_put)
+    for rng.index in range(1, 1500):
+        index = rng.index
+        now += rng.rarely(900, usually=rng.choice([0, 9]))
+        encoded = encode_command(
+            Timestamped(max(now - rng.rarely(20), 0), rng.command())
+        )
+        assert quick.apply(index, encoded) == general.apply(index, encoded)
+        assert observe(quick, index) == observe(general, index)
+        read = rng.range()
+        if (found := shortcuts.look_up(quick.stored, read)) is not None:
+            taken["read"] += 1
+            view = View(general.etcd_state, index, index, 999, 999)
+            assert found == run_to_completion(evaluate(view, read, None))
+    # Puts and transactions with and without a lease, failed comparisons, and reads.
+    kinds = {(False, 2), (False, 3), (True, 2), (True, 3), (True, 0), "read"}
+    assert {kind for kind, count in taken.items() if count >= 5} == kinds

@@ -1,0 +1,194 @@
+"""Two nodes get the same frames, and only one of them takes shortcuts."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from twisted.internet.defer import fail
+from twisted.internet.task import Clock
+
+from hraftd.common.tuning import Tuning
+from hraftd.errors import LeaderUnreachable
+from hraftd.gateway.limits import Limits
+from hraftd.kv.commands import Set
+from hraftd.security.users import basic_authorization
+from hraftd.web.audit import AuditLog
+from hraftd.web.grpc import connection, lookups, streams
+from hraftd.web.site import HttpSite
+from tests.grpc_codes import Code
+from tests.web import OneNode
+from tests.web.grpc import Client, WithClient, framed, message
+from tests.web.secure import SECRET, Directory
+
+KEYS = [b"a", b"a", b"ab", b"b", b"\xff", b"", *(b"a" * n for n in (127, 128, 200))]
+VALUES = [b"", b"v", b"\xfe", bytes(300), bytes(11_000), b"v" * 16_300, bytes(70_000)]
+RIGHTS = ["write:etcd/key/a", "read:etcd/key/ab", "write", "read:other"]
+
+
+class Run:
+    """One node, and a client whose every choice comes from a seed."""
+
+    def __init__(self, seed: int, *, has_shortcuts: bool) -> None:
+        rng = self.rng = Random(seed)
+        limits = Limits(max_key_bytes=rng.choice([1024, 1024, 12]))
+        tuning = Tuning(shortcuts=has_shortcuts)
+        node = self.node = OneNode(Clock(), tuning, limits=limits)
+        self.directory = Directory(insecure_too=seed % 6 == 5) if seed % 2 else None
+        self.audited: list[str] = []
+        node.site = HttpSite(
+            node.requests,
+            node.server,
+            node.clock,
+            security=self.directory,
+            audit=AuditLog(self.audited.append, int),
+        )
+        self.change_rights()
+        self.clients: list[Client] = []
+        self.connect()
+
+    def rarely(self) -> bool:
+        return self.rng.random() < 0.04
+
+    def change_rights(self) -> None:
+        if self.directory is not None:
+            anyone = {"anyone": "read:etcd/key/b"} if self.rng.random() < 0.5 else {}
+            self.directory.change(ann=self.rng.choice(RIGHTS), **anyone)
+
+    def connect(self) -> None:
+        self.client = Client(self.node, self.rng.choice([None, None, 400]))
+        self.clients.append(self.client)
+        self.write()
+
+    def login(self, name: str) -> dict[str, str]:
+        password = "wrong" if self.rarely() else name + SECRET
+        header = self.rng.choice(["token", "authorization"])
+        return {header: basic_authorization(f"{name}:{password}").decode()}
+
+    def write(self) -> None:
+        key, value = self.rng.choice(KEYS), self.rng.choice(VALUES)
+        self.client.put(key, value, **self.login("admin"))
+        if self.rarely():
+            # A revision that no message can hold.
+            odd = Set((("etcd/key/b", "9" * 19 + " 1 0 text\n"),))
+            self.node.requests.write(odd)
+            self.client.wait()
+
+    def data(self) -> bytes:
+        """Return the data of a call, which is usually that of a lookup."""
+        rng = self.rng
+        fields = [(1, rng.choice(KEYS)), *rng.choice([[], [], [(7, 1)]])]
+        if self.rarely():
+            fields.append(rng.choice([(2, b"\0"), (4, 1), (8, 1), (9, 1), (1, b"b")]))
+        data = bytearray(framed(message(*fields)))
+        if self.rarely():
+            data[rng.randrange(7)] ^= 1 << rng.randrange(8)
+        return bytes(data[: rng.randrange(len(data))] if self.rarely() else data)
+
+    def read(self) -> None:
+        """Send several calls together, and maybe abandon some while they wait."""
+        rng, client, ends = self.rng, self.client, []
+        for _ in range(rng.randint(1, 8)):
+            metadata = {} if self.rarely() else self.login("ann")
+            for name, value in {"content-type": "x", ":method": "PUT"}.items():
+                metadata |= {name: value} if self.rarely() else {}
+            metadata |= self.login("admin") if self.rarely() else {}
+            ends.append((client.begin("KV/Range", **metadata).id, self.data()))
+            while ends and rng.random() < 0.7:
+                stream_id, data = ends.pop(0)
+                client.h2.send_data(stream_id, data, end_stream=not self.rarely())
+        for stream_id, data in ends:
+            client.h2.send_data(stream_id, data, end_stream=True)
+        deliver = client.connection.channel.dataReceived
+        deliver(client.h2.data_to_send())
+        if self.rarely():
+            client.connection.lose()
+            self.connect()
+        elif rng.random() < 0.1:
+            client.h2.reset_stream(max(client.calls))
+            deliver(client.h2.data_to_send())
+
+    def step(self) -> None:
+        if self.rng.random() < 0.3:
+            self.write()
+        if self.rarely():
+            self.change_rights()
+        if self.rarely():
+            self.node.server.read_barrier = lambda _: fail(LeaderUnreachable())
+            self.read()
+            self.client.wait(10)
+            del self.node.server.read_barrier
+        else:
+            self.read()
+            self.client.wait()
+
+    def observe(self):
+        site = self.node.site
+        tallies = site.traffic.tallies
+        return (
+            [client.calls for client in self.clients],
+            {route: dict(tally.codes) for route, tally in tallies.items()},
+            sorted(self.audited),
+            (site.arriving_bytes, site.output_budget.used),
+        )
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_lookups_get_the_same_responses_metrics_and_audit_lines(seed, monkeypatch):
+    answered = []
+
+    def respond(*arguments):
+        answered.append(streams.respond_at_once(*arguments))
+        return answered[-1]
+
+    monkeypatch.setattr(lookups, "respond_at_once", respond)
+    quick, general = Run(seed, has_shortcuts=True), Run(seed, has_shortcuts=False)
+    for _ in range(40):
+        quick.step()
+        before = len(answered)
+        general.step()
+        assert len(answered) == before
+        assert quick.observe() == general.observe()
+    if quick.directory is None and quick.node.requests.limits.max_key_bytes > 12:
+        assert sum(answered) > 20
+
+
+class LimitTests(WithClient):
+    def look_up(self, count: int) -> list:
+        """Send lookups together, without letting the node answer them."""
+        calls = []
+        for _ in range(count):
+            calls.append(self.client.begin("KV/Range"))
+            self.client.h2.send_data(calls[-1].id, framed(message((1, b"a"))), True)
+        self.client.connection.channel.dataReceived(self.client.h2.data_to_send())
+        return calls
+
+    def test_waiting_lookups_count_as_open_calls(self):
+        self.client.put(b"a")
+        self.patch(connection, "MAX_STREAMS", 4)
+        calls = self.look_up(2)
+        assert len(self.client.connection.channel._grpc.shortcut.waiting) == 2
+        assert not self.client.connection.channel.is_idle
+        calls += self.look_up(3)
+        self.client.wait()
+        assert [call.status for call in calls] == [(Code.OK, "")] * 4 + [None]
+        assert self.client.connection.channel.is_idle
+
+    def test_lookups_are_refused_when_the_node_holds_too_many_requests(self):
+        self.client.put(b"a")
+        self.site.arriving_bytes = lookups.ARRIVING_BYTES
+        [call] = self.look_up(1)
+        self.client.wait()
+        assert call.status[0] == Code.UNAVAILABLE
+
+    def test_stalled_stream_delays_no_other_on_its_connection(self):
+        self.client.put(b"a")
+        self.client.put(b"large", bytes(200_000))
+        client = self.client = Client(self.node, window=1000)
+        watch = client.begin("Watch/Watch")
+        client.send(watch, framed(message((1, message((1, b"large"))))))
+        read = client.call("KV/Range", message((1, b"large")))
+        self.client.call("KV/Put", message((1, b"large"), (2, bytes(200_000))))
+        assert (len(watch.data), len(read.data), read.status) == (1000, 1000, None)
+        calls = [*self.look_up(2), client.put(b"b")]
+        assert [call.status for call in calls] == [(Code.OK, "")] * 3
