@@ -21,6 +21,7 @@ long run draws a fresh seed, and also reports its speed and memory use::
     python -m tests.fuzz --frames 1000000 --requests 100000
 
 ``--answers``, ``--reads`` and ``--command-lines`` run the other fuzzers.
+:mod:`tests.fuzz.http2`, for gRPC's HTTP/2 layer, has its own command.
 
 Each attempt has its own random generator, derived from the seed and the attempt's
 number. A failure reports both, and ``--first`` starts at that attempt.
