@@ -60,7 +60,7 @@ _DECODER_BYTES, _BUFFER_BYTES, _STREAM_BYTES = 60_000, 56_000, 300
 
 #: The errors for what RFC 7541 lets a decoder refuse, and hpack accepts: an integer
 #: of more than five bytes (5.1), and a third resize in one block (4.2).
-_STRICTER = ("an integer is too long", "a resize is out of place")
+STRICTER = ("an integer is too long", "a resize is out of place")
 
 
 def check(data: bytes) -> None:
@@ -150,7 +150,7 @@ def _agree(decoder: Decoder, judge: hpack.Decoder, block: bytes) -> bool:
         found = decoder.decode(block)
     except hpack.HPACKError as error:
         found = None
-        if str(error) in _STRICTER and _may_be_excessive(block):
+        if str(error) in STRICTER and _may_be_excessive(block):
             return False
     assert found == expected
     return found is not None

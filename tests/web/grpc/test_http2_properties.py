@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
 from random import Random
 
@@ -13,6 +14,7 @@ from h2.settings import SettingCodes
 
 from hraftd.web.grpc.headers import encode
 from hraftd.web.grpc.http2 import WINDOW_BYTES, Http2, Http2Error, Reason
+from tests.fuzz.http2 import STRICTER
 from tests.fuzz.mutation import mutated, pieces
 from tests.seeds import SEED
 from tests.web.grpc.frames import (
@@ -202,7 +204,7 @@ class Conversation:
                 self.arrived["client", stream_id] += [part, "end"][: 1 + is_last]
                 if isinstance(part, dict):
                     self.responding.append(stream_id)
-            assert received.reset <= self.broken
+            assert received.reset <= self.broken.intersection(self.responding)
             self.responding = [it for it in self.responding if it not in received.reset]
             widened |= received.widened
         for stream_id in before.keys() & self.responding:
@@ -328,14 +330,15 @@ class Servers:
         self.ours.take_output()
         self.theirs.data_to_send()
         self.open = set()
-        #: Why h2 has ended the connection.
+        #: Why h2, or the node's header decoder, has ended the connection.
         self.complaint = ""
 
     def our_view(self, data: bytes) -> list | None:
         """Return the parts, the resets and the answers; ``None`` for an error."""
         try:
             received = self.ours.receive(data)
-        except Http2Error:
+        except Http2Error as error:
+            self.complaint = str(error.__context__)
             return None
         reset = received.reset & self.open
         return [received.parts, reset, answers(self.ours.take_output())]
@@ -370,50 +373,61 @@ def answers(output: bytes) -> list[Frame]:
 
 def compare(frames: list[Frame]) -> str:
     """Check each frame until an error or an accepted difference, and return which."""
-    servers = Servers()
-    for number, it in enumerate(frames):
-        last_opened = servers.theirs.highest_inbound_stream_id
+    servers, previous = Servers(), None
+    for it in frames:
+        opened = range(1, servers.theirs.highest_inbound_stream_id + 1, 2)
+        is_known = it.stream_id & ~(1 << 31) in opened
         ours, theirs = servers.our_view(frame(*it)), servers.their_view(frame(*it))
-        if ours == theirs is None:
-            return "both refuse"
-        if ours == theirs and it.kind == GOAWAY:
-            return "h2 serves nothing after GOAWAY"
-        if ours == theirs:
-            continue
-        kind, stream_id, complaint = (
-            it.kind,
-            it.stream_id & ~(1 << 31),
-            servers.complaint,
-        )
-        is_known = stream_id % 2 and stream_id <= last_opened
-        is_block = kind in (HEADERS, MORE)
+        if ours != theirs:
+            if ours is None:
+                accepted = stricter(it, previous, is_known, servers.complaint)
+            else:
+                accepted = more_lenient(it, is_known and not ours[0], servers.complaint)
+            assert any(accepted.values()), (it, ours, theirs, servers.complaint)
+            return next(name for name, applies in accepted.items() if applies)
         if ours is None:
-            accepted = {
-                "the first frame must be SETTINGS (3.4)": number == 0
-                and (kind != SETTINGS or it.flags & END),
-                "an idle stream cannot be reset (6.4)": kind == RESET and not is_known,
-                "a client cannot push (8.4), which h2 notices later": kind == PUSH,
-                "a second request on a stream ends the connection (5.4.1)": is_block
-                and is_known
-                and it.flags & WHOLE,
-            }
-        else:
-            accepted = {
-                "priorities are ignored": "depend on itself" in complaint,
-                "content-length is ignored": "ength" in complaint
-                and "frame" not in complaint,
-                "a response's :status is ignored": "informational" in complaint.lower(),
-                "RFC 8441's setting is ignored": "CONNECT_PROTOCOL" in complaint,
-                "a block's stream is checked at its end": kind == HEADERS
-                and not (stream_id or it.flags & WHOLE),
-                "closed streams are not remembered": is_block
-                and is_known
-                and theirs is None
-                and not ours[0],
-            }
-        assert any(accepted.values()), (it, ours, theirs, complaint)
-        return next(name for name, applies in accepted.items() if applies)
+            return "both refuse"
+        if it.kind == GOAWAY:
+            return "h2 serves nothing after GOAWAY"
+        previous = it
     return "both accept"
+
+
+def stricter(it: Frame, previous: Frame | None, is_known: bool, complaint: str) -> dict:
+    """Return the reasons why only the node may refuse a frame, and which apply."""
+    is_settings = it.kind == SETTINGS and not it.flags & END
+    ends_block = it.kind in (HEADERS, MORE) and it.flags & WHOLE
+    continues = previous and previous.kind in (HEADERS, MORE)
+    continues = continues and not previous.flags & WHOLE
+    is_repeated = is_settings and len(set(settings_in(it))) < len(settings_in(it))
+    return {
+        "the first frame must be SETTINGS (3.4)": not (previous or is_settings),
+        "a second request on a stream is fatal (5.4.1)": ends_block and is_known,
+        "an idle stream cannot be reset (6.4)": it.kind == RESET and not is_known,
+        "each value of a repeated setting counts (6.5.3)": is_repeated,
+        "a stray CONTINUATION is fatal (6.10)": it.kind == MORE and not continues,
+        "a client cannot push (8.4), which h2 notices later": it.kind == PUSH,
+        "the header decoder has more limits": complaint in STRICTER,
+    }
+
+
+def more_lenient(it: Frame, is_dropped: bool, complaint: str) -> dict:
+    """Return the reasons why only h2 may refuse a frame, and which apply."""
+    is_block = it.kind in (HEADERS, MORE)
+    has_extension = it.kind == SETTINGS and {8, 9}.intersection(settings_in(it))
+    is_unfinished = is_block and not it.flags & WHOLE
+    return {
+        "priorities are ignored": "depend on itself" in complaint,
+        "content-length is ignored": re.search("content-length|BodyLength", complaint),
+        "a request's :status is ignored": "informational" in complaint.lower(),
+        "the settings of extensions are ignored": has_extension,
+        "a block's stream is checked at its end": is_unfinished and not it.stream_id,
+        "closed streams are not remembered": is_block and is_dropped and complaint,
+    }
+
+
+def settings_in(it: Frame) -> list[int]:
+    return [int.from_bytes(it.payload[at:][:2]) for at in range(0, len(it.payload), 6)]
 
 
 def test_mutated_input_means_the_same_as_to_an_h2_server():
