@@ -67,7 +67,7 @@ class Conversation:
             self.open: 4, self.send: 8, self.end: 2, self.cancel: 1, self.widen: 3,
             self.configure: 1, self.ping: 1, self.prioritise: 1, self.respond: 8,
             self.finish: 1, self.refuse: 0.5, self.deliver: 6, self.read: 4,
-            self.settle: 1,
+            self.respond_at_once: 3, self.settle: 1,
         }  # fmt: skip
         for action in self.rng.choices([*weights], [*weights.values()], k=steps):
             action()
@@ -223,6 +223,16 @@ class Conversation:
             if size > 0:
                 self.server.send_data(stream_id, data := self.rng.randbytes(size))
                 self.sent["server", stream_id].append(data)
+
+    def respond_at_once(self) -> None:
+        fresh = [it for it in self.responding if not self.sent["server", it]]
+        first, last = {b":status": b"200"}, {b"grpc-status": b"0"}
+        for stream_id in self.some(fresh):
+            data = self.rng.randbytes(self.rng.choice([9, 60, FRAME_BYTES]))
+            response = encode(*first.items()), data, encode(*last.items())
+            if self.server.respond(stream_id, *response):
+                self.sent["server", stream_id] += first, data, last, "end"
+                self.responding.remove(stream_id)
 
     def finish(self) -> None:
         for stream_id in self.some(self.responding):
