@@ -1,0 +1,91 @@
+"""
+The interface that the three classes of request have in common.
+
+They are twisted.web's :class:`~hraftd.web.request.Request`, the fast path's
+:class:`~hraftd.web.fast_path.request.LightRequest`, and
+:class:`~hraftd.web.grpc.calls.GrpcRequest`. Code that serves more than one of them,
+such as the checks of permissions, takes an :class:`AnyRequest`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+from hraftd.web.responses import Reply
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from hraftd.security.users import User
+    from hraftd.web.channel import Channel
+    from hraftd.web.output import Output
+
+
+class RequestHeaders(Protocol):
+    """The methods of twisted.web's ``Headers`` that every request's headers have."""
+
+    def hasHeader(self, name: bytes, /) -> bool: ...
+    def getRawHeaders(self, name: bytes, /) -> Sequence[bytes] | None: ...
+    def setRawHeaders(self, name: bytes, values: list[bytes], /) -> None: ...
+
+
+class AnyRequest(Reply, Protocol):
+    """A complete request, however it arrived."""
+
+    #: The user whose access rights apply; ``None`` if access is unrestricted.
+    as_user: User | None
+    #: Whether the request is served despite lacking TLS or a user.
+    is_insecure: bool
+    #: Whether the request changes nothing, despite its method.
+    only_reads: bool
+    #: The prefix that the user of an etcd watch must remain allowed to read.
+    watched_prefix: str | None
+    #: For the audit log: what :meth:`record_target` got, and the start of the response.
+    target: object
+    answer_begins: bytes
+
+    @property
+    def channel(self) -> Channel:
+        """The connection."""
+
+    @property
+    def output(self) -> Output:
+        """Where to reserve room for a large response."""
+
+    @property
+    def address(self) -> str:
+        """The client's IP address, looking past any trusted proxies."""
+
+    @property
+    def path(self) -> bytes:
+        """The path, percent-encoded."""
+
+    @property
+    def query(self) -> bytes:
+        """The query string without its question mark, percent-encoded."""
+
+    @property
+    def requestHeaders(self) -> RequestHeaders:
+        """The headers, at least those that matter."""
+
+    @property
+    def body(self) -> bytes:
+        """The body, or the gRPC message."""
+
+    @property
+    def complete_at(self) -> float | None:
+        """When its last byte arrived, by the reactor's clock."""
+
+    @property
+    def code(self) -> int:
+        """The HTTP status of the response."""
+
+    @property
+    def outcome(self) -> tuple[int, bool] | None:
+        """The arguments of :meth:`record_outcome`, if it was called."""
+
+    def record_target(self, target: object) -> None:
+        """Record for the audit log which keys or which node the request concerns."""
+
+    def record_outcome(self, index: int, *, ran_else: bool) -> None:
+        """Record for the audit log a write's index, and which branch ran."""
