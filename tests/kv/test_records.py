@@ -172,7 +172,8 @@ def test_listing_keys_visits_only_the_relevant_tree_leaves(
     """A page does not visit keys before its start or after its prefix."""
     sorted_keys: list[int] = []
 
-    def counting(keys: list[str]) -> list[str]:
+    def counting(keys) -> list[str]:
+        keys = list(keys)
         sorted_keys.append(len(keys))
         return sorted(keys)
 
