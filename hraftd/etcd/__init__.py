@@ -12,7 +12,7 @@ its state.
 4. :mod:`.keys` and :mod:`.leases` execute the requests.
 5. :mod:`.commands` is the entry point, used by :mod:`hraftd.kv.etcd_state`.
 6. :mod:`.past_ranges` lets a transaction that writes also read earlier revisions.
-7. :mod:`.shortcuts` evaluates the most common requests more quickly.
+7. :mod:`.shortcuts` evaluates the most common writes more quickly.
 
 Evaluations are generators that yield frequently, so that a long one does not delay
 heartbeats. They never modify the state themselves. :mod:`hraftd.gateway.etcd` submits

@@ -1,12 +1,12 @@
 """
-Evaluates the most common requests several times as fast as :func:`.commands.evaluate`.
+Evaluates the most common writes several times as fast as :func:`.commands.evaluate`.
 
-They concern one key: a read, a put, or a put that depends on a comparison, with or
-without a read if the comparison fails. Kubernetes makes nearly all its writes that way.
+They concern one key: a put, or a put that depends on a comparison, with or without a
+read if the comparison fails. Kubernetes makes nearly all its writes that way.
 
-Each function returns exactly what the general evaluation would, or ``None`` to leave a
-request to it, as it does for every error. So nodes need not agree on when they take a
-shortcut. ``tests/kv/test_etcd_shortcuts.py`` compares the two.
+The result is exactly that of the general evaluation, to which every other request and
+every error is left. So nodes need not agree on when they take the shortcut.
+``tests/kv/test_etcd_shortcuts.py`` compares the two.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, TypeAlias
 import msgspec
 
 from hraftd.etcd.commands import Evaluated
-from hraftd.etcd.keys import MISSING, has_filters, satisfies
+from hraftd.etcd.keys import MISSING, satisfies
 from hraftd.etcd.layout import (
     CREATED,
     LEASES,
@@ -25,63 +25,71 @@ from hraftd.etcd.layout import (
     marker_of,
     name_of,
 )
-from hraftd.etcd.requests import Range
+from hraftd.etcd.requests import Put, Range
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hraftd.etcd.commands import EtcdCommand
     from hraftd.etcd.layout import Response, Stored
-    from hraftd.etcd.requests import Operation, Request
+    from hraftd.etcd.requests import Txn
 
     _Get: TypeAlias = Callable[[str], Stored | None]
     #: A command's result, and the new value of each name that it changes, beginning
     #: with the etcd key.
-    _Plan: TypeAlias = tuple[Evaluated, dict[str, str]]
+    _Plan: TypeAlias = tuple[Evaluated, dict[str, str | None]]
 
 #: Larger values and commands take no shortcut. This is far below every limit.
 MAX_BYTES = 64 << 10
 
-#: The result of a put, and the response to a transaction that has run one put.
+#: The most comparisons and operations in a request that :func:`only_put` accepts.
+MAX_PARTS = 3
+
+#: The results of a put and of a transaction that does nothing, and the response to a
+#: transaction that has run one put.
+_FAILED = Evaluated(200, 0, "{}", ran_else=True)
 _PUT = Evaluated(200, 0, "{}", ran_else=False)
 _SWAPPED = (
     '{"succeeded":true,"responses":[{"response_put":{"header":{"revision":"%d"}}}]}'
 )
 
-_encode = msgspec.json.Encoder().encode
 
-
-def look_up(get: _Get, request: Request) -> Evaluated | None:
-    """Evaluate a range that reads one current key."""
-    if type(request) is not Range or (response := _range(get, request)) is None:
+def only_put(request: Put | Txn) -> Put | None:
+    """Return a request's put, if the request has the usual form and only one key."""
+    put: Put | None
+    if isinstance(request, Put):
+        put = request
+    elif len(request.compare) == len(request.success) == 1:
+        put, [compare] = request.success[0].request_put, request.compare
+        if put is None or compare.key != put.key or compare.range_end:
+            return None
+        reads = [each.request_range for each in request.failure]
+        if reads and reads != [Range(put.key)]:
+            return None
+    else:
         return None
-    return Evaluated(200, 0, _encode(response).decode(), ran_else=False)
+    return None if put.prev_kv or put.ignore_value or put.ignore_lease else put
 
 
 def plan_put(get: _Get, index: int, command: EtcdCommand) -> _Plan | None:
-    """Evaluate a put, which may depend on a comparison of its key."""
-    put, txn = command.put, command.txn
-    if txn is not None and len(txn.compare) == len(txn.success) == 1:
-        put = txn.success[0].request_put
-    if put is None or put.prev_kv or put.ignore_value or put.ignore_lease:
+    """Evaluate a command for which :func:`only_put` finds a put."""
+    txn = command.txn
+    if (request := txn or command.put) is None or (put := only_put(request)) is None:
         return None
     name = name_of(put.key)
     stored = get(name)
     before = None if stored is None else KeyValue.read(name, stored)
     result = _PUT
     if txn is not None:
-        [compare] = txn.compare
-        if compare.key != put.key or compare.range_end:
-            return None
-        if not satisfies(before, compare):
-            return _plan_else(get, index, txn.failure)
+        if not satisfies(before, txn.compare[0]):
+            return _plan_else(stored, name, index) if txn.failure else (_FAILED, {})
         result = Evaluated(200, 0, _SWAPPED % index, ran_else=False)
     old, lease = before or MISSING, put.lease
-    if old.lease and old.lease != lease:
-        return None
     created = old.create_revision or index
     after = KeyValue(put.key, put.value, created, index, old.version + 1, lease)
-    changes = {name: after.written()}
+    changes: dict[str, str | None] = {name: after.written()}
+    if old.lease and old.lease != lease:
+        changes[marker_of(old.lease, name)] = None
     if lease:
         if command.writable is not None or get(f"{LEASES}{lease}") is None:
             return None
@@ -90,25 +98,13 @@ def plan_put(get: _Get, index: int, command: EtcdCommand) -> _Plan | None:
     return result, changes
 
 
-def _plan_else(get: _Get, index: int, operations: list[Operation]) -> _Plan | None:
-    """Evaluate the other branch of a transaction, if it is empty or reads one key."""
-    response: Response = {}
-    if operations:
-        read = operations[0].request_range
-        if read is None or len(operations) > 1 or (found := _range(get, read)) is None:
+def _plan_else(stored: Stored | None, name: str, index: int) -> _Plan | None:
+    """Evaluate a transaction whose comparison has failed, so that it reads its key."""
+    found: Response = {}
+    if stored is not None:
+        if len(stored[1]) > MAX_BYTES:
             return None
-        found["header"] = {"revision": str(index - 1)}
-        response["responses"] = [{"response_range": found}]
-    return Evaluated(200, 0, _encode(response).decode(), ran_else=True), {}
-
-
-def _range(get: _Get, fields: Range) -> Response | None:
-    if fields.range_end or fields.revision or fields.count_only or has_filters(fields):
-        return None
-    name = name_of(fields.key)
-    if (stored := get(name)) is None:
-        return {}
-    if len(stored[1]) > MAX_BYTES:
-        return None
-    found = KeyValue.read(name, stored).shown(keys_only=fields.keys_only)
-    return {"kvs": [found], "count": "1"}
+        found = {"kvs": [KeyValue.read(name, stored).shown()], "count": "1"}
+    found["header"] = {"revision": str(index - 1)}
+    text = msgspec.json.encode({"responses": [{"response_range": found}]}).decode()
+    return Evaluated(200, 0, text, ran_else=True), {}

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import product
 from random import Random
 
 import pytest
 
-from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
 from hraftd.etcd import shortcuts
-from hraftd.etcd.commands import EtcdCommand, evaluate
+from hraftd.etcd.commands import EtcdCommand
 from hraftd.etcd.requests import (
     Compare,
     DeleteRange,
@@ -21,7 +21,6 @@ from hraftd.etcd.requests import (
     Revoke,
     Txn,
 )
-from hraftd.etcd.view import View
 from hraftd.kv import store as store_module
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set, Timestamped
@@ -65,6 +64,8 @@ class Generator(Random):
         )
 
     def compare(self) -> Compare:
+        if self.random() < 0.3:
+            return Compare(b"a", target="VERSION", result="GREATER")
         how = self.randrange(5), self.randrange(4)
         numbers = [self.revision() for _ in range(3)]
         operands = *numbers, self.value(), self.choice([0, 7])
@@ -94,7 +95,7 @@ class Generator(Random):
             return Set(((name, value),), self.choice([None, 50]))
         if self.random() < 0.05:
             return None
-        others = Grant(lease, 1), Grant(lease, 1), Revoke(lease), self.delete_range()
+        others = Grant(lease, 1), Grant(lease, 9), Revoke(lease), self.delete_range()
         request = self.choice([self.put(), self.txn(), self.txn()])
         request = self.choice(others) if self.random() < 0.2 else request
         return EtcdCommand.of(request, self.rarely(("etcd/key/a",), usually=None))
@@ -127,11 +128,6 @@ def test_shortcuts_agree_with_the_general_evaluation(seed, monkeypatch) -> None:
         )
         assert quick.apply(index, encoded) == general.apply(index, encoded)
         assert observe(quick, index) == observe(general, index)
-        read = rng.range()
-        if (found := shortcuts.look_up(quick.stored, read)) is not None:
-            taken["read"] += 1
-            view = View(general.etcd_state, index, index, 999, 999)
-            assert found == run_to_completion(evaluate(view, read, None))
-    # Puts and transactions with and without a lease, failed comparisons, and reads.
-    kinds = {(False, 2), (False, 3), (True, 2), (True, 3), (True, 0), "read"}
-    assert {kind for kind, count in taken.items() if count >= 5} == kinds
+    # Failed comparisons, and puts that have no lease, keep one or change it.
+    kinds = {(True, 0), *product([False, True], [2, 3, 4])}
+    assert {kind for kind, count in taken.items() if count >= 2} == kinds

@@ -9,12 +9,13 @@ from twisted.internet.defer import fail
 from twisted.internet.task import Clock
 
 from hraftd.common.tuning import Tuning
-from hraftd.errors import LeaderUnreachable
+from hraftd.errors import LeadershipLost, LeaderUnreachable, Overloaded
 from hraftd.gateway.limits import Limits
 from hraftd.kv.commands import Set
+from hraftd.raft.errors import NotLeader
 from hraftd.security.users import basic_authorization
 from hraftd.web.audit import AuditLog
-from hraftd.web.grpc import connection, lookups, streams
+from hraftd.web.grpc import connection, shortcuts, streams
 from hraftd.web.site import HttpSite
 from tests.grpc_codes import Code
 from tests.web import OneNode
@@ -31,7 +32,10 @@ class Run:
 
     def __init__(self, seed: int, *, has_shortcuts: bool) -> None:
         rng = self.rng = Random(seed)
-        limits = Limits(max_key_bytes=rng.choice([1024, 1024, 12]))
+        small = {"max_key_bytes": 12, "max_value_bytes": 200, "max_operations": 2}
+        limits = Limits(
+            **{name: it for name, it in small.items() if rng.random() < 0.2}
+        )
         tuning = Tuning(shortcuts=has_shortcuts)
         node = self.node = OneNode(Clock(), tuning, limits=limits)
         self.directory = Directory(insecure_too=seed % 6 == 5) if seed % 2 else None
@@ -41,11 +45,14 @@ class Run:
             node.server,
             node.clock,
             security=self.directory,
-            audit=AuditLog(self.audited.append, int),
+            audit=AuditLog(self.audited.append, int) if seed % 4 > 2 else None,
         )
         self.change_rights()
         self.clients: list[Client] = []
         self.connect()
+        self.client.call(
+            "Lease/LeaseGrant", message((1, 999), (2, 7)), **self.login("admin")
+        )
 
     def rarely(self) -> bool:
         return self.rng.random() < 0.04
@@ -74,18 +81,41 @@ class Run:
             self.node.requests.write(odd)
             self.client.wait()
 
-    def data(self) -> bytes:
-        """Return the data of a call, which is usually that of a lookup."""
-        rng = self.rng
-        fields = [(1, rng.choice(KEYS)), *rng.choice([[], [], [(7, 1)]])]
+    def range(self, key: bytes) -> bytes:
+        fields = [(1, key), *self.rng.choice([[], [], [(7, 1)]])]
         if self.rarely():
-            fields.append(rng.choice([(2, b"\0"), (4, 1), (8, 1), (9, 1), (1, b"b")]))
-        data = bytearray(framed(message(*fields)))
+            fields.append(
+                self.rng.choice([(2, b"\0"), (4, 1), (8, 1), (9, 1), (1, b"b")])
+            )
+        return message(*fields)
+
+    def put(self, key: bytes) -> bytes:
+        value, lease = (
+            self.rng.choice(VALUES[:4]),
+            self.rng.choice([0, 0, 0, 7, 7, 8, -1]),
+        )
+        options = [(number, 1) for number in (4, 5, 6) if self.rarely()]
+        return message((1, key), (2, value), (3, lease), *options)
+
+    def txn(self, key: bytes) -> bytes:
+        """Return a transaction that is usually like those of Kubernetes."""
+        rng = self.rng
+        keys = [rng.choice(KEYS) if self.rarely() else key for _ in range(3)]
+        end = [(64, b"\0")] if self.rarely() else []
+        compare = message((1, rng.randrange(4)), (2, 2), (3, keys[0]), *end)
+        put, read = message((2, self.put(keys[1]))), message((1, self.range(keys[2])))
+        parts = [(1, compare), (2, put), *rng.choice([[], [(3, read)]])]
+        return message(*parts, *([rng.choice(parts)] if self.rarely() else []))
+
+    def data(self, method: str) -> bytes:
+        """Return the data of a call, which can usually take a shortcut."""
+        rng = self.rng
+        data = bytearray(framed(getattr(self, method.lower())(rng.choice(KEYS))))
         if self.rarely():
             data[rng.randrange(7)] ^= 1 << rng.randrange(8)
         return bytes(data[: rng.randrange(len(data))] if self.rarely() else data)
 
-    def read(self) -> None:
+    def send(self) -> None:
         """Send several calls together, and maybe abandon some while they wait."""
         rng, client, ends = self.rng, self.client, []
         for _ in range(rng.randint(1, 8)):
@@ -93,7 +123,10 @@ class Run:
             for name, value in {"content-type": "x", ":method": "PUT"}.items():
                 metadata |= {name: value} if self.rarely() else {}
             metadata |= self.login("admin") if self.rarely() else {}
-            ends.append((client.begin("KV/Range", **metadata).id, self.data()))
+            method = rng.choice(["Range", "Range", "Put", "Txn"])
+            ends.append(
+                (client.begin(f"KV/{method}", **metadata).id, self.data(method))
+            )
             while ends and rng.random() < 0.7:
                 stream_id, data = ends.pop(0)
                 client.h2.send_data(stream_id, data, end_stream=not self.rarely())
@@ -108,6 +141,19 @@ class Run:
             client.h2.reset_stream(max(client.calls))
             deliver(client.h2.data_to_send())
 
+    def fail_proposals(self) -> None:
+        """Make writes fail for a while, so that they are retried or have no outcome."""
+        error = self.rng.choice([Overloaded(), NotLeader(None), LeadershipLost("lost")])
+
+        def propose_for(proposer, command):
+            raise error
+
+        self.node.server.propose_for = propose_for
+        self.send()
+        self.client.wait(self.rng.choice([0.05, 6]))
+        del self.node.server.propose_for
+        self.client.wait(0.5)
+
     def step(self) -> None:
         if self.rng.random() < 0.3:
             self.write()
@@ -115,11 +161,13 @@ class Run:
             self.change_rights()
         if self.rarely():
             self.node.server.read_barrier = lambda _: fail(LeaderUnreachable())
-            self.read()
+            self.send()
             self.client.wait(10)
             del self.node.server.read_barrier
+        elif self.rarely() or self.rarely():
+            self.fail_proposals()
         else:
-            self.read()
+            self.send()
             self.client.wait()
 
     def observe(self):
@@ -129,19 +177,20 @@ class Run:
             [client.calls for client in self.clients],
             {route: dict(tally.codes) for route, tally in tallies.items()},
             sorted(self.audited),
+            [*self.node.store.records("etcd/key/", None)],
             (site.arriving_bytes, site.output_budget.used),
         )
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_lookups_get_the_same_responses_metrics_and_audit_lines(seed, monkeypatch):
+def test_shortcuts_give_the_same_responses_metrics_and_audit_lines(seed, monkeypatch):
     answered = []
 
     def respond(*arguments):
         answered.append(streams.respond_at_once(*arguments))
         return answered[-1]
 
-    monkeypatch.setattr(lookups, "respond_at_once", respond)
+    monkeypatch.setattr(shortcuts, "respond_at_once", respond)
     quick, general = Run(seed, has_shortcuts=True), Run(seed, has_shortcuts=False)
     for _ in range(40):
         quick.step()
@@ -149,7 +198,7 @@ def test_lookups_get_the_same_responses_metrics_and_audit_lines(seed, monkeypatc
         general.step()
         assert len(answered) == before
         assert quick.observe() == general.observe()
-    if quick.directory is None and quick.node.requests.limits.max_key_bytes > 12:
+    if quick.directory is None and quick.node.requests.limits == Limits():
         assert sum(answered) > 20
 
 
@@ -176,7 +225,7 @@ class LimitTests(WithClient):
 
     def test_lookups_are_refused_when_the_node_holds_too_many_requests(self):
         self.client.put(b"a")
-        self.site.arriving_bytes = lookups.ARRIVING_BYTES
+        self.site.arriving_bytes = shortcuts.ARRIVING_BYTES
         [call] = self.look_up(1)
         self.client.wait()
         assert call.status[0] == Code.UNAVAILABLE

@@ -154,6 +154,9 @@ class _EtcdKeys:
 
     def _any_range(self) -> Message:
         round_ = self._round
+        if round_.chance(0.25):
+            # What most programs send, for which nodes have a shortcut.
+            return {"key": self._any_key()}
         request = round_.one_of(self._all, self._any_keys())
         request = request | self._flags(keys_only=0.15, count_only=0.1)
         options = {
@@ -187,6 +190,15 @@ class _EtcdKeys:
 
     def _any_txn(self, depth: int) -> Message:
         round_ = self._round
+        if round_.chance(0.2):
+            # What Kubernetes sends, for which nodes have a shortcut.
+            condition = self._any_compare()
+            key = {"key": condition["key"]}
+            return {
+                "compare": [condition],
+                "success": [{"request_put": self._any_put() | key}],
+                "failure": [{"request_range": key}],
+            }
         kinds: dict[str, Callable[[], Message]] = {
             "request_put": self._any_put,
             "request_range": self._any_range,
