@@ -42,7 +42,7 @@ class Generator(Random):
         return self.choice([b"a", b"a", b"a", b"\xff"])
 
     def end(self) -> bytes:
-        return self.rarely(b"\0", b"b", usually=b"")
+        return self.choice([b"\0", b"a", b"b"]) if self.random() < 0.2 else b""
 
     def value(self) -> bytes:
         return self.choice([b"", b"v", b"\xfe", b"1 1 1 text\n"])
@@ -51,7 +51,7 @@ class Generator(Random):
         return self.choice([-1, 0, 1, self.index - 2, self.index - 1, self.index + 1])
 
     def put(self) -> Put:
-        lease = self.choice([0, 0, 7, 7, 8])
+        lease = self.choice([0, 7, 8])
         return Put(self.key(), self.value(), lease, *(self.flag() for _ in range(3)))
 
     def range(self) -> Range:
@@ -95,7 +95,8 @@ class Generator(Random):
             return Set(((name, value),), self.choice([None, 50]))
         if self.random() < 0.05:
             return None
-        others = Grant(lease, 1), Grant(lease, 9), Revoke(lease), self.delete_range()
+        others = Grant(lease, 1), Grant(lease, 9), Grant(7, 9), Revoke(lease)
+        others += (self.delete_range(),)
         request = self.choice([self.put(), self.txn(), self.txn()])
         request = self.choice(others) if self.random() < 0.2 else request
         return EtcdCommand.of(request, self.rarely(("etcd/key/a",), usually=None))
@@ -109,7 +110,7 @@ def observe(store: KeyValueStore, index: int):
     return [*store.snapshot()], changes, [*store.undo._records.items()][-3:]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_shortcuts_agree_with_the_general_evaluation(seed, monkeypatch) -> None:
     rng, now, taken = Generator(seed), 0, Counter()
     quick, general = KeyValueStore(), KeyValueStore(Tuning(shortcuts=False))

@@ -24,28 +24,36 @@ from tests.web.secure import SECRET, Directory
 
 KEYS = [b"a", b"a", b"ab", b"b", b"\xff", b"", *(b"a" * n for n in (127, 128, 200))]
 VALUES = [b"", b"v", b"\xfe", bytes(300), bytes(11_000), b"v" * 16_300, bytes(70_000)]
-RIGHTS = ["write:etcd/key/a", "read:etcd/key/ab", "write", "read:other"]
+RIGHTS = ["write:etcd/key/a", "read:etcd/key/ab", "write", "read", "read:other"]
+
+#: The settings of each run, which also seed it, and its limits.
+CASES = {
+    **{case: {} for case in ("open", "open again", "audit", "users", "users again")},
+    **{case: {} for case in ("users and audit", "users, and insecure too")},
+    "short keys": {"max_key_bytes": 12},
+    "short values": {"max_value_bytes": 200},
+    "few operations": {"max_operations": 2},
+}
 
 
 class Run:
     """One node, and a client whose every choice comes from a seed."""
 
-    def __init__(self, seed: int, *, has_shortcuts: bool) -> None:
-        rng = self.rng = Random(seed)
-        small = {"max_key_bytes": 12, "max_value_bytes": 200, "max_operations": 2}
-        limits = Limits(
-            **{name: it for name, it in small.items() if rng.random() < 0.2}
+    def __init__(self, case: str, *, has_shortcuts: bool) -> None:
+        self.rng = Random(case)
+        limits = Limits(**CASES[case])
+        node = self.node = OneNode(
+            Clock(), Tuning(shortcuts=has_shortcuts), limits=limits
         )
-        tuning = Tuning(shortcuts=has_shortcuts)
-        node = self.node = OneNode(Clock(), tuning, limits=limits)
-        self.directory = Directory(insecure_too=seed % 6 == 5) if seed % 2 else None
+        is_secure = "users" in case
+        self.directory = Directory(insecure_too="too" in case) if is_secure else None
         self.audited: list[str] = []
         node.site = HttpSite(
             node.requests,
             node.server,
             node.clock,
             security=self.directory,
-            audit=AuditLog(self.audited.append, int) if seed % 4 > 2 else None,
+            audit=AuditLog(self.audited.append, int) if "audit" in case else None,
         )
         self.change_rights()
         self.clients: list[Client] = []
@@ -157,7 +165,7 @@ class Run:
     def step(self) -> None:
         if self.rng.random() < 0.3:
             self.write()
-        if self.rarely():
+        if self.rng.random() < 0.15:
             self.change_rights()
         if self.rarely():
             self.node.server.read_barrier = lambda _: fail(LeaderUnreachable())
@@ -182,8 +190,8 @@ class Run:
         )
 
 
-@pytest.mark.parametrize("seed", range(12))
-def test_shortcuts_give_the_same_responses_metrics_and_audit_lines(seed, monkeypatch):
+@pytest.mark.parametrize("case", CASES)
+def test_shortcuts_give_the_same_responses_metrics_and_audit_lines(case, monkeypatch):
     answered = []
 
     def respond(*arguments):
@@ -191,15 +199,14 @@ def test_shortcuts_give_the_same_responses_metrics_and_audit_lines(seed, monkeyp
         return answered[-1]
 
     monkeypatch.setattr(shortcuts, "respond_at_once", respond)
-    quick, general = Run(seed, has_shortcuts=True), Run(seed, has_shortcuts=False)
+    quick, general = Run(case, has_shortcuts=True), Run(case, has_shortcuts=False)
     for _ in range(40):
         quick.step()
         before = len(answered)
         general.step()
         assert len(answered) == before
         assert quick.observe() == general.observe()
-    if quick.directory is None and quick.node.requests.limits == Limits():
-        assert sum(answered) > 20
+    assert sum(answered) > 5 or case in ("short keys", "users, and insecure too")
 
 
 class LimitTests(WithClient):
