@@ -14,6 +14,7 @@ them without shortcuts, and compares their responses, metrics and audit logs.
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -160,12 +161,12 @@ class Shortcuts:
             if not self._remove(call.stream_id):
                 continue
             if failure is not None:
-                self._hand_over(call, lambda _: Pending(is_done=True, outcome=failure))
-            elif (found := self._read(call.name)) is None or not self._respond(
-                call, header + found
-            ):
+                self._hand_over(call, partial(_known, failure))
+            elif (found := self._read(call.name)) is None:
                 # A read can simply start again.
                 self._hand_over(call, None)
+            else:
+                self._respond(call, header + found)
 
     def _read(self, name: str) -> bytes | None:
         """Return a response without its header; ``None`` if it needs the long way."""
@@ -211,8 +212,10 @@ class Shortcuts:
             and len(result.text) <= SMALL_BYTES
         ):
             header = messages.encode_header(api.header(outcome.index))
-            rest = messages.encode(call.method.response, result.text)
-            if self._respond(call, header + rest):
+            # As in a lookup, stored metadata may be out of range.
+            with suppress(ValueError):
+                rest = messages.encode(call.method.response, result.text)
+                self._respond(call, header + rest)
                 return
         first = Pending[Applied](is_done=True, outcome=outcome)
         self._hand_over(call, partial(api.finish_write, fields, first))
@@ -228,11 +231,12 @@ class Shortcuts:
             self._site.arriving_bytes -= REQUEST_OVERHEAD
         return call
 
-    def _respond(self, call: _Call, message: bytes) -> bool:
-        if is_sent := respond_at_once(self._connection, call.stream_id, message):
+    def _respond(self, call: _Call, message: bytes) -> None:
+        if respond_at_once(self._connection, call.stream_id, message):
             seconds = self._site.seconds() - call.began
             self._tally(call.method.path).record(200, seconds)
-        return is_sent
+        else:
+            self._hand_over(call, partial(_known, message))
 
     def _hand_over(self, call: _Call, rest: Rest | None) -> None:
         stream = self._connection.add_stream(call.stream_id, call.headers)
@@ -247,3 +251,8 @@ class Shortcuts:
                 call.pending.cancel()
         while self._waits and not self.waiting:
             self._waits.pop().cancel()
+
+
+def _known(outcome: bytes | Failure, _: object) -> Pending[bytes]:
+    """Return the rest of a call whose response or failure is already known."""
+    return Pending(is_done=True, outcome=outcome)
