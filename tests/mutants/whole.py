@@ -225,7 +225,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a read-only etcd transaction is served from local state",
-        "web.etcd.api",
+        "web.etcd.keys",
         "is_local = isinstance(fields, Range) and fields.serializable",
         "is_local = not isinstance(fields, Range) or fields.serializable",
         only="lagging nodes",

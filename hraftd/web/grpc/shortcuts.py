@@ -2,7 +2,7 @@
 Serves the most common calls without a stream, a request or a coroutine for each.
 
 They are a ``Range`` that reads one small, current key (a *lookup*), and the writes that
-:meth:`~hraftd.web.etcd.api.EtcdAPI.write_at_once` accepts. The lookups that arrive
+:meth:`~hraftd.web.etcd.keys.KeyService.write_at_once` accepts. The lookups that arrive
 together share one wait for a fresh state.
 
 Anything unusual, and any call that would be refused, is left untouched for
@@ -27,7 +27,7 @@ from hraftd.etcd.requests import Put, Txn
 from hraftd.gateway.pending import Pending
 from hraftd.interfaces import Applied
 from hraftd.server.refusals import Refusal
-from hraftd.web.etcd.api import SMALL_BYTES
+from hraftd.web.etcd.keys import SMALL_BYTES
 from hraftd.web.grpc import messages
 from hraftd.web.grpc.calls import REQUEST_OVERHEAD, Call, convert
 from hraftd.web.grpc.protocol import METHODS, PACKAGE
@@ -79,6 +79,7 @@ class Shortcuts:
         self._connection = connection
         self._site = site = connection.channel.site
         self._api: EtcdAPI = site.root.etcd
+        self._backend = self._api.backend
         self._leader = leader
         self._tally = cache(partial(site.traffic.tally, b"POST"))
         #: The calls that await their responses.
@@ -112,7 +113,7 @@ class Shortcuts:
                 yield stream_id, headers, False
             yield stream_id, part, is_last
         for level, calls in lookups.items():
-            wait = Pending.run(self._api.until_fresh(level))
+            wait = Pending.run(self._backend.until_fresh(level))
             self._waits.add(wait)
             wait.listen(partial(self._answer_lookups, wait, calls))
         for stream_id, headers in opened.items():
@@ -130,7 +131,7 @@ class Shortcuts:
             return None
         method = _METHODS[headers[b":path"]]
         call = _Call(stream_id, headers, method, data[PREFIX_BYTES:], now)
-        if (permissions := self._api.permissions) is None:
+        if (permissions := self._backend.permissions) is None:
             return call
         token = headers.get(b"token", headers.get(b"authorization"))
         certificate = self._connection.channel.certificate
@@ -146,7 +147,7 @@ class Shortcuts:
             return None
         name = call.name = name_of(message[2:end])
         level = _LEVELS.get(message[end:])
-        if level is None or not self._api.may_read_at_once(name, call.user):
+        if level is None or not self._api.keys.may_read_at_once(name, call.user):
             return None
         self._add(call)
         return level
@@ -156,7 +157,7 @@ class Shortcuts:
     ) -> None:
         """Respond to the calls that have shared a wait, except for abandoned ones."""
         self._waits.discard(wait)
-        header = messages.encode_header(self._api.header(self._api.revision))
+        header = messages.encode_header(self._backend.header(self._backend.revision))
         for call in calls:
             if not self._remove(call.stream_id):
                 continue
@@ -170,7 +171,7 @@ class Shortcuts:
 
     def _read(self, name: str) -> bytes | None:
         """Return a response without its header; ``None`` if it needs the long way."""
-        if (stored := self._api.store.stored(name)) is None:
+        if (stored := self._backend.store.stored(name)) is None:
             return b""
         if len(stored[1]) > SMALL_BYTES:
             return None
@@ -188,13 +189,13 @@ class Shortcuts:
         if self._site.is_audited or len(message) > messages.SLICE_BYTES:
             return False
         try:
-            most = api.limits.max_operations
+            most = self._backend.limits.max_operations
             decoded = messages.decode_at_once(call.method.request, message, most)
             is_put = call.method is _PUT
             fields = convert(decoded, Put) if is_put else convert(decoded, Txn)
         except Refusal:
             return False
-        call.pending = api.write_at_once(fields, call.user)
+        call.pending = api.keys.write_at_once(fields, call.user)
         if call.pending is not None:
             self._add(call)
             call.pending.listen(partial(self._answer_write, call, fields))
@@ -211,14 +212,14 @@ class Shortcuts:
             and result.status == 200
             and len(result.text) <= SMALL_BYTES
         ):
-            header = messages.encode_header(api.header(outcome.index))
+            header = messages.encode_header(self._backend.header(outcome.index))
             # As in a lookup, stored metadata may be out of range.
             with suppress(ValueError):
                 rest = messages.encode(call.method.response, result.text)
                 self._respond(call, header + rest)
                 return
         first = Pending[Applied](is_done=True, outcome=outcome)
-        self._hand_over(call, partial(api.finish_write, fields, first))
+        self._hand_over(call, partial(api.keys.finish_write, fields, first))
 
     # Both.
 

@@ -1,0 +1,96 @@
+"""etcd's watch service, which admits the watches that :mod:`.watching` streams."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hraftd.common.parsing import ReadLevel
+from hraftd.etcd.layout import name_of, shared_prefix
+from hraftd.gateway.reads import not_a_member
+from hraftd.web.etcd import wire
+from hraftd.web.etcd.rights import require
+from hraftd.web.etcd.watching import EtcdWatcher
+from hraftd.web.parsing.target import check_key
+from hraftd.web.responses import KeysAndRanges, json_answer, unbuffered
+
+if TYPE_CHECKING:
+    from hraftd.web.any_request import AnyRequest
+    from hraftd.web.context import SiteContext
+    from hraftd.web.etcd.backend import Backend
+    from hraftd.web.etcd.wire import Methods
+    from hraftd.web.request import Request
+
+#: etcd's response to a watch on an empty range.
+_EMPTY_WATCH = {
+    "watch_id": "-1",
+    "created": True,
+    "canceled": True,
+    "cancel_reason": wire.EMPTY_RANGE,
+}
+
+
+class WatchService:
+    """Serves ``/v3/watch`` on one node."""
+
+    def __init__(self, backend: Backend, parts: SiteContext) -> None:
+        self._backend = backend
+        self._server = parts.server
+        self.methods: Methods = {"watch": (wire.Watch, self._watch)}
+
+    async def _watch(self, request: Request, fields: wire.Watch) -> bytes:
+        create = fields.create_request
+        if create is None:
+            raise wire.etcd_refusal(
+                501, "a watch request must contain a create_request"
+            )
+        if not await self.admit(request, create):
+            header = self._backend.header(self._backend.revision)
+            result = wire.encode(header, msgspec.json.encode(_EMPTY_WATCH).decode())
+            return json_answer(request, 200, b'{"result":%b}\n' % result)
+        json_answer(request, 200, b"")
+        request.responseHeaders.removeHeader(b"Content-Length")
+        unbuffered(request)
+        watcher = EtcdWatcher(
+            self._backend.watchers,
+            request,
+            create,
+            self._backend.header,
+            self._backend.undo,
+        )
+        return await watcher.over
+
+    async def admit(self, request: AnyRequest, create: wire.WatchCreation) -> bool:
+        """
+        Check a new watch, and wait until this node can serve it.
+
+        :return: whether to start it, which is pointless if its range is empty.
+        """
+        if not self._server.is_member:
+            raise not_a_member(self._server)
+        check_key(name_of(create.key), self._backend.limits)
+        prefix = shared_prefix(create.key, create.range_end)
+        request.record_target(KeysAndRanges([name_of(create.key)], []))
+        require(request.as_user, prefix, is_write=False)
+        if create.range_end not in (b"", b"\0") and create.range_end <= create.key:
+            return False
+        # Patroni does not pause after a refused watch, so the node has to.
+        await self._backend.requests.until_passes(self._check_can_watch)
+        complete_after = self._backend.watchers.complete_after()
+        is_compacted = 0 < create.start_revision <= complete_after
+        if is_compacted and complete_after >= self._backend.watchers.applied:
+            # Patroni watches from the revision that it has just read, and immediately
+            # reads again if that is too old. So a later revision has to exist.
+            await self._backend.until_fresh(ReadLevel.STRONG)
+            self._check_can_watch()
+        if self._backend.permissions is not None:
+            # The user's rights may have changed during these waits.
+            self._backend.permissions.check_again(request)
+            require(request.as_user, prefix, is_write=False)
+        request.watched_prefix = prefix
+        return True
+
+    def _check_can_watch(self) -> None:
+        self._backend.watchers.check_capacity()
+        self._backend.watchers.check_not_cut_off()
