@@ -232,7 +232,7 @@ def error_content(refusal: Refusal) -> dict[str, object]:
     return content | refusal.more
 
 
-def _etcd_error_content(refusal: Refusal) -> dict[str, object]:
+def etcd_error_content(refusal: Refusal) -> dict[str, object]:
     """Return the JSON object of an error in etcd's API, whose ``code`` is gRPC's."""
     # This message makes Patroni authenticate again.
     is_unauthenticated = refusal.status == 401
@@ -261,7 +261,7 @@ def refused(request: Reply, refusal: Refusal) -> bytes:
     if refusal.retry_after is not None:
         request.setHeader(b"Retry-After", b"%d" % refusal.retry_after)
     if request.uri.startswith((b"/v3/", b"/v3beta/")):
-        return answer(request, refusal.status, _etcd_error_content(refusal))
+        return answer(request, refusal.status, etcd_error_content(refusal))
     request.error_code = refusal.code
     return answer(request, refusal.status, error_content(refusal))
 

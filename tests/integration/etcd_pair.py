@@ -71,7 +71,7 @@ class RevisionMap:
             return {each: self.translate(each, value[each]) for each in value}
         if isinstance(value, list):
             return [self.translate(name, each) for each in value]
-        if name not in ("revision", "create_revision", "mod_revision"):
+        if name not in ("revision", "create_revision", "mod_revision", "rev"):
             return value
         assert isinstance(value, str)
         revision = bisect_right(self._indexes, int(value))
@@ -95,11 +95,11 @@ class Pair:
     """A client of both servers, which have the same keys and no other clients."""
 
     def __init__(self, etcd_port: int, hraftd_port: int, random: Random) -> None:
-        self._ports = etcd_port, hraftd_port
+        self.ports = etcd_port, hraftd_port
         self._random = random
         self._exits = ExitStack()
         self.etcd, self.hraftd = (
-            self._exits.enter_context(closing(Connection(port))) for port in self._ports
+            self._exits.enter_context(closing(Connection(port))) for port in self.ports
         )
         self.revisions = RevisionMap()
         #: Whether etcd has the newer JSON gateway, as in Debian's build of 3.5. It is
@@ -145,7 +145,7 @@ class Pair:
         connections = self._exits.enter_context(ExitStack())
         streams = []
         bodies = self._bodies({"create_request": fields})
-        for port, body in zip(self._ports, bodies, strict=True):
+        for port, body in zip(self.ports, bodies, strict=True):
             connection = HTTPConnection("127.0.0.1", port, timeout=DEADLINE)
             connections.callback(connection.close)
             connection.request("POST", "/v3/watch", body)

@@ -19,9 +19,12 @@ if TYPE_CHECKING:
     from hraftd.web.etcd.backend import Backend
     from hraftd.web.etcd.wire import Answer, Methods
 
-#: The etcd version reported to clients, which determines the paths and fields they use.
-#: Kubernetes relies on a watch's progress requests only from this patch release on.
-VERSION = "3.4.31"
+#: The version of etcd that hraftd is compared with. Clients choose features by it, and
+#: kubeadm refuses anything before 3.5.24. A cluster's version has no patch level.
+VERSION, CLUSTER_VERSION = "3.5.30", "3.5.0"
+
+#: etcd's database grows by pages of this size, and is never empty.
+_PAGE_BYTES = 4096
 
 
 class ClusterService:
@@ -30,19 +33,35 @@ class ClusterService:
     def __init__(self, backend: Backend, parts: SiteContext) -> None:
         self._backend = backend
         self._server = parts.server
+        self._id = wire.numeric_id(parts.server.server_id)
         self._readiness = Readiness(
             parts.server, parts.requests, parts.clock, parts.hosted
         )
         self.methods: Methods = {
             "maintenance/alarm": (wire.Alarm, self._alarms),
-            "cluster/member/list": (Fields, self._members),
+            "cluster/member/list": (wire.MemberList, self._members),
             "maintenance/status": (Fields, self._status),
         }
 
     async def _alarms(self, request: AnyRequest, fields: wire.Alarm) -> Answer:
         if fields.action == "ACTIVATE":
             raise wire.etcd_refusal(501, "hraftd does not support activating an alarm")
-        return self._backend.respond({})
+        if not self._is_disk_full:
+            return self._backend.respond({})
+        if fields.action == "DEACTIVATE":
+            raise wire.etcd_refusal(412, "the alarm ends when the disk has room again")
+        alarm = omit_defaults(memberID=self._id, alarm="NOSPACE")
+        alarms = [] if fields.alarm == "CORRUPT" else [alarm]
+        return self._backend.respond(omit_defaults(alarms=alarms))
+
+    @property
+    def _is_disk_full(self) -> bool:
+        return self._server.free_disk_bytes is not None
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the node can work, with or without a leader."""
+        return not (self._server.has_failed or self._server.is_stalled)
 
     async def health(self, request: AnyRequest) -> bytes:
         """Respond like ``/readyz``, or like ``/healthz`` if ``serializable`` is set."""
@@ -61,7 +80,9 @@ class ClusterService:
             return answer(request, 503, {"health": "false", "reason": str(refusal)})
         return json_answer(request, 200, b'{"health":"true"}')
 
-    async def _members(self, request: AnyRequest, _: Fields) -> Answer:
+    async def _members(self, request: AnyRequest, fields: wire.MemberList) -> Answer:
+        if fields.linearizable:
+            await self._backend.until_fresh()
         scheme = "https" if request.isSecure() else "http"
         members = [
             omit_defaults(
@@ -69,6 +90,7 @@ class ClusterService:
                 name=server.id,
                 peerURLs=[f"{scheme}://{server.raft}"] if server.raft else [],
                 clientURLs=[f"{scheme}://{server.http}"] if server.http else [],
+                isLearner=not server.is_voter,
             )
             for server in self._server.consensus.configuration.servers
         ]
@@ -76,17 +98,22 @@ class ClusterService:
 
     async def _status(self, request: AnyRequest, _: Fields) -> Answer:
         status = self._server.status()
-        leader, index = (
-            status.leader and wire.numeric_id(status.leader.id),
-            status.last_log_index,
-        )
-        size = status.snapshot_bytes
+        errors = []
+        if status.leader is None:
+            errors.append("etcdserver: no leader")
+        if self._is_disk_full:
+            errors.append(f"memberID:{self._id} alarm:NOSPACE ")
+        pages = self._backend.store.least_snapshot_size() // _PAGE_BYTES + 1
         response = omit_defaults(
             version=VERSION,
-            dbSize=size,
-            leader=leader,
-            raftIndex=index,
+            dbSize=pages * _PAGE_BYTES,
+            leader=status.leader and wire.numeric_id(status.leader.id),
+            raftIndex=status.commit_index,
             raftTerm=status.term,
             raftAppliedIndex=status.last_applied,
+            errors=errors,
+            # Any difference would tell programs to defragment the node.
+            dbSizeInUse=pages * _PAGE_BYTES,
+            isLearner=status.server_id not in status.configuration.voter_ids,
         )
         return self._backend.respond(response)

@@ -192,7 +192,7 @@ class KeyTests(WithNode):
             assert self.successResultOf(pending).code == 400
 
     def test_unsupported_method_returns_501(self) -> None:
-        answer = self.ask("lock/lock", name=A)
+        answer = self.ask("auth/user/list")
         assert (answer.code, answer.json["code"]) == (501, 12)
 
     def test_write_transaction_forwarded_by_a_version_0_3_0_follower_gets_501(
@@ -205,9 +205,9 @@ class KeyTests(WithNode):
         assert self.successResultOf(pending).code == 501
         assert self.response_to("kv/range", key=A) == {}
 
-    def test_version_endpoint_reports_etcd_3_4(self) -> None:
+    def test_version_endpoint_reports_etcd_3_5(self) -> None:
         answer = self.successResultOf(self.browser.start("GET", "/version"))
-        assert answer.json == {"etcdserver": "3.4.31", "etcdcluster": "3.4.31"}
+        assert answer.json == {"etcdserver": "3.5.30", "etcdcluster": "3.5.0"}
 
 
 class ClusterTests(SynchronousTestCase):

@@ -39,6 +39,20 @@ class MaintenanceTests(WithNode):
             assert self.response_to("maintenance/alarm", **fields) == {}
         assert self.ask("maintenance/alarm", action="ACTIVATE").code == 501
 
+    def test_full_disk_is_an_alarm_and_an_error(self) -> None:
+        self.node.server.free_disk_bytes = 0
+        status = self.ask("maintenance/status").json
+        member = status["header"]["member_id"]
+        assert status["errors"] == [f"memberID:{member} alarm:NOSPACE "]
+        alarms = self.response_to("maintenance/alarm")["alarms"]
+        assert alarms == [{"memberID": member, "alarm": "NOSPACE"}]
+        assert self.ask("maintenance/alarm", action="DEACTIVATE").code == 412
+
+    def test_database_size_follows_the_data(self) -> None:
+        size = 50_000
+        self.ask("kv/put", **kv("a", "v" * size))
+        assert size < int(self.response_to("maintenance/status")["dbSize"]) < 2 * size
+
     def test_compaction_checks_the_revision_and_changes_nothing(self) -> None:
         revision = int(self.ask("kv/put", **kv("a")).json["header"]["revision"])
         assert self.response_to("kv/compaction", revision=revision, physical=True) == {}

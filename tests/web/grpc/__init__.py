@@ -159,7 +159,7 @@ class Client:
         headers = {
             ":method": "POST",
             ":scheme": "http",
-            ":path": f"/etcdserverpb.{method}",
+            ":path": method if method.startswith("/") else f"/etcdserverpb.{method}",
             ":authority": "node",
             "content-type": "application/grpc",
         }

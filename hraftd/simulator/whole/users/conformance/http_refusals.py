@@ -205,7 +205,7 @@ def _etcd(round_: Round, key: str) -> Iterator[tuple[int, bytes]]:
         (400, "watch", {"create_request": {"key": "fg==", "watch_id": 1}}),
         (412, "auth/authenticate", {"name": "a", "password": "b"}),
         (501, "maintenance/alarm", {"action": "ACTIVATE"}),
-        (501, "lock/lock", {}),
+        (501, "auth/user/list", {}),
     )
     for status, path, fields in requests:
         yield (
