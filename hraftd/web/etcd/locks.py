@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from twisted.internet.interfaces import IReactorTime
+    from twisted.web.http import Request
 
     from hraftd.etcd.layout import Response
     from hraftd.web.any_request import AnyRequest
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
     from hraftd.web.etcd.keys import KeyService
     from hraftd.web.etcd.leases import LeaseService
     from hraftd.web.etcd.wire import Answer, Methods
-    from hraftd.web.request import Request
 
 #: As in etcd, a request without a lease gets a new one with this TTL.
 _DEFAULT_TTL = 60
@@ -163,19 +163,21 @@ class LockService:
                 case _:
                     leader, revision = await queue.head()
 
-    async def _observe_in_json(self, request: Request, fields: Named) -> bytes:
+    async def _observe_in_json(self, request: AnyRequest, fields: Named) -> bytes:
+        stream = cast("Request", request)
+
         def send(text: str, revision: int) -> None:
-            if not request.startedWriting:
+            if not stream.startedWriting:
                 json_answer(request, 200, b"")
-                request.responseHeaders.removeHeader(b"Content-Length")
+                stream.responseHeaders.removeHeader(b"Content-Length")
                 unbuffered(request)
             result = wire.encode(self._backend.header(revision), text)
-            request.write(b'{"result":%b}\n' % result)
+            stream.write(b'{"result":%b}\n' % result)
 
         try:
             await self.observe(request, fields, send)
         except Refusal as refusal:
-            if not request.startedWriting:
+            if not stream.startedWriting:
                 raise
             return _json(error=etcd_error_content(refusal)).encode() + b"\n"
 
