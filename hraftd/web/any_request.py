@@ -84,6 +84,9 @@ class AnyRequest(Reply, Protocol):
     def outcome(self) -> tuple[int, bool] | None:
         """The arguments of :meth:`record_outcome`, if it was called."""
 
+    def write(self, data: bytes) -> None:
+        """Send the next part of a large response."""
+
     def record_target(self, target: object) -> None:
         """Record for the audit log which keys or which node the request concerns."""
 

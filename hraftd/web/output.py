@@ -11,6 +11,8 @@ Each connection writes through an :class:`Output`, whatever its protocol. The ru
 4. The last quarter of the budget is for output that did not wait. If a large response
    does not fit there, and no connection has stalled, its connection is reset. So its
    client sees a lost connection, and never an error that suggests a failed write.
+5. A response that outgrows its reservation takes more room as it is built, but never
+   the last eighth of the budget.
 
 TCP reports progress in large steps, so a client that reads less than 20 kB a second can
 count as stalled. The newest and the oldest waiting requests get equal shares of the
@@ -78,6 +80,11 @@ class OutputBudget:
         self._is_grant_scheduled = False
 
     @property
+    def max_response_bytes(self) -> int:
+        """The most that one response may :meth:`take`."""
+        return self.limit * 3 // 4
+
+    @property
     def is_full(self) -> bool:
         """Whether the share for large responses is used up."""
         return self.used >= self.limit * 3 // 4
@@ -98,6 +105,14 @@ class OutputBudget:
         self.used += size
         if size < 0:
             self._schedule_grant()
+
+    def take(self, size: int) -> bool:
+        """Count ``size`` more bytes of a very large response, if they fit now."""
+        most_used = self.limit * 7 // 8 - size
+        self._drop_stalled(most_used)
+        if fits := self.used <= most_used:
+            self.add(size)
+        return fits
 
     def make_room(self, output: Output, size: int) -> None:
         """Close connections if necessary, so that ``output`` can add ``size`` bytes."""
@@ -205,7 +220,7 @@ class Output:
     """
 
     def __init__(self, budget: OutputBudget, protocol: Any) -> None:
-        self._budget = budget
+        self.budget = budget
         self._small_bytes = budget.small_bytes
         #: Its transport is looked up for each write, because TLS may remove itself.
         self._protocol = protocol
@@ -256,7 +271,7 @@ class Output:
         """
         if size <= self._small_bytes or self._is_closed:
             return succeed(None)
-        self._wait = self._budget.reserve(self, size)
+        self._wait = self.budget.reserve(self, size)
         return self._wait
 
     def granted(self, size: int) -> None:
@@ -267,7 +282,7 @@ class Output:
         """Give up the reservation, if there is one."""
         if self.reserved:
             size, self.reserved = self.reserved, 0
-            self._budget.release(size)
+            self.budget.release(size)
 
     def send(self, data: bytes) -> None:
         """Write data, straight to the socket if possible."""
@@ -286,21 +301,21 @@ class Output:
     def _enqueue(self, data: bytes) -> None:
         if len(data) > self._small_bytes and not self._is_closed:
             limit_kernel_queue(self._protocol.transport, self._small_bytes)
-            self._budget.make_room(self, len(data))
+            self.budget.make_room(self, len(data))
         if self._is_closed:
             return
         # Copies, unlike views, free their memory one by one as they are sent.
         starts = range(0, len(data), self._small_bytes)
         self._queue.extend(data[start : start + self._small_bytes] for start in starts)
         self._queued += len(data)
-        self._budget.add(len(data))
+        self.budget.add(len(data))
         self._flush()
 
     def _flush(self) -> None:
         while self._queue and not self.is_blocked:
             piece = self._queue.popleft()
             self._queued -= len(piece)
-            self._budget.add(-len(piece))
+            self.budget.add(-len(piece))
             write_directly(self._protocol.transport, piece)
 
     def pause(self) -> None:
@@ -308,14 +323,14 @@ class Output:
         if not self._is_closed:
             self.is_blocked = True
             self._count_transport(unsent_bytes(self._protocol.transport))
-            self._budget.blocked(self)
+            self.budget.blocked(self)
 
     def resume(self) -> None:
         """Send more, because the transport's buffer has drained."""
         if not self._is_closed:
             self.is_blocked = False
             self._count_transport(0)
-            self._budget.unblocked(self)
+            self.budget.unblocked(self)
             self._flush()
 
     def poll_progress(self) -> bool:
@@ -325,7 +340,7 @@ class Output:
         return self._in_transport < before
 
     def _count_transport(self, size: int) -> None:
-        self._budget.add(size - self._in_transport)
+        self.budget.add(size - self._in_transport)
         self._in_transport = size
 
     def abort(self) -> None:
@@ -342,12 +357,12 @@ class Output:
         # The protocol refers to this object, and a node rarely collects cycles.
         self._protocol = None
         self._queue.clear()
-        self._budget.add(-self._queued)
+        self.budget.add(-self._queued)
         self._queued = 0
         self._count_transport(0)
         self.release()
-        self._budget.unblocked(self)
-        self._budget.withdraw(self)
+        self.budget.unblocked(self)
+        self.budget.withdraw(self)
 
     def close(self) -> None:
         """Discard the output and cancel any wait, because the connection has ended."""

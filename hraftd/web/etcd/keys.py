@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from hraftd.common.parsing import ReadLevel
 from hraftd.common.steps import run_in_steps
 from hraftd.etcd.checks import check_no_duplicates, check_part, parts_of
 from hraftd.etcd.errors import future_revision, revision_compacted
 from hraftd.etcd.layout import name_of, shared_prefix
 from hraftd.etcd.requests import DeleteRange, Put, Range, Txn
 from hraftd.etcd.shortcuts import MAX_PARTS, only_put
-from hraftd.gateway.etcd import TRY_SECONDS
+from hraftd.gateway.etcd import TRY_SECONDS, level_of
 from hraftd.web.etcd import wire
+from hraftd.web.etcd.reading import Reader
 from hraftd.web.etcd.rights import require, writable_by
 from hraftd.web.parsing.target import check_key
 from hraftd.web.response_sizes import etcd_size
 from hraftd.web.responses import KeysAndRanges
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from hraftd.etcd import requests
     from hraftd.etcd.requests import Compare
     from hraftd.etcd.view import Steps
@@ -37,8 +39,7 @@ SMALL_BYTES = 16_000
 #: How many parts of a request are checked before yielding to the reactor.
 _AT_ONCE = 200
 
-# Looking up a member of an enumeration is slow.
-_LOCAL, _LINEARIZABLE = ReadLevel.LOCAL, ReadLevel.LINEARIZABLE
+_T = TypeVar("_T")
 
 
 class KeyService:
@@ -48,15 +49,26 @@ class KeyService:
         self._backend = backend
         self._small_bytes = parts.requests.tuning.small_response_bytes
         self._clock = parts.clock
+        serve = partial(self._execute, Reader(backend, parts.clock).answer)
         self.methods: Methods = {
-            "kv/range": (Range, self.execute),
-            "kv/put": (Put, self.execute),
-            "kv/deleterange": (DeleteRange, self.execute),
-            "kv/txn": (Txn, self.execute),
+            "kv/range": (Range, serve),
+            "kv/put": (Put, serve),
+            "kv/deleterange": (DeleteRange, serve),
+            "kv/txn": (Txn, serve),
             "kv/compaction": (wire.Compaction, self._compact),
         }
 
     async def execute(self, request: AnyRequest, fields: requests.KeyRequest) -> Answer:
+        """Execute a request for another service, and send nothing to the client."""
+        return await self._execute(self._read, request, fields)
+
+    async def _execute(
+        self,
+        read: Callable[[AnyRequest, Any], Awaitable[_T]],
+        request: AnyRequest,
+        fields: requests.KeyRequest,
+    ) -> Answer | _T:
+        """Check a request, and then write, or pass it to ``read``."""
         named = KeysAndRanges([], [])
         try:
             if isinstance(fields, Txn):
@@ -66,7 +78,9 @@ class KeyService:
                 may_write = self._check(request, fields, named)
         finally:
             request.record_target(named)
-        execute = self._backend.write if may_write else self._read
+        execute: Callable[..., Awaitable[Answer | _T]] = self._backend.write
+        if not may_write:
+            execute, request.only_reads = read, True
         size = etcd_size(self._backend.store, fields)
         # A large request would hold too much memory while it waited.
         if size <= self._small_bytes or len(request.body) > self._small_bytes:
@@ -74,11 +88,8 @@ class KeyService:
         return await request.output.build(size, partial(execute, request, fields))
 
     async def _read(self, request: AnyRequest, fields: Any) -> Answer:
-        request.only_reads = True
-        is_local = isinstance(fields, Range) and fields.serializable
-        level = _LOCAL if is_local else _LINEARIZABLE
         return wire.answer_of(
-            request, await self._backend.requests.read(fields, None, level)
+            request, await self._backend.requests.read(fields, None, level_of(fields))
         )
 
     def _check_txn(

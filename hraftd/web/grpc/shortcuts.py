@@ -30,6 +30,7 @@ from hraftd.server.refusals import Refusal
 from hraftd.web.etcd.keys import SMALL_BYTES
 from hraftd.web.grpc import messages
 from hraftd.web.grpc.calls import REQUEST_OVERHEAD, Call, convert
+from hraftd.web.grpc.deadlines import IMMINENT, TIMEOUT, timeout_of
 from hraftd.web.grpc.protocol import METHODS, PACKAGE
 from hraftd.web.grpc.streams import PREFIX_BYTES, respond_at_once
 from hraftd.web.request import ARRIVING_BYTES
@@ -37,6 +38,7 @@ from hraftd.web.request import ARRIVING_BYTES
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from twisted.internet.interfaces import IDelayedCall
     from twisted.python.failure import Failure
 
     from hraftd.security.users import User
@@ -57,6 +59,9 @@ _KEY = re.compile(rb"\x0a[\x01-\x7f]")
 #: What may follow the key: nothing, or ``serializable`` (field 7).
 _LEVELS = {b"": ReadLevel.LINEARIZABLE, b"\x38\x01": ReadLevel.LOCAL}
 
+#: Seconds between two checks of the deadlines. A timer for each call would be slow.
+_EXPIRY_SECONDS = 0.05
+
 
 class _Call(msgspec.Struct):
     """What is needed to answer a call, or to hand it over."""
@@ -70,6 +75,8 @@ class _Call(msgspec.Struct):
     #: The stored name that a lookup reads, or the outcome that a write awaits.
     name: str = ""
     pending: Pending[Applied] | None = None
+    #: Computed at the first check, which most calls never reach.
+    deadline: float | None = None
 
 
 class Shortcuts:
@@ -86,6 +93,7 @@ class Shortcuts:
         self.waiting: dict[int, _Call] = {}
         #: The waits for a fresh state.
         self._waits: set[Pending[None]] = set()
+        self._expiry: IDelayedCall | None = None
 
     def take(self, parts: list[Part]) -> Iterator[Part]:
         """Begin the calls that can take a shortcut, and yield the other parts."""
@@ -127,6 +135,7 @@ class Shortcuts:
             int.from_bytes(data[:PREFIX_BYTES]) == len(data) - PREFIX_BYTES
             and headers.get(b"content-type") == b"application/grpc"
             and headers.get(b":method") == b"POST"
+            and not (TIMEOUT in headers and IMMINENT.match(headers[TIMEOUT]))
         ):
             return None
         method = _METHODS[headers[b":path"]]
@@ -226,6 +235,22 @@ class Shortcuts:
     def _add(self, call: _Call) -> None:
         self.waiting[call.stream_id] = call
         self._site.arriving_bytes += REQUEST_OVERHEAD
+        if self._expiry is None and TIMEOUT in call.headers:
+            self._expiry = self._site.reactor.callLater(_EXPIRY_SECONDS, self._expire)
+
+    def _expire(self) -> None:
+        """Cancel the calls whose deadline has passed; :mod:`.calls` reports that."""
+        self._expiry, now = None, self._site.seconds()
+        # The newest first, so that cancelling one does not start another.
+        for call in reversed([*self.waiting.values()]):
+            if call.deadline is None:
+                call.deadline = call.began + timeout_of(call.headers)
+            if call.deadline <= now and self._remove(call.stream_id):
+                if call.pending is not None:
+                    call.pending.cancel()
+                self._hand_over(call, None)
+        if self.waiting:
+            self._expiry = self._site.reactor.callLater(_EXPIRY_SECONDS, self._expire)
 
     def _remove(self, stream_id: int) -> _Call | None:
         if (call := self.waiting.pop(stream_id, None)) is not None:
@@ -252,6 +277,9 @@ class Shortcuts:
                 call.pending.cancel()
         while self._waits and not self.waiting:
             self._waits.pop().cancel()
+        if self._expiry is not None and not self.waiting:
+            self._expiry.cancel()
+            self._expiry = None
 
 
 def _known(outcome: bytes | Failure, _: object) -> Pending[bytes]:

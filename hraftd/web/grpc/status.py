@@ -11,6 +11,7 @@ class Code(IntEnum):
 
     OK = 0
     INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
     NOT_FOUND = 5
     RESOURCE_EXHAUSTED = 8
     UNIMPLEMENTED = 12
@@ -26,6 +27,7 @@ class Status(NamedTuple):
 
 
 OK = Status(Code.OK)
+DEADLINE_EXCEEDED = Status(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
 
 # Go's client recognises these errors by their exact code and text.
 NO_LEADER = Status(Code.UNAVAILABLE, "etcdserver: no leader")

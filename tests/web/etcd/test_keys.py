@@ -98,12 +98,10 @@ class KeyTests(WithNode):
     def test_size_limit_applies_to_the_whole_nested_transaction(self) -> None:
         self.response_to("kv/put", **kv("a", "x" * (1 << 20)))
         reads = [{"request_range": {"key": A}}] * 9
-        for more in ([], [{"request_put": kv("b")}]):
-            answer = self.ask(
-                "kv/txn", success=[*more, {"request_txn": {"success": reads}}]
-            )
-            assert answer.code == 413
-            assert "exceeds 8388608 bytes" in answer.json["error"]
+        nested = {"request_txn": {"success": reads}}
+        answer = self.ask("kv/txn", success=[{"request_put": kv("b")}, nested])
+        assert answer.code == 413
+        assert "exceeds 8388608 bytes" in answer.json["error"]
         self.fill(1000)
         count = {"request_range": {"key": A, "range_end": Z, "count_only": True}}
         answer = self.ask("kv/txn", success=[{"request_put": kv("b")}, *[count] * 200])

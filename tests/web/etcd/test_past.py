@@ -134,15 +134,12 @@ class ReadTests(PastTestCase):
         self.patch(History, "read", read_and_install)
         assert self.ask("kv/range", **everything).json["error"] == COMPACTED
 
-    def test_read_with_a_limit_ends_early_if_the_response_is_full(self):
+    def test_past_page_in_a_write_is_refused_rather_than_cut_short(self):
         self.patch(view, "MAX_RESPONSE_BYTES", 2500)
         for key in "abc":
-            self.put(key, "x" * 1000)
-        page = self.response_to("kv/range", **ALL, limit=10)
-        assert (len(page["kvs"]), page["more"], page["count"]) == (2, True, "3")
-        names = self.response_to("kv/range", **ALL, limit=10, keys_only=True)
-        assert (len(names["kvs"]), "more" in names) == (3, False)
-        assert self.ask("kv/range", **ALL).code == 413
+            revision = self.put(key, "x" * 1000)
+        page = {"request_range": ALL | {"revision": revision, "limit": 10}}
+        assert self.ask("kv/txn", success=[page, {"request_put": kv("d")}]).code == 413
 
 
 class TransactionTests(PastTestCase):
