@@ -225,9 +225,9 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a read-only etcd transaction is served from local state",
-        "web.etcd.keys",
-        "is_local = isinstance(fields, Range) and fields.serializable",
-        "is_local = not isinstance(fields, Range) or fields.serializable",
+        "gateway.etcd",
+        "is_local = isinstance(request, Range) and request.serializable",
+        "is_local = not isinstance(request, Range) or request.serializable",
         only="lagging nodes",
     ),
     _bug(
