@@ -96,10 +96,16 @@ type txnResponse struct {
 
 type leaseRequest struct {
 	TTL int64 `protobuf:"varint,1,opt,name=ttl,proto3"`
+	ID  int64 `protobuf:"varint,2,opt,name=id,proto3"`
+}
+
+type renewalRequest struct {
+	ID int64 `protobuf:"varint,1,opt,name=id,proto3"`
 }
 
 type leaseResponse struct {
-	ID int64 `protobuf:"varint,2,opt,name=id,proto3"`
+	ID  int64 `protobuf:"varint,2,opt,name=id,proto3"`
+	TTL int64 `protobuf:"varint,3,opt,name=ttl,proto3"`
 }
 
 // A txnResponse with the parts that tell a key's revision.
@@ -150,6 +156,7 @@ func (m *responseHeader) Reset()     { *m = responseHeader{} }
 func (m *operationResponse) Reset()  { *m = operationResponse{} }
 func (m *txnResponse) Reset()        { *m = txnResponse{} }
 func (m *leaseRequest) Reset()       { *m = leaseRequest{} }
+func (m *renewalRequest) Reset()     { *m = renewalRequest{} }
 func (m *leaseResponse) Reset()      { *m = leaseResponse{} }
 func (m *updateResponse) Reset()     { *m = updateResponse{} }
 func (m *authRequest) Reset()        { *m = authRequest{} }
@@ -173,6 +180,7 @@ func (*responseHeader) String() string     { return "responseHeader" }
 func (*operationResponse) String() string  { return "operationResponse" }
 func (*txnResponse) String() string        { return "txnResponse" }
 func (*leaseRequest) String() string       { return "leaseRequest" }
+func (*renewalRequest) String() string     { return "renewalRequest" }
 func (*leaseResponse) String() string      { return "leaseResponse" }
 func (*updateResponse) String() string     { return "updateResponse" }
 func (*authRequest) String() string        { return "authRequest" }
@@ -196,6 +204,7 @@ func (*responseHeader) ProtoMessage()     {}
 func (*operationResponse) ProtoMessage()  {}
 func (*txnResponse) ProtoMessage()        {}
 func (*leaseRequest) ProtoMessage()       {}
+func (*renewalRequest) ProtoMessage()     {}
 func (*leaseResponse) ProtoMessage()      {}
 func (*updateResponse) ProtoMessage()     {}
 func (*authRequest) ProtoMessage()        {}
@@ -540,6 +549,64 @@ func fanOut(given *settings) ([]outcome, time.Duration) {
 	return []outcome{seen}, time.Since(start)
 }
 
+// grantAll grants the leases from 1 to the number of keys, unless an earlier turn has.
+func grantAll(connection *grpc.ClientConn, given *settings) {
+	count, last := int64(given.Keys.Count), &leaseResponse{}
+	mustCall(connection, given, "Lease/LeaseTimeToLive", &renewalRequest{ID: count}, last)
+	if last.TTL > 0 {
+		return
+	}
+	var running sync.WaitGroup
+	for place := 1; place <= given.Clients; place++ {
+		running.Add(1)
+		go func(lease int64) {
+			defer running.Done()
+			for ; lease <= count; lease += int64(given.Clients) {
+				mustCall(connection, given, "Lease/LeaseGrant", &leaseRequest{TTL: given.TTL, ID: lease}, &leaseResponse{})
+			}
+		}(int64(place))
+	}
+	running.Wait()
+}
+
+// renewals renews all leases on one stream, as etcd's client does, waits for the responses,
+// and repeats that. It measures the latency of a whole round.
+func renewals(given *settings) ([]outcome, time.Duration) {
+	check := func(err error) {
+		if err != nil {
+			log.Fatal("a renewal failed: ", err)
+		}
+	}
+	connection, count := connect(given, 1)[0], int64(given.Keys.Count)
+	grantAll(connection, given)
+	description := &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}
+	stream, err := connection.NewStream(context.Background(), description, "/etcdserverpb.Lease/LeaseKeepAlive")
+	check(err)
+
+	var seen outcome
+	start := time.Now()
+	for time.Since(start).Seconds() < given.Seconds {
+		began, sent := time.Now(), make(chan bool)
+		go func() {
+			for lease := int64(1); lease <= count; lease++ {
+				check(stream.SendMsg(&renewalRequest{ID: lease}))
+			}
+			close(sent)
+		}()
+		for lease := int64(1); lease <= count; lease++ {
+			response := &leaseResponse{}
+			check(stream.RecvMsg(response))
+			if response.TTL != given.TTL {
+				seen.bad++
+			}
+			seen.requests++
+		}
+		<-sent
+		seen.took = append(seen.took, time.Since(began))
+	}
+	return []outcome{seen}, time.Since(start)
+}
+
 func main() {
 	var given settings
 	if err := json.NewDecoder(os.Stdin).Decode(&given); err != nil {
@@ -548,6 +615,8 @@ func main() {
 	run := closedLoop
 	if given.Kind == "watch" {
 		run = fanOut
+	} else if given.Kind == "renew" {
+		run = renewals
 	}
 	outcomes, elapsed := run(&given)
 

@@ -170,6 +170,12 @@ LOADS: dict[str, tuple[Load, ...]] = {
             is_secure=True,
         ),
         _grpc(
+            "grpc-renew",
+            "Renewals of 20,000 leases on one stream",
+            Kind.RENEW,
+            setting=Setting(keys=20_000),
+        ),
+        _grpc(
             "grpc-watch-1",
             f"Events for {WATCHES:,} watches, one put at a time",
             Kind.WATCH,

@@ -77,6 +77,8 @@ class Kind(Enum):
     #: Each client sets a key, and all wait until many watches have these events. The
     #: events are counted instead of the requests. Only for gRPC.
     WATCH = "watch"
+    #: Renews as many leases as there are keys, together on one stream. Only for gRPC.
+    RENEW = "renew"
     #: Reads :data:`PAGE_KEYS` keys from the node's own state.
     LIST = "list"
     #: Reads a key from the node's own state, which may be stale.
