@@ -221,13 +221,14 @@ class LimitTests(WithClient):
 
     def test_waiting_lookups_count_as_open_calls(self):
         self.client.put(b"a")
-        self.patch(connection, "MAX_STREAMS", 4)
+        self.patch(connection, "_MAX_SHORTCUTS", 4)
         calls = self.look_up(2)
         assert len(self.client.connection.channel._grpc.shortcut.waiting) == 2
         assert not self.client.connection.channel.is_idle
         calls += self.look_up(3)
+        assert len(self.client.connection.channel._grpc.shortcut.waiting) == 2
         self.client.wait()
-        assert [call.status for call in calls] == [(Code.OK, "")] * 4 + [None]
+        assert [call.status for call in calls] == [(Code.OK, "")] * 5
         assert self.client.connection.channel.is_idle
 
     def test_lookups_are_refused_when_the_node_holds_too_many_requests(self):
