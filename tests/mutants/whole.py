@@ -535,4 +535,17 @@ WHOLE_MUTANTS = (
         "if index > view.revision:\n                    raise Forgotten",
         only="overlaps",
     ),
+    _bug(
+        "an etcd watch resumes across a change that was forgotten",
+        "kv.resuming",
+        "    except Forgotten:\n        return after",
+        "    except Forgotten:\n        return store.history.complete_after(applied)",
+    ),
+    _bug(
+        "an etcd watch is cancelled because a snapshot was loaded",
+        "kv.store",
+        "self.history.deletions.load(deletions)",
+        "pass",
+        only="interrupted saves",
+    ),
 )

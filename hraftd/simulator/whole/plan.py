@@ -237,6 +237,8 @@ def _interrupted_saves(plan: Plan, rng: Random) -> Plan:
         outage_chance=0.7,
     )
     plan = evolve(_crowded(plan, faults), actions=("take snapshot",))
+    # Its watches have to resume on nodes that have restarted from a snapshot.
+    plan = evolve(plan, tasks=_with_tasks(plan, ["crowds", "etcd past"]))
     limits = "chunk_keys", "discarded_rows", "discarded_snapshot_bytes"
     return evolve(plan, small_limits=limits, compaction_chance=1.0, user_pause=1.0)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -9,6 +10,8 @@ import msgspec
 from hraftd.common.parsing import ReadLevel
 from hraftd.etcd.layout import name_of, shared_prefix
 from hraftd.gateway.reads import not_a_member
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import unavailable
 from hraftd.web.etcd import wire
 from hraftd.web.etcd.rights import require
 from hraftd.web.etcd.watching import EtcdWatcher
@@ -57,14 +60,21 @@ class WatchService:
             request,
             create,
             self._backend.header,
-            self._backend.undo,
+            self._backend.store,
         )
         return await watcher.over
 
-    async def admit(self, request: AnyRequest, create: wire.WatchCreation) -> bool:
+    async def admit(
+        self,
+        request: AnyRequest,
+        create: wire.WatchCreation,
+        *,
+        is_shared: bool = False,
+    ) -> bool:
         """
         Check a new watch, and wait until this node can serve it.
 
+        :param is_shared: whether it will share its connection with other watches.
         :return: whether to start it, which is pointless if its range is empty.
         """
         if not self._server.is_member:
@@ -75,15 +85,16 @@ class WatchService:
         require(request.as_user, prefix, is_write=False)
         if create.range_end not in (b"", b"\0") and create.range_end <= create.key:
             return False
+        check = partial(self._check_can_watch, create, is_shared=is_shared)
         # Patroni does not pause after a refused watch, so the node has to.
-        await self._backend.requests.until_passes(self._check_can_watch)
+        await self._backend.requests.until_passes(check)
         complete_after = self._backend.watchers.complete_after()
         is_compacted = 0 < create.start_revision <= complete_after
         if is_compacted and complete_after >= self._backend.watchers.applied:
             # Patroni watches from the revision that it has just read, and immediately
             # reads again if that is too old. So a later revision has to exist.
             await self._backend.until_fresh(ReadLevel.STRONG)
-            self._check_can_watch()
+            check()
         if self._backend.permissions is not None:
             # The user's rights may have changed during these waits.
             self._backend.permissions.check_again(request)
@@ -91,6 +102,12 @@ class WatchService:
         request.watched_prefix = prefix
         return True
 
-    def _check_can_watch(self) -> None:
-        self._backend.watchers.check_capacity()
+    def _check_can_watch(self, create: wire.WatchCreation, *, is_shared: bool) -> None:
+        self._backend.watchers.check_capacity(is_shared=is_shared)
         self._backend.watchers.check_not_cut_off()
+        if not create.start_revision and self._server.staleness is None:
+            # The watch would report the old entries of the log as new events.
+            raise unavailable(
+                ErrorCode.STALE,
+                "this node has not caught up since it started; try another node",
+            )

@@ -16,6 +16,10 @@ if TYPE_CHECKING:
 #: less, and should not make every client start its watches again.
 GRACE_SECONDS = 1.5
 
+#: How many seconds a node that has just started waits to hear from a leader. The
+#: cluster has probably had one all along, and Go's client takes "no leader" as final.
+STARTUP_SECONDS = 10.0
+
 
 class LeaderRequirement:
     """The streams on one node whose clients have sent the metadata ``hasleader``."""
@@ -25,16 +29,24 @@ class LeaderRequirement:
         self._clock = clock
         self._streams: dict[Stream, None] = {}
         self._timer: IDelayedCall | None = None
+        #: Until when this node assumes a leader; 0 once it has known one.
+        self._assumed_until = clock.seconds() + STARTUP_SECONDS
+        self._update_timer()
         server.on_change(self._update_timer)
 
     @property
     def is_met(self) -> bool:
-        """Whether this node knows a leader."""
+        """Whether this node knows a leader, or has not had time to hear from one."""
+        return self._knows_leader or self._clock.seconds() < self._assumed_until
+
+    @property
+    def _knows_leader(self) -> bool:
         return self._server.consensus.leader_id is not None
 
     def add(self, stream: Stream) -> None:
         """Register a stream, to be ended if the node stays without a leader."""
         self._streams[stream] = None
+        self._update_timer()
 
     def discard(self, stream: Stream) -> None:
         """Forget a stream, if it was added."""
@@ -42,9 +54,12 @@ class LeaderRequirement:
         self._update_timer()
 
     def _update_timer(self) -> None:
-        is_needed = bool(self._streams) and not self.is_met
+        if self._knows_leader or self._server.staleness is not None:
+            self._assumed_until = 0.0
+        is_needed = bool(self._streams) and not self._knows_leader
         if is_needed and self._timer is None:
-            self._timer = self._clock.callLater(GRACE_SECONDS, self._end_streams)
+            seconds = max(GRACE_SECONDS, self._assumed_until - self._clock.seconds())
+            self._timer = self._clock.callLater(seconds, self._end_streams)
         elif self._timer is not None and not is_needed:
             self._timer.cancel()
             self._timer = None

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field, frozen
 
+from hraftd.simulator.whole.checks.states import VERSION_4
 from hraftd.simulator.whole.checks.timeline import Cause
 
 if TYPE_CHECKING:
@@ -75,6 +76,25 @@ class Watched:
                 return f"{self.who} missed {remaining[0]!r:.200}"
             remaining.remove(change)
         return None
+
+    def may_have_missed(self, kept_from: float, *, forgets_deletions: bool) -> bool:
+        """
+        Return whether a node has one of the manual's reasons to cancel an etcd watch.
+
+        :param kept_from: the index from which it has each change and previous value.
+        :param forgets_deletions: whether a few deletions exceed the node's limit.
+        """
+        start = self.timeline.at(self.after).state
+        if start.version < VERSION_4:
+            # Writes through older commands keep no previous value.
+            kept_from = inf
+        expected, is_restored = self._expected()
+        unsent = expected[len(self.changes) :]
+        if is_restored or any(change.index < kept_from for change in unsent):
+            return True
+        if self.prefix in start.keys and not expected:
+            return False
+        return forgets_deletions or not start.values("etcd/key/")
 
     def lag(self, current: Timeline, time: float) -> str | None:
         """Return what an open watch has yet to report of the changes up to a time."""

@@ -6,6 +6,7 @@ import json
 from base64 import b64decode, b64encode
 from collections import deque
 from itertools import count
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from attrs import define, evolve, field
@@ -243,17 +244,23 @@ def _comparison(condition: Condition) -> dict[str, object]:
 
 
 async def read_past(user: User, who: str) -> None:
-    """Change some keys through both APIs, and read them at revisions seen earlier."""
+    """Change some keys through both APIs, and read and watch earlier revisions."""
     rng, actions = user.rng, Actions(user, who)
     seen: deque[tuple[Timeline, int]] = deque(maxlen=8)
     prefix = rng.choice((_PAST, _MIXED, _MIXED))
     memory = Memory(user) if prefix == _PAST else None
+    oldest: dict[Timeline, int] = {}
     while await user.continues():
         timeline = user.history.timeline
         await request_once(user, _change(rng, prefix, actions.new_value()))
         if (now := await _call(user, "kv/range", key=_encoded(prefix))) is None:
             continue
         seen.append((timeline, int(now["header"]["revision"])))
+        oldest.setdefault(*seen[-1])
+        if rng.random() < 0.5:
+            timeline, revision = rng.choice((*seen, *oldest.items()))
+            keys = prefix + rng.choice(("", "a", "b", "idle", "idle/"))
+            await _Watch(user, Watched(who, timeline, keys, revision)).sample()
         timeline, revision = rng.choice(seen)
         found = await _range_at(user, prefix, revision)
         if timeline is not user.history.timeline:
@@ -433,13 +440,38 @@ class _Watch:
                 connection.close()
             await user.sleep(0.3)
 
+    async def sample(self) -> None:
+        """Watch on one node for a moment, and check what it has replayed."""
+        user, watched = self._user, self._watched
+        if (connection := await Connection.open(user)) is None:
+            return
+        if watched.timeline is user.history.timeline:
+            user.sleep(0.1).addBoth(lambda _: connection.close())
+            await self._stream(connection)
+        connection.close()
+        if watched.timeline is user.history.timeline and (mistake := watched.mistake()):
+            user.verdict.fail(Promise.WATCHES, mistake)
+
+    def _check_cause(self, host: str, compact_revision: int) -> None:
+        user, watched = self._user, self._watched
+        is_forgetful = "undo_bytes" in user.cluster.options.limits.names
+        has_gaps = is_forgetful or not watched.prefix.startswith(_PAST)
+        if watched.timeline is user.history.timeline and not watched.may_have_missed(
+            inf if has_gaps else compact_revision,
+            forgets_deletions=is_forgetful,
+        ):
+            watch = f"a watch on {watched.prefix} after {watched.after}"
+            user.verdict.fail(Promise.WATCHES, f"{host} cancelled {watch} needlessly")
+
     async def _stream(self, connection: Connection) -> None:
         watched = self._watched
         last = watched.changes[-1].index if watched.changes else watched.after
         # Without progress notifications, the connection gives up on an idle watch as on
         # a dead one, and the watch resumes. etcd's clients work in both ways.
         notify = last % 2 == 0
-        fields = {**_ALL, "start_revision": last + 1, "progress_notify": notify}
+        prefix = watched.prefix
+        keys = _with_prefix(prefix) if prefix[-1] == "/" else {"key": _encoded(prefix)}
+        fields = {**keys, "start_revision": last + 1, "progress_notify": notify}
         http = _post("watch", create_request=fields)
         self._unparsed.clear()
         connection.on_chunk = lambda chunk: self._receive(connection, chunk)
@@ -450,6 +482,7 @@ class _Watch:
         for line in lines:
             message = json.loads(line).get("result", {})
             if message.get("canceled"):
+                self._check_cause(connection.host, int(message["compact_revision"]))
                 self._is_cancelled = True
                 connection.close()
             for event in message.get("events", ()):
