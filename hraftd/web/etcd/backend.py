@@ -24,7 +24,7 @@ class Backend:
         self._parts = parts
         self._server = parts.server
         self.limits, self.store = parts.requests.limits, parts.requests.store
-        self.watchers, self.undo = parts.watchers, parts.requests.store.undo
+        self.watchers = parts.watchers
         self.permissions = parts.permissions
         self.requests = EtcdRequests(parts.requests, parts.clock)
         self.until_fresh = self.requests.until_fresh
