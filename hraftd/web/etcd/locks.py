@@ -8,12 +8,20 @@ import msgspec
 from twisted.internet.task import deferLater
 
 from hraftd.etcd.errors import lease_not_found
-from hraftd.etcd.layout import LEASES, KeyValue, omit_defaults
-from hraftd.etcd.requests import DeleteRange, Fields, Int64, Operation, Put, Txn
+from hraftd.etcd.layout import LEASES, KeyValue, name_of, omit_defaults
+from hraftd.etcd.requests import (
+    Compare,
+    DeleteRange,
+    Fields,
+    Int64,
+    Operation,
+    Put,
+    Txn,
+)
 from hraftd.kv.records import INDEX_BYTES
 from hraftd.server.refusals import Refusal
 from hraftd.web.etcd import wire
-from hraftd.web.etcd.queues import Queue, created_at
+from hraftd.web.etcd.queues import Queue
 from hraftd.web.etcd.rights import require
 from hraftd.web.responses import etcd_error_content, json_answer, unbuffered
 
@@ -61,6 +69,11 @@ class LeaderKey(Lock):
     key: bytes = b""
     rev: Int64 = 0
 
+    @property
+    def condition(self) -> Compare:
+        """The condition that the key has kept its place."""
+        return Compare(self.key, target="CREATE", create_revision=self.rev)
+
 
 class Resign(Fields):
     leader: LeaderKey | None = None
@@ -99,7 +112,8 @@ class LockService:
             raise lease_not_found()
         if fields.lease:
             return fields.lease
-        require(request.as_user, LEASES, is_write=True)
+        for prefix in (LEASES, name_of(fields.name + b"/")):
+            require(request.as_user, prefix, is_write=True)
         granted = await self._grant(request, wire.Grant(TTL=_DEFAULT_TTL))
         text, _ = cast("Answer", granted)
         return int(msgspec.json.decode(text)["ID"])
@@ -107,8 +121,8 @@ class LockService:
     async def _lock(self, request: AnyRequest, fields: Lock) -> Answer:
         queue = Queue(self._backend, request, fields.name)
         lease = await self._lease_of(request, fields)
-        holder = await queue.acquire(self._keys, lease, b"")
-        return _json(key=holder.key), holder.acquired
+        place, revision = await queue.acquire(self._keys, lease, b"")
+        return _json(key=place.key), revision
 
     async def _unlock(self, request: AnyRequest, fields: Unlock) -> Answer:
         _, revision = await self._keys.execute(request, DeleteRange(fields.key))
@@ -117,14 +131,14 @@ class LockService:
     async def _campaign(self, request: AnyRequest, fields: Campaign) -> Answer:
         queue = Queue(self._backend, request, fields.name)
         lease = await self._lease_of(request, fields)
-        key, rev, written, _ = await queue.acquire(self._keys, lease, fields.value)
+        (key, rev, written), _ = await queue.acquire(self._keys, lease, fields.value)
         leader = omit_defaults(name=fields.name, key=key, rev=rev, lease=lease)
         return _json(leader=leader), written
 
     async def _proclaim(self, request: AnyRequest, fields: Proclaim) -> Answer:
         leader = _leader_of(fields)
         put = Put(leader.key, fields.value, await self._lease_of(request, leader))
-        txn = Txn([created_at(leader.key, leader.rev)], [Operation(request_put=put)])
+        txn = Txn([leader.condition], [Operation(request_put=put)])
         text, revision = await self._keys.execute(request, txn)
         if "succeeded" not in msgspec.json.decode(text):
             raise wire.etcd_refusal(500, "election: not leader")
@@ -133,7 +147,7 @@ class LockService:
     async def _resign(self, request: AnyRequest, fields: Resign) -> Answer:
         leader = _leader_of(fields)
         delete = Operation(request_delete_range=DeleteRange(leader.key))
-        txn = Txn([created_at(leader.key, leader.rev)], [delete])
+        txn = Txn([leader.condition], [delete])
         _, revision = await self._keys.execute(request, txn)
         return _json(), revision
 

@@ -7,7 +7,7 @@ own locks from the same keys, so both kinds of client exclude each other.
 
 A call that is cancelled while it waits deletes its key. That delete can be late, and by
 then a retry with the same lease may hold the lock. So unlike in etcd, every call writes
-the key, and it deletes the key or reports success only if its own write is the latest.
+the key, and deletes it only if no other call can have reported it as the holder.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
 
 from hraftd.common.keepalive import enable_keepalive
 from hraftd.common.parsing import ReadLevel
@@ -38,16 +39,16 @@ if TYPE_CHECKING:
     from hraftd.web.any_request import AnyRequest
     from hraftd.web.etcd.backend import Backend
     from hraftd.web.etcd.keys import KeyService
+    from hraftd.web.etcd.wire import Answer
     from hraftd.web.watchers import Watchers
 
 
-class Holder(NamedTuple):
-    """A key at the head of its queue, and the revisions on its way there."""
+class Place(NamedTuple):
+    """A key in a queue, and the revisions of its creation and of one call's write."""
 
     key: bytes
     created: int
     written: int
-    acquired: int
 
 
 class Queue:
@@ -70,49 +71,56 @@ class Queue:
         [found], revision = await self._read(self._first())
         return found, revision
 
-    async def acquire(self, keys: KeyService, lease: int, value: bytes) -> Holder:
-        """Join the queue, and wait until the key is at its head."""
+    async def acquire(
+        self, keys: KeyService, lease: int, value: bytes
+    ) -> tuple[Place, int]:
+        """Join the queue, and return the place and the revision once it is first."""
         key = b"%b%x" % (self._keys.key, lease)
-        operations = [
-            Operation(request_put=Put(key, value, lease)),
-            Operation(Range(key, keys_only=True)),
-            Operation(self._first(keys_only=True)),
-        ]
-        text, written = await keys.execute(self._request, Txn([], operations))
-        _, own, head = _found_by(text)
-        created = int(own["create_revision"])
-        if own == head:
-            return Holder(key, created, written, written)
-        try:
-            latest, acquired = await self._until_first(key, created)
-            if latest != written:
-                again = Txn([created_at(key, created)], operations)
-                text, acquired = await keys.execute(self._request, again)
-                if not _found_by(text):
-                    raise _expired()
-        except (CancelledError, Refusal):
-            self._leave(key, written)
-            raise
-        return Holder(key, created, written, acquired)
+        require(self._request.as_user, self._prefix, is_write=False)
+        put = Put(key, value, lease, prev_kv=True)
+        joined: Pending[Answer] = Pending()
 
-    async def _until_first(self, key: bytes, created: int) -> tuple[int, int]:
-        """Wait for older keys to go; return the key's revision and the current one."""
+        def written(outcome: Answer | Failure) -> None:
+            # The write outlives a cancelled call, so that it can be undone.
+            if joined.is_done and not isinstance(outcome, Failure):
+                self._leave(_place_of(key, outcome))
+            joined.resolve(outcome)
+
+        Pending.run(keys.execute(self._request, put)).listen(written)
+        place = _place_of(key, await joined)
+        try:
+            return place, await self._until_first(key, place.created)
+        except (CancelledError, Refusal) as error:
+            self._leave(place)
+            if isinstance(error, Refusal) and error.status == 503:
+                # That status would claim that nothing was written.
+                raise wire.etcd_refusal(504, error.message) from None
+            raise
+
+    async def _until_first(self, key: bytes, created: int) -> int:
+        """Wait until all older keys have gone, and return the current revision."""
         # Each waiter watches only its predecessor, so a release wakes just one of them.
         before = self._first("DESCEND", keys_only=True, max_create_revision=created - 1)
         while True:
             found, revision = await self._read(Range(key, keys_only=True), before)
             own, ahead = found
             if own.get("create_revision") != str(created):
-                raise _expired()
+                raise wire.etcd_refusal(500, "mutex: session is expired")
             if not ahead:
-                return int(own["mod_revision"]), revision
+                return revision
             await self.next_change(ahead, revision)
 
-    def _leave(self, key: bytes, written: int) -> None:
+    def _leave(self, place: Place) -> None:
         """Try to delete a key. If that fails, the key stays until its lease ends."""
+        key, created, written = place
+        delete = Operation(request_delete_range=DeleteRange(key))
+        if written != created:
+            # An earlier call may have found the key at the head.
+            ends = self._keys.key, self._keys.range_end
+            is_first = Compare(*ends, "CREATE", "GREATER", create_revision=created - 1)
+            delete = Operation(request_txn=Txn([is_first], [], [delete]))
+        txn = Txn([Compare(key, target="MOD", mod_revision=written)], [delete])
         if not self._backend.watchers.is_stopped:
-            is_ours = Compare(key, target="MOD", mod_revision=written)
-            txn = Txn([is_ours], [Operation(request_delete_range=DeleteRange(key))])
             writable = writable_by(self._request.as_user)
             Pending.run(self._backend.requests.write(txn, writable))
 
@@ -189,16 +197,13 @@ class _OneChange(Watcher):
             self.found.callback(change)
 
 
-def created_at(key: bytes, revision: int) -> Compare:
-    """Return the condition that a key has kept its place in the queue."""
-    return Compare(key, target="CREATE", create_revision=revision)
+def _place_of(key: bytes, put: Answer) -> Place:
+    text, written = put
+    before = msgspec.json.decode(text).get("prev_kv", {})
+    return Place(key, int(before.get("create_revision", written)), written)
 
 
 def _found_by(text: str) -> list[Response]:
     """Return the pair that each of a transaction's operations has found, or ``{}``."""
     responses = msgspec.json.decode(text).get("responses", [])
     return [each.get("response_range", {}).get("kvs", [{}])[0] for each in responses]
-
-
-def _expired() -> Refusal:
-    return wire.etcd_refusal(500, "mutex: session is expired")

@@ -6,7 +6,7 @@ from random import Random
 
 from tests.grpc_codes import Code
 from tests.seeds import SEED
-from tests.web.grpc import Client, WithClient, message, parse
+from tests.web.grpc import Client, WithClient, framed, message, parse
 from tests.web.secure import SECRET, SecureNodes
 
 LOCK, ELECTION = "/v3lockpb.Lock", "/v3electionpb.Election"
@@ -96,6 +96,16 @@ class LockTests(WithClient):
             requests.submit(cleanup, None)
             assert self.lock(3).status is None
 
+    def test_call_that_is_cancelled_during_its_write_leaves_no_key(self):
+        self.grant(1)
+        self.grant(2)
+        client = self.client
+        call = client.begin(f"{LOCK}/Lock")
+        client.h2.send_data(call.id, framed(message((1, b"q"), (2, 1))), True)
+        client.connection.channel.dataReceived(client.h2.data_to_send())
+        self.cancel(call)
+        assert self.lock(2).response
+
     def test_waiter_whose_lease_has_ended_does_not_get_the_lock(self):
         self.grant(1)
         self.grant(2)
@@ -137,6 +147,7 @@ class LockTests(WithClient):
         ):
             code, _ = self.client.call(method, request, **other).status
             assert code == Code.PERMISSION_DENIED, method
+        assert not self.client.call("Lease/LeaseLeases", **app).response[RESULT]
         assert self.lock(0, **app).response
         calls = (
             self.lock(0, **app),
