@@ -42,6 +42,9 @@ if TYPE_CHECKING:
     from hraftd.web.etcd.wire import Answer
     from hraftd.web.watchers import Watchers
 
+#: Roughly how much memory a waiting call takes.
+_WAIT_BYTES = 8192
+
 
 class Place(NamedTuple):
     """A key in a queue, and the revisions of its creation and of one call's write."""
@@ -147,7 +150,7 @@ class Queue:
         """
         watchers = self._backend.watchers
         self._check_rights()
-        watchers.check_capacity()
+        watchers.check_capacity(is_shared=self._request.channel.is_multiplexed)
         watchers.check_not_cut_off()
         if after < watchers.complete_after():
             return None
@@ -159,7 +162,7 @@ class Queue:
 class _OneChange(Watcher):
     """A watcher that sends nothing, and passes its first change to :attr:`found`."""
 
-    __slots__ = ("_span", "found")
+    __slots__ = ("_span", "found", "shared_bytes")
 
     announces_catching_up = False
 
@@ -167,6 +170,7 @@ class _OneChange(Watcher):
         self, watchers: Watchers, request: Any, span: Span, after: int
     ) -> None:
         self._span = span
+        self.shared_bytes = _WAIT_BYTES if request.channel.is_multiplexed else 0
         self.found: Deferred[Change | None] = Deferred(lambda _: self.stopProducing())
         super().__init__(watchers, request, span.prefix, after)
 
