@@ -8,7 +8,7 @@ A result may be followed by the response's next field, which is its zone tree
 
 from __future__ import annotations
 
-from collections.abc import Generator, ItemsView, Iterator, KeysView, ValuesView
+from collections import abc
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, get_args, get_origin, get_type_hints
 
@@ -30,7 +30,7 @@ RESULT, EXCEPTION = b"R", b"E"
 MAX_RESULT_BYTES = 8 << 20
 
 #: Results of these types become lists.
-_VIEWS = KeysView, ValuesView, ItemsView, Iterator, Generator
+_VIEWS = abc.KeysView, abc.ValuesView, abc.ItemsView, abc.Iterator, abc.Generator
 
 #: The kinds in a schema that may have a time zone.
 _MOMENTS = frozenset({"datetime", "time"})
@@ -40,9 +40,29 @@ def result_type(command: Command) -> Any:
     """Return the type that a method's result has once it has been sent."""
     hint = get_type_hints(command.method, include_extras=True).get("return", Any)
     origin, arguments = get_origin(hint) or hint, get_args(hint) or (Any, Any)
-    if origin is ItemsView:
+    if origin is abc.ItemsView:
         return list[tuple[arguments]]  # type: ignore[valid-type]
     return list[arguments[0]] if origin in _VIEWS else hint  # type: ignore[valid-type]
+
+
+def convert_abstract(hint: Any, value: object) -> object:
+    """
+    Convert a part of a result whose type msgspec would only check with ``isinstance``.
+
+    :raises TypeError: if the type does not say what the JSON value stands for.
+    """
+    if hint is object or not isinstance(value, (str, list, dict)):
+        return value
+    return _concrete_decoder(hint, isinstance(value, dict)).decode(json.encode(value))
+
+
+@lru_cache(1024)
+def _concrete_decoder(hint: Any, is_dict: bool) -> json.Decoder[Any]:
+    if (get_origin(hint) or hint) not in (abc.Iterable, abc.Reversible, abc.Container):
+        raise TypeError(f"JSON cannot be converted to {hint}; use a concrete type")
+    [item] = get_args(hint) or [Any]
+    concrete = dict[item, Any] if is_dict else list[item]  # type: ignore[valid-type]
+    return json.Decoder(concrete, dec_hook=convert_abstract)
 
 
 @lru_cache(1024)

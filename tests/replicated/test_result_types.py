@@ -1,0 +1,84 @@
+"""For generated annotations, a remote result is what a member would return."""
+
+import json
+import typing
+from collections import abc, deque
+from dataclasses import make_dataclass
+from datetime import date, datetime
+from decimal import Decimal
+from enum import Enum
+from itertools import product
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from hraftd.replicated import command
+from hraftd.replicated.classes import Application
+from hraftd.replicated.json_calls import RemoteMethod
+from hraftd.replicated.outcomes import RESULT, encode_outcome
+
+LEAVES = [
+    *(1, 1.5, "text", b"bytes", Decimal("9.50"), UUID(int=1), date(2027, 1, 1)),
+    datetime(2027, 1, 1, tzinfo=ZoneInfo("Europe/Paris")),
+    Enum("Colour", "RED").RED,
+]
+
+
+def record(hint, value):
+    cls = make_dataclass("Record", [("field", hint)])
+    return cls, cls(value)
+
+
+def listed(cls):
+    return lambda hint, value: (cls[hint], [value])
+
+
+#: Each makes an annotation and its value out of a smaller pair.
+SUPPORTED = [
+    *map(listed, [list, typing.Iterable, abc.Iterable, abc.Sequence, abc.Collection]),
+    *map(listed, [abc.Reversible, abc.Container]),
+    lambda hint, value: (tuple[hint, ...], (value,)),
+    lambda hint, value: (abc.Mapping[int, hint], {1: value}),
+    lambda hint, value: (hint | None, value),
+    lambda hint, value: (typing.Annotated[hint, "note"], value),
+    record,
+]
+OTHERS = [
+    lambda hint, value: (abc.Sized, [value]),
+    lambda hint, value: (deque[hint], deque([value])),
+    lambda hint, value: (abc.Iterable[hint] | int, [value]),
+    lambda hint, value: (abc.Hashable, Decimal(1)),
+]
+
+
+def received(hint, value):
+    def get(self):
+        return value
+
+    get.__annotations__ = {"return": hint}
+    application = Application(
+        make_dataclass("App", [], namespace={"get": command(get)})
+    )
+    method = RemoteMethod(application.commands["get"])
+    outcome = encode_outcome(application, method.command, (value, None))
+    if not outcome.startswith(RESULT):
+        raise TypeError(outcome)
+    response = json.loads(b'{"result": %b}' % outcome[1:])
+    return method.read_result(response["result"], response.get("zones"))
+
+
+def test_result_is_unchanged_or_the_call_fails():
+    for number, (outer, inner) in enumerate(product(SUPPORTED + OTHERS, repeat=2)):
+        for leaf in LEAVES[number % 3 :: 3]:
+            hint, value = outer(*inner(type(leaf), leaf))
+            try:
+                assert repr(received(hint, value)) == repr(value), hint
+            except TypeError:
+                assert outer in OTHERS or inner in OTHERS, hint
+
+
+@pytest.mark.parametrize("leaf", LEAVES, ids=repr)
+def test_iterable_may_be_a_dict_a_view_or_an_iterator(leaf):
+    for value in {leaf: 1}, {1: leaf}.values(), iter([leaf]):
+        assert [*received(abc.Iterable[type(leaf)], value)] == [leaf]
