@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import json
 import zlib
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING
 
 import msgspec
 
+from hraftd.replicated.code.fingerprints import is_changed
 from hraftd.replicated.edits import ClassVersion
 from hraftd.replicated.schemas import Schema, moved_fields, value_conflicts
 
@@ -34,7 +35,7 @@ class Signature(msgspec.Struct, frozen=True):
     is_retired: bool
 
 
-class Manifest(msgspec.Struct, frozen=True):
+class Manifest(msgspec.Struct, frozen=True, dict=True):
     """One version of a class."""
 
     commands: dict[str, Signature]
@@ -66,6 +67,12 @@ class Manifest(msgspec.Struct, frozen=True):
                 for moved in moved_fields(written, read):
                     yield f"{name}({parameter})", moved
 
+    def edited_from(self, other: Manifest) -> Iterator[tuple[str, str]]:
+        """Yield each command whose code differs, with its fingerprint in the other."""
+        for name, theirs in other.commands.items():
+            if (ours := self.commands.get(name)) and is_changed(theirs.code, ours.code):
+                yield name, theirs.code
+
     @property
     def interface(self) -> int:
         """A checksum of the commands' parameters, which does not cover any code."""
@@ -75,7 +82,7 @@ class Manifest(msgspec.Struct, frozen=True):
         }
         return zlib.crc32(json.dumps(msgspec.to_builtins(parameters)).encode())
 
-    @property
+    @cached_property
     def line(self) -> str:
         # Unlike msgspec, this module can write an infinite limit.
         return _PREFIX + json.dumps(msgspec.to_builtins(self), separators=(",", ":"))

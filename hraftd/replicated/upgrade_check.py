@@ -60,8 +60,8 @@ def check_upgrade(cls: type[_State], path: str | PathLike[str]) -> _State:
     Check that a member could take over some stored data with this version of a class.
 
     The check runs the stored calls in this process, and never changes the data. It
-    gives a :exc:`UserWarning` if it succeeds but the data is from hraftd 0.5.0 or
-    earlier, which lacks the checksums for a full check.
+    gives a :exc:`UserWarning` if it succeeds but the code of a command was edited, or
+    the data is from hraftd 0.5.0 or earlier, which lacks checksums for a full check.
 
     :param path: a backup file, or the data directory of a stopped member. The database
         in a directory is copied to a temporary directory first.
@@ -82,9 +82,16 @@ def check_upgrade(cls: type[_State], path: str | PathLike[str]) -> _State:
     try:
         is_limited = _predates_inventories(journal)
         # Like a member's thread, a new context has the default decimal context.
-        state = Context().run(_start, application, data)
+        state, edited = Context().run(_start, application, data)
     except (Incompatible, ValueError) as error:
         raise AssertionError(str(error)) from None
+    for name in sorted(edited):
+        warnings.warn(
+            f"the code of {application.name}.{name} was changed. If any call now "
+            "behaves differently, members will diverge during the upgrade: restore "
+            "the old code, mark it @retired, and add the new code as a new command",
+            stacklevel=2,
+        )
     if is_limited:
         warnings.warn(
             f"{location} has data from hraftd 0.5.0 or earlier, so only its fields and "
@@ -127,8 +134,12 @@ def _read_directory(path: Path) -> _Data:
             raise ValueError(str(error).replace(copy, str(path))) from None
 
 
-def _start(application: Application[_State], data: _Data) -> _State:
-    """Apply the journal; raise :exc:`Incompatible` if the member would stop."""
+def _start(application: Application[_State], data: _Data) -> tuple[_State, set[str]]:
+    """
+    Apply the journal, and return the object and the names of the edited commands.
+
+    :raises Incompatible: if the member would stop.
+    """
     members = [server.id for server in data.configuration.servers]
     voters = [voter.id for voter in data.configuration.voters]
     comparisons = Comparisons(data.member, application.name)
@@ -150,7 +161,13 @@ def _start(application: Application[_State], data: _Data) -> _State:
         versions = Versions(application, member, listed.copy)
         if reason := versions.start_obstacle(replica.ledger):
             raise Incompatible(reason)
-    return replica.state
+    # A backup may list members that left long ago, so only the latest version counts.
+    offers = replica.ledger.offers
+    running = [offers[m] for m in members or listed[-1:] if m in offers]
+    edits = map(
+        application.manifest.edited_from, filter(None, map(manifest_in, running))
+    )
+    return replica.state, {name for each in edits for name, _ in each}
 
 
 def _predates_inventories(journal: Journal) -> bool:

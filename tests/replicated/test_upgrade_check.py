@@ -87,6 +87,7 @@ def checked(cls, path):
     """Return the text of the object that the check returns, or of its error."""
     try:
         with warnings.catch_warnings(action="error"):
+            warnings.filterwarnings("ignore", "the code of")
             return repr(check_upgrade(cls, path))
     except AssertionError as error:
         return str(error)
@@ -179,7 +180,28 @@ def test_error_names_every_path_and_its_advice_works(stopped, version):
     assert "last" in message
     assert "seats[].state" in message
     switch = "    " + advice.removesuffix(" in the class")
-    assert check_upgrade(version("enum member", switch), stopped).last.name == "HELD"
+    # The command names the member whose value has changed.
+    with pytest.warns(UserWarning, match="sell was changed"):
+        hall = check_upgrade(version("enum member", switch), stopped)
+    assert hall.last.name == "HELD"
+
+
+@slow
+def test_edited_command_is_reported(members, version):
+    old, backup = version("none"), members.folder / "backup"
+    member = members.start(old, "a")
+    member.call(old.sell, "1")
+    until_reported(member)
+    members.stop("a")
+    member = members.start(old, "a")
+    member.read(repr)
+    run("backup", "--endpoint", member.address, str(backup))
+    members.stop("a")
+    for path in backup, members.folder / "a":
+        with pytest.warns(UserWarning, match=r"Hall\.sell was changed.*@retired"):
+            check_upgrade(version("command"), path)
+        with warnings.catch_warnings(action="error"):
+            check_upgrade(version("new field"), path)
 
 
 @slow

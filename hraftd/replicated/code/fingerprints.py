@@ -14,6 +14,7 @@ different, and neither are checksums with different bases.
 from __future__ import annotations
 
 import zlib
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from hraftd.replicated.code.dependencies import CALL, DEFINED, parts_of
@@ -40,6 +41,7 @@ def fingerprint(values: Mapping[str, object], classes: Sequence[type]) -> str:
     return " ".join([_FORMAT, *sorted(words)])
 
 
+@lru_cache(1024)
 def is_changed(earlier: str, now: str) -> bool:
     """Return whether an edit changed a part, or deleted a name that the code uses."""
     before, after = _checksums_in(earlier), _checksums_in(now)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import warnings
 from dataclasses import dataclass, field
 from decimal import Decimal
 from enum import Enum
@@ -110,7 +111,7 @@ def try_edits(user: User, path: Path) -> None:
     :param path: a backup, or the data directory of a stopped member.
     """
     try:
-        book = check_upgrade(VERSIONS[user.cluster.class_version], path)
+        book = _load(VERSIONS[user.cluster.class_version], path)
     except ValueError:
         # It has no object yet.
         return
@@ -119,7 +120,7 @@ def try_edits(user: User, path: Path) -> None:
     edits = _EDITS if is_dir(path) else (*_EDITS, _OtherCode)
     for edited in user.rng.sample(edits, 3):
         try:
-            _check(user, check_upgrade(edited, path))
+            _check(user, _load(edited, path))
         except AssertionError as error:
             user.count(Situation.REFUSED_EDIT)
             _follow_advice(user, edited, path, str(error))
@@ -128,13 +129,19 @@ def try_edits(user: User, path: Path) -> None:
                 _fail(user, f"check_upgrade passes {edited.__name__}")
 
 
+def _load(cls: type[Guestbook], path: Path) -> Guestbook:
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "the code of .* was changed")
+        return check_upgrade(cls, path)
+
+
 def _follow_advice(user: User, edited: type, path: Path, refusal: str) -> None:
     """Check that a change which is declared as advised is not refused again."""
     if (advice := _ADVICE.search(refusal)) is None:
         return
     switch: dict[str, Any] = {"hraftd_accept_changes": json.loads(advice[1])}
     try:
-        check_upgrade(type("Accepted", (edited,), switch), path)
+        _load(type("Accepted", (edited,), switch), path)
     except AssertionError as error:
         again = _ADVICE.search(str(error))
         entries = json.loads(again[1]) if again else []

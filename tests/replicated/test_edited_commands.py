@@ -1,0 +1,70 @@
+"""A member returns no result of a command whose code the others would outvote."""
+
+from dataclasses import dataclass
+
+import pytest
+
+from hraftd.replicated import OutcomeUnknown, Unavailable, command
+from hraftd.replicated.remote_calls import tag_of
+from tests.replicated.virtual import VirtualCluster
+
+
+@dataclass
+class Old:
+    hraftd_name = "Hotel"
+    beds: int = 3
+
+    @command
+    def fits(self, guests: int) -> bool:
+        return guests <= self.beds
+
+    @command
+    def count(self) -> int:
+        return self.beds
+
+
+@dataclass
+class New:
+    hraftd_name = "Hotel"
+    beds: int = 3
+
+    @command
+    def fits(self, guests: int) -> bool:
+        return guests < self.beds
+
+    count = Old.count
+
+
+@pytest.mark.parametrize("names", ["a", "ab", "abc", "abcd"])
+def test_only_a_majority_answers_during_a_rolling_restart(names):
+    cluster, classes = VirtualCluster(Old, names), dict.fromkeys(names, Old)
+    for upgraded in names:
+        cluster.stop(upgraded)
+        cluster.restart(upgraded, New)
+        classes[upgraded] = New
+        for name, cls in classes.items():
+            assert cluster.call(name, "count") == cls.beds
+            if [*classes.values()].count(cls) > len(names) / 2:
+                assert cluster.call(name, "fits", 3) == cls().fits(3)
+            else:
+                with pytest.raises(Unavailable, match=f"Hotel.fits on {name} differs"):
+                    cluster.call(name, "fits", 3)
+
+
+def test_outvoted_member_keeps_no_result_for_a_retry():
+    cluster, tag = VirtualCluster(Old), tag_of("key", b"")
+    cluster.restart("a", New)
+    service = cluster.services["b"]
+    invocation = service.replica.application.encode_call(Old.fits, [3], {})
+    service.call(invocation, lambda *_: None, tag=tag)
+    cluster.run(0.5)
+    kept = [cluster.services[n].replica.remote_calls.find(tag)[0] for n in "abc"]
+    assert kept == [b"", b"Rtrue", b"Rtrue"]
+
+
+def test_call_that_was_sent_before_the_member_knew_has_no_result():
+    cluster = VirtualCluster(Old)
+    cluster.restart("a", New)
+    cluster.services["a"]._sender._upgrade_needed = lambda call: None
+    with pytest.raises(OutcomeUnknown, match="has run, but the code of Hotel"):
+        cluster.call("a", "fits", 3)
