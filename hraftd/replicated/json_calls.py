@@ -19,7 +19,7 @@ from msgspec import json
 from hraftd.common.parsing import quote_briefly
 from hraftd.replicated.classes import MAX_ARGUMENT_BYTES
 from hraftd.replicated.encoding.datetimes import encode_zoned
-from hraftd.replicated.encoding.values import encoder_for, field_names
+from hraftd.replicated.encoding.values import ATOMS, encoder_for, field_names
 from hraftd.replicated.encoding.zones import UnknownZone
 from hraftd.replicated.json_zones import (
     attach_tree,
@@ -194,7 +194,7 @@ def _check_size(body: bytes) -> None:
 
 def _check_nothing_dropped(given: Any, value: Any) -> None:
     """Raise :exc:`TypeError` if decoding has ignored a part of a JSON value."""
-    if not isinstance(given, list | dict):
+    if not given or not isinstance(given, (list, dict)):
         return
     if isinstance(given, dict) and isinstance(value, dict):
         # A TypedDict comes back in the order of its annotations.
@@ -203,7 +203,7 @@ def _check_nothing_dropped(given: Any, value: Any) -> None:
         is_by_name = given.keys() == value.keys()
         children = [value[key] for key in given] if is_by_name else [*value.values()]
         pairs = zip(given.values(), children, strict=True)
-    elif isinstance(value, list | tuple):
+    elif isinstance(value, (list, tuple)):
         pairs = zip(given, value, strict=False)
     elif isinstance(given, dict):
         cls: Any = type(value)
@@ -219,8 +219,9 @@ def _check_nothing_dropped(given: Any, value: Any) -> None:
         if len(given) > len(children):
             raise TypeError(f"{type(value).__name__} has only {len(children)} fields")
         pairs = zip(given, children, strict=False)
-    for pair in pairs:
-        _check_nothing_dropped(*pair)
+    for item, decoded in pairs:
+        if type(item) not in ATOMS:
+            _check_nothing_dropped(item, decoded)
 
 
 def _refuse_unknown(given: Collection[str], known: Collection[object]) -> None:

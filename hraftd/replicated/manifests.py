@@ -17,7 +17,12 @@ import msgspec
 
 from hraftd.replicated.code.fingerprints import is_changed
 from hraftd.replicated.edits import ClassVersion
-from hraftd.replicated.schemas import Schema, moved_fields, value_conflicts
+from hraftd.replicated.schemas import (
+    Schema,
+    moved_fields,
+    value_conflicts,
+    without_unset,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -44,9 +49,17 @@ class Manifest(msgspec.Struct, frozen=True, dict=True):
     version: ClassVersion = ClassVersion()
 
     def refusals(
-        self, name: str, given: Collection[str], reader: Manifest
+        self,
+        name: str,
+        given: Collection[str],
+        reader: Manifest,
+        needs: Collection[str],
     ) -> Iterator[str]:
-        """Yield each reason why another version could not decode a call of this one."""
+        """
+        Yield each reason why another version could not decode a call of this one.
+
+        :param needs: the layout that the call uses.
+        """
         ours, theirs = self.commands[name], reader.commands[name]
         for parameter in theirs.required:
             if parameter not in given:
@@ -54,6 +67,7 @@ class Manifest(msgspec.Struct, frozen=True, dict=True):
         for parameter in given:
             written, read = ours.parameters[parameter], theirs.parameters.get(parameter)
             if written != read:
+                written = without_unset(written, read or {}, needs)
                 yield from value_conflicts(written, read or {})
 
     def misreadings(

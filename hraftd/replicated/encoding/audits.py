@@ -25,7 +25,7 @@ from hraftd.replicated.encoding.columns import (
     is_record,
     record_fields,
 )
-from hraftd.replicated.encoding.values import converted_defaults, field_names
+from hraftd.replicated.encoding.values import ATOMS, converted_defaults, field_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -66,7 +66,7 @@ class Audit:
                 f"{cls.__name__}.{min(strays)} is not an annotated field, so it cannot "
                 "be stored"
             )
-        for name, default in _defaults(cls).items():
+        for name, default in defaults_of(cls).items():
             field = field_path(path, name)
             values, blanks = (
                 map(attrgetter(name), records),
@@ -111,6 +111,40 @@ class ClassAttributes:
                 )
 
 
+def fields_set(argument: object) -> set[tuple[type, str]]:
+    """
+    Return the class and the name of each field that differs from its default somewhere.
+
+    The keys of a dict count as fields of ``dict``, since it may be a ``TypedDict``.
+    """
+    found: set[tuple[type, str]] = set()
+    values: list[Any] = [argument]
+    for value in values:
+        cls: Any = type(value)
+        if cls in ATOMS:
+            continue
+        if field_names(cls):
+            for name, default in defaults_of(cls).items():
+                item = getattr(value, name, default)
+                if item is default:
+                    continue
+                if type(item) is not type(default) or _differs(item, default):
+                    found.add((cls, name))
+                    values.append(item)
+        elif isinstance(value, dict):
+            found.update(zip(repeat(dict), value))
+            values += *value, *value.values()
+        elif isinstance(value, list | tuple):
+            values += value
+    return found
+
+
+def _differs(value: Any, default: Any) -> bool:
+    if type(value) in ATOMS or default in ([], {}):
+        return bool(value != default)
+    return bool(first_change([value], [default], ""))
+
+
 def _contents(container: Any) -> list[Any]:
     return [*container, *(container.values() if type(container) is dict else ())]
 
@@ -129,7 +163,7 @@ def _is_mutable(cls: Any) -> bool:
 
 
 @cache
-def _defaults(cls: Any) -> dict[str, Any]:
+def defaults_of(cls: Any) -> dict[str, Any]:
     """Return the default of each field; ``NODEFAULT`` matches no value."""
     info: Any = types.type_info(cls)
     defaults = {field.name: _default(field) for field in info.fields}
@@ -154,7 +188,9 @@ def varying_defaults(cls: Any) -> list[str]:
 
 def _default(field: types.Field) -> Any:
     if field.default_factory is not NODEFAULT:
-        return deepcopy(field.default_factory())
+        # A factory that fails is reported when it is needed.
+        with suppress(Exception):
+            return deepcopy(field.default_factory())
     is_unset = field.default is NODEFAULT and not field.required
     return UNSET if is_unset else deepcopy(field.default)
 

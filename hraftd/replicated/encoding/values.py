@@ -185,7 +185,7 @@ def converted_defaults(cls: Any) -> dict[str, tuple[Any, Callable[[Any], Any]]]:
 
 
 def _children(value: Any) -> list[Any]:
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return [*value]
     if isinstance(value, dict):
         return [*value, *value.values()]
@@ -222,7 +222,8 @@ def check_types(original: Any, decoded: object, depth: int = 0) -> bool:
             raise TypeError(LOST_KEYS)
     are_plain = True
     for ours, theirs in zip(_children(original), _children(decoded), strict=False):
-        if not check_types(ours, theirs, depth + 1):
+        is_same_atom = type(ours) is type(theirs) and type(ours) in ATOMS
+        if not is_same_atom and not check_types(ours, theirs, depth + 1):
             are_plain = False
     return are_plain
 
@@ -256,5 +257,6 @@ def fill_defaults(value: Any) -> Any:
         if type(found) is type(default) and found == default:
             assign(value, name, convert(found))
     for child in _children(value):
-        fill_defaults(child)
+        if type(child) not in ATOMS:
+            fill_defaults(child)
     return value

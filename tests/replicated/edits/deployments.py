@@ -76,6 +76,35 @@ class Deployment:
     def restart(self, member, module):
         self.cluster.restart(member, application(module))
 
+    def undo(self, members):
+        """
+        Go back to the old version, and return the name of the outcome.
+
+        That may be refused only if it narrows the type of a parameter that was used,
+        or removes a field of a named tuple.
+        """
+        cluster = self.cluster
+        for member in members:
+            self.random.choice([cluster.stop, cluster.kill])(member)
+            self.restart(member, self.old)
+            if cluster.stopped and self._is_final(cluster.stopped[member]):
+                self.restart(member, self.new)
+                self.assert_unchanged(member)
+                return "safe edit is final"
+            self.assert_unchanged(member)
+        return "safe edit undone"
+
+    def _is_final(self, reason):
+        if re.search("add enum member|add to union", self.edit.name):
+            is_new_kind = re.search(r"already used \S+: (none|\d+|'new_\d+'),", reason)
+            if is_new_kind:
+                return True
+        return any(
+            "NamedTuple" in each.head
+            and len(each.members) < len(self.edit.program[each.name].members)
+            for each in self.program.definitions
+        )
+
     def follow_advice(self, member):
         """Restart a stopped member with each switch that it suggests, if any."""
         pattern = rf"set {_SWITCH} = (.*) in the class$"

@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 from tests.replicated.edits.programs import LEAVES, LOCALS, Program, declare, method
 
+SAFE_SHARE = 0.25
+
 
 class Edit(NamedTuple):
     name: str
@@ -24,7 +26,7 @@ class Edit(NamedTuple):
 def edit(program, random):
     """Return a random edit, which may leave the module unchanged or invalid."""
     edited = deepcopy(program)
-    is_safe = random.random() < 0.25
+    is_safe = random.random() < SAFE_SHARE
     kinds = SAFE if is_safe else random.choice([OF_TYPES, OF_TYPES, OF_CODE])
     steps = random.choices(kinds, k=random.choice([1, 1, 1, 2]))
     for step in steps:

@@ -1,7 +1,8 @@
 """
 The only member stops cleanly or crashes, and then starts with an edit.
 
-- If it starts, it shows all that it showed before, whatever the edit.
+- If it starts, it shows all that it showed before, whatever the edit. A safe edit can
+  be undone after another call.
 - If it stops, the edit is not a safe one, the judge finds a reason, and the previous
   version still has all the data.
 - With the switch that it suggests, only the fields that the switch names change. If
@@ -23,6 +24,9 @@ class OneMember(Deployment):
         if not self.cluster.stopped:
             self.assert_unchanged("a")
             yield "safe edit accepted" if self.edit.is_safe else "blind edit accepted"
+            if self.edit.is_safe:
+                self.send("a", self.new, self.program.call("put", self.random))
+                yield self.undo("a")
             return
         reason = self._reason_to_refuse(stored, unconfirmed)
         assert reason, f"false alarm: {self.cluster.stopped['a']}"

@@ -3,12 +3,13 @@ Three members are upgraded one at a time, while calls go on.
 
 - An old member is never stopped, and can repeat every kind of call that the cluster
   has had: the same command, with any values for the parameters that have been passed.
+  Only the last old member has to wait, with calls of a command whose code was edited.
 - Every running member shows what the old class would, without a cluster, except in the
   fields that a switch names.
 - An upgraded member stops only if the judge finds a reason, and never for a safe edit.
   If it is the first, it can go back to the previous version.
 - After the last restart, the members are equal. After a safe edit, they also accept
-  calls, and have no warnings.
+  calls, have no warnings, and can go back to the previous version.
 
 An edit may make a later call behave differently, which no member can foresee. Then the
 promise is weaker: the minority stops at the next checkpoint. That is the upgraded
@@ -61,6 +62,8 @@ class RollingRestart(Deployment):
             for each in upgraded:
                 self.assert_unchanged(each, self.accepted)
         yield self._check_finished()
+        if self.edit.is_safe:
+            yield f"rolling: {self.undo(MEMBERS)}"
 
     def _upgrade(self, member, old):
         """Restart a member, call from both versions, and compare the copies."""
@@ -80,7 +83,7 @@ class RollingRestart(Deployment):
             self._reason_to_refuse()
         self.follow_advice(member)
         for each in old:
-            self._call_from_old(each)
+            self._call_from_old(each, is_last=len(old) == 1)
         if old and not cluster.stopped:
             self._call_from_upgraded(member, witness=old[0])
         cluster.until_checkpoint()
@@ -91,11 +94,13 @@ class RollingRestart(Deployment):
         command, given = random.choice(self._known_calls)
         return Call(command, {n: random.choice(types[n].values) for n in given})
 
-    def _call_from_old(self, member):
+    def _call_from_old(self, member, is_last=False):
+        call = self._repeat()
         try:
-            self.send(member, self.old, self._repeat())
+            self.send(member, self.old, call)
         except (Unavailable, Closed, OutcomeUnknown) as error:
-            if member not in self.cluster.stopped:
+            is_outvoted = is_last and call.command in self.edit.touched
+            if not is_outvoted and member not in self.cluster.stopped:
                 raise AssertionError(f"old member blocked: {error}") from None
 
     def _call_from_upgraded(self, member, witness):

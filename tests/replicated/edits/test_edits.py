@@ -8,6 +8,7 @@ from collections import Counter
 
 import pytest
 
+from tests.replicated.edits import editing
 from tests.replicated.edits.seeds import check
 
 COMMON = {
@@ -19,6 +20,8 @@ COMMON = {
     "rolling: refused: data would change",
 }
 RARE = {
+    "safe edit undone",
+    "rolling: safe edit undone",
     "refused: a used call would change",
     "refused: edited code would be replayed",
     "switch: accepted",
@@ -43,3 +46,11 @@ RARE = {
 def test_edit_is_refused_if_and_only_if_a_program_would_see_a_change(seeds, expected):
     outcomes = Counter(name for seed in seeds for name in check(seed))
     assert expected <= outcomes.keys(), outcomes
+
+
+@pytest.mark.slow
+def test_added_field_can_be_removed_again(monkeypatch):
+    monkeypatch.setattr(editing, "SAFE", [editing.add_field])
+    monkeypatch.setattr(editing, "SAFE_SHARE", 1)
+    outcomes = {name for seed in range(12) for name in check(seed)}
+    assert {"safe edit undone", "rolling: safe edit undone"} <= outcomes
