@@ -49,7 +49,7 @@ class Callee(Protocol):
 
 
 class HostedApplication(Protocol):
-    """The node's view of :class:`hraftd.replicated.service.ReplicatedService`."""
+    """A view of :class:`hraftd.replicated.runtime.service.ReplicatedService`."""
 
     def problems(self) -> list[str]:
         """Return warnings to include in the node's status."""

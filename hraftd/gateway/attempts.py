@@ -16,7 +16,8 @@ the size of their results in advance. The leader therefore never appends a check
 command whose key it has seen before. It answers from the record instead.
 
 Dissertation 6.3 solves the same problem with sessions, which would cost each client a
-log entry. Remote calls have their own table; see :mod:`hraftd.replicated.attempts`.
+log entry. Remote calls have their own table; see
+:mod:`hraftd.replicated.remote.attempts`.
 """
 
 from __future__ import annotations

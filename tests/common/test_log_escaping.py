@@ -18,7 +18,7 @@ from twisted.logger import Logger, globalLogPublisher, textFileLogObserver
 
 from hraftd.common.log_escaping import escape_for_other_observers
 from hraftd.node.log_lines import LogLines, StreamOutput
-from hraftd.replicated.hosting import _to_logging
+from hraftd.replicated.runtime.hosting import _to_logging
 from tests.web.test_audit import Audited
 
 FORGED = '\n  File "forged.py", line 1, in x\n2026-01-01T00:00:00+0000 node0 leads\n'

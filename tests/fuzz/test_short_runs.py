@@ -29,7 +29,7 @@ from .watching import quiet
 def _no_captured_logs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep pytest from collecting log records, which would look like a leak."""
     # Once an earlier test has started a Member, all of hraftd's log goes there.
-    monkeypatch.setattr("hraftd.replicated.hosting.logger.disabled", True)
+    monkeypatch.setattr("hraftd.replicated.runtime.hosting.logger.disabled", True)
 
 
 def test_fuzzed_peer_frames_cause_no_unexpected_errors_or_leaks() -> None:

@@ -17,8 +17,8 @@ from hraftd.gateway.forwarding import OnFollower
 from hraftd.interfaces import ClientRequest
 from hraftd.kv.commands import Get, Idempotent, Set, Transaction
 from hraftd.kv.conditions import Absent
-from hraftd.replicated.callee import MemberCallee
-from hraftd.replicated.queries import RemoteInterface
+from hraftd.replicated.remote.callee import MemberCallee
+from hraftd.replicated.remote.queries import RemoteInterface
 from hraftd.server.refusals import Refusal
 from tests.replicated.tally import Tally
 from tests.replicated.virtual import VirtualCluster

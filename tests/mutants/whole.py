@@ -165,7 +165,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a repeated remote call runs again",
-        "replicated.replica",
+        "replicated.runtime.replica",
         "if tag and (earlier := self.remote_calls.find(tag)) is not None:",
         "if earlier := None:",
     ),

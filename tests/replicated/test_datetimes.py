@@ -16,13 +16,13 @@ import pytest
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.replicated import Remote, Unavailable, command, query
-from hraftd.replicated.batches import TIME_ZONES
-from hraftd.replicated.calls import CallSender
 from hraftd.replicated.classes import Application
 from hraftd.replicated.encoding import zones
 from hraftd.replicated.encoding.datetimes import encode_zoned
-from hraftd.replicated.outcomes import encode_outcome
-from hraftd.replicated.queries import RemoteInterface
+from hraftd.replicated.remote.outcomes import encode_outcome
+from hraftd.replicated.remote.queries import RemoteInterface
+from hraftd.replicated.runtime.batches import TIME_ZONES
+from hraftd.replicated.runtime.calls import CallSender
 from tests.processes import DEADLINE
 from tests.replicated.test_remote import post, started
 from tests.replicated.virtual import VirtualCluster

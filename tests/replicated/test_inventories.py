@@ -12,8 +12,8 @@ import msgspec
 
 from hraftd.common.steps import run_to_completion
 from hraftd.replicated.classes import Application
-from hraftd.replicated.edits import ClassVersion
 from hraftd.replicated.encoding.inventories import take_inventory
+from hraftd.replicated.upgrades.edits import ClassVersion
 
 
 class State(enum.Enum):

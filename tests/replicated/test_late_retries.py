@@ -15,8 +15,8 @@ from twisted.web.server import NOT_DONE_YET, Site
 from hraftd.client.failover import retry
 from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.replicated import OutcomeUnknown, Remote, TwistedRemote
-from hraftd.replicated.callee import MemberCallee
-from hraftd.replicated.queries import RemoteInterface
+from hraftd.replicated.remote.callee import MemberCallee
+from hraftd.replicated.remote.queries import RemoteInterface
 from hraftd.server.refusals import Refusal
 from tests.network import Network
 from tests.nodes import Node

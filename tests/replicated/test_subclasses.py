@@ -11,7 +11,7 @@ import pytest
 
 from hraftd.replicated import command
 from hraftd.replicated.classes import Application
-from hraftd.replicated.json_calls import RemoteMethod
+from hraftd.replicated.remote.json_calls import RemoteMethod
 from tests.replicated.virtual import VirtualCluster
 from tests.seeds import SEED
 

@@ -63,18 +63,18 @@ EXCLUDED = {
         "web/audit.py",
     ),
     "the disk's thread, and the thread that hosts a member, are replaced": (
-        "replicated/hosting.py",
+        "replicated/runtime/hosting.py",
         "replicated/member.py:Member",
         "replicated/member.py:__*__",
         "replicated/member.py:_failed",
         "replicated/member.py:_start*",
         "replicated/member.py:_stop*",
-        "replicated/remote.py:Remote",
+        "replicated/remote/caller.py:Remote",
         "storage/sqlite_storage.py:DiskThread",
     ),
     "only another thread can read a replicated object while calls are applied": (
-        "replicated/replica.py:_wait_for_readers",
-        "replicated/service.py:_readers_left",
+        "replicated/runtime/replica.py:_wait_for_readers",
+        "replicated/runtime/service.py:_readers_left",
     ),
     "this is another simulator": ("replicated/testing.py",),
     "signals, process ids and resource limits belong to a real process": (

@@ -5,7 +5,7 @@ It covers types, values and the order of lists and dicts, and knows fields and e
 members by name (:mod:`hraftd.replicated.encoding.columns`). It does not depend on the
 encoding, on the record library or on the version of Python. So the inventories of two
 copies can be compared even if they belong to different versions of the class
-(:mod:`hraftd.replicated.edits`).
+(:mod:`hraftd.replicated.upgrades.edits`).
 
 Inventories are stored. Every detail of how they are computed is therefore part of a
 format, and a different computation needs a new field in the report.

@@ -22,7 +22,7 @@ import attrs
 import msgspec
 
 from hraftd.replicated.classes import Application, command, retired
-from hraftd.replicated.queries import RemoteInterface, query
+from hraftd.replicated.remote.queries import RemoteInterface, query
 
 #: Checkpoints take much of a schedule's time, so most fields have only so many items.
 _KEPT = 5

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import deferLater
 
-from hraftd.replicated.callee import MemberCallee
 from hraftd.replicated.member import TwistedMember
-from hraftd.replicated.service import ReplicatedService
+from hraftd.replicated.remote.callee import MemberCallee
+from hraftd.replicated.runtime.service import ReplicatedService
 from hraftd.simulator.whole.probes import after
 from hraftd.simulator.whole.users.guestbook import interface_of
 from hraftd.simulator.whole.users.user import TIMEOUT
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from random import Random
 
-    from hraftd.replicated.waits import CallSoon
+    from hraftd.replicated.runtime.waits import CallSoon
     from hraftd.simulator.whole.machines import RunningNode
 
 

@@ -19,7 +19,7 @@ from hraftd.simulator.whole.users.guestbook import (
 )
 
 if TYPE_CHECKING:
-    from hraftd.replicated.remote import TwistedRemote
+    from hraftd.replicated.remote.caller import TwistedRemote
     from hraftd.simulator.whole.users.member import HostedMember
     from hraftd.simulator.whole.users.user import User
 

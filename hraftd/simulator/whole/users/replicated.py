@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from twisted.internet.defer import CancelledError, Deferred
 
 from hraftd.client.errors import Closed, Failed, HraftdError, OutcomeUnknown, Refused
-from hraftd.replicated.remote import TwistedRemote
+from hraftd.replicated.remote.caller import TwistedRemote
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.machines import Moment

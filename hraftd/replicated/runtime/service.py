@@ -22,18 +22,18 @@ from hraftd.common.steps import PAUSE_SECONDS
 from hraftd.common.timeouts import with_timeout
 from hraftd.errors import SnapshotImpossible, Stopped
 from hraftd.gateway.reads import Consistency, ReadLevel
-from hraftd.replicated.attempts import CallAttempts
-from hraftd.replicated.batches import REMOTE_CALLS
-from hraftd.replicated.calls import CallSender
-from hraftd.replicated.changes import ChangeNotifier
+from hraftd.replicated.checkpoints.comparisons import Comparisons
 from hraftd.replicated.classes import detached
-from hraftd.replicated.comparisons import Comparisons
-from hraftd.replicated.edits import Incompatible
-from hraftd.replicated.locking import ReadWriteLock
-from hraftd.replicated.replica import Replica
-from hraftd.replicated.retirement import Retirement
-from hraftd.replicated.suspensions import SuspensionDetector
-from hraftd.replicated.versions import Versions
+from hraftd.replicated.remote.attempts import CallAttempts
+from hraftd.replicated.remote.suspensions import SuspensionDetector
+from hraftd.replicated.runtime.batches import REMOTE_CALLS
+from hraftd.replicated.runtime.calls import CallSender
+from hraftd.replicated.runtime.changes import ChangeNotifier
+from hraftd.replicated.runtime.locking import ReadWriteLock
+from hraftd.replicated.runtime.replica import Replica
+from hraftd.replicated.upgrades.edits import Incompatible
+from hraftd.replicated.upgrades.retirement import Retirement
+from hraftd.replicated.upgrades.versions import Versions
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, unavailable
 
@@ -253,7 +253,7 @@ class ReplicatedService(Service, Generic[_State]):
         tag: bytes = b"",
         since: int | None = None,
     ) -> None:
-        """See :meth:`hraftd.replicated.calls.CallSender.add`."""
+        """See :meth:`hraftd.replicated.runtime.calls.CallSender.add`."""
         if self.closed is None:
             self._sender.add(invocation, on_outcome, is_cancelled, tag, since)
         else:

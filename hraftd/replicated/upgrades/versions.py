@@ -14,18 +14,22 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
-from hraftd.replicated.batches import TIME_ZONES, has_zones
-from hraftd.replicated.edits import root_of
-from hraftd.replicated.manifests import manifest_in
-from hraftd.replicated.schemas import OTHER_VALIDATORS, lost_fields, structure_conflicts
+from hraftd.replicated.runtime.batches import TIME_ZONES, has_zones
+from hraftd.replicated.upgrades.edits import root_of
+from hraftd.replicated.upgrades.manifests import manifest_in
+from hraftd.replicated.upgrades.schemas import (
+    OTHER_VALIDATORS,
+    lost_fields,
+    structure_conflicts,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from hraftd.kv.journal import Journal
-    from hraftd.replicated.batches import CheckpointHeader, Ledger
     from hraftd.replicated.classes import Application, Invocation
-    from hraftd.replicated.manifests import Manifest
+    from hraftd.replicated.runtime.batches import CheckpointHeader, Ledger
+    from hraftd.replicated.upgrades.manifests import Manifest
 
 
 @frozen

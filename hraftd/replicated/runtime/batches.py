@@ -9,13 +9,13 @@ repeats, so resending a batch is always safe (dissertation 6.3).
 Results are not sent between members. The member on which a call was made applies the
 batch like every other member, so it obtains the result or the original exception
 locally. Only the outcomes of remote calls are stored
-(:mod:`hraftd.replicated.remote_calls`).
+(:mod:`hraftd.replicated.remote.remote_calls`).
 
 A journal entry is a format byte, a byte that is 1 if every member should take a
 checkpoint after this batch, and the :class:`Batch` in MessagePack. A checkpoint is a
 format byte and a :class:`CheckpointHeader`, followed by the parts of the object
-(:mod:`hraftd.replicated.checkpoints`). The field order of these classes is part of the
-format.
+(:mod:`hraftd.replicated.checkpoints.codec`). The field order of these classes is part
+of the format.
 
 Format 2 adds remote calls: ``tags`` in a batch, and ``segments`` in a checkpoint. Data
 without them is still written in format 1, which release 0.4.0 can read.
@@ -31,9 +31,9 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 from msgspec.msgpack import Decoder, encode
 
-from hraftd.replicated.edits import Report  # noqa: TC001
-from hraftd.replicated.inlining import Recipe  # noqa: TC001
-from hraftd.replicated.manifests import manifest_in
+from hraftd.replicated.checkpoints.inlining import Recipe  # noqa: TC001
+from hraftd.replicated.upgrades.edits import Report  # noqa: TC001
+from hraftd.replicated.upgrades.manifests import manifest_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -135,11 +135,12 @@ class CheckpointHeader(msgspec.Struct, array_like=True, frozen=True):
     fields_in_use: list[str]
     #: How many segments of remote calls come between this header and the object.
     segments: int = 0
-    #: The fields at every depth; see :data:`hraftd.replicated.schemas.StoredField`.
-    #: Release 0.4.0 does not write this, and ignores it.
+    #: The fields at every depth; see
+    #: :data:`hraftd.replicated.upgrades.schemas.StoredField`. Release 0.4.0 does not
+    #: write this, and ignores it.
     fields: list[tuple[str, str, str, bool]] = []
-    #: See :meth:`hraftd.replicated.remote_calls.RemoteCalls.ages`. Releases up to 0.5.0
-    #: do not write this, and ignore it.
+    #: See :meth:`hraftd.replicated.remote.remote_calls.RemoteCalls.ages`. Releases up
+    #: to 0.5.0 do not write this, and ignore it.
     ages: list[float] = []
     #: What the writer saw in the object. Those releases also ignore this and the rest.
     report: Report | None = None

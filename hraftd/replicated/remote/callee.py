@@ -15,8 +15,8 @@ from hraftd.common.parsing import quote_briefly
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.pending import Pending
 from hraftd.raft.errors import NotLeader
-from hraftd.replicated.outcomes import RESULT, encode_outcome
-from hraftd.replicated.remote_calls import KeyReused, tag_of
+from hraftd.replicated.remote.outcomes import RESULT, encode_outcome
+from hraftd.replicated.remote.remote_calls import KeyReused, tag_of
 from hraftd.security.fairness import TimeSlicer
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, invalid, unavailable, unknown
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 
     from hraftd.node.node import Node
     from hraftd.replicated.classes import Invocation
-    from hraftd.replicated.json_calls import RemoteMethod
-    from hraftd.replicated.queries import RemoteInterface
-    from hraftd.replicated.service import ReplicatedService
+    from hraftd.replicated.remote.json_calls import RemoteMethod
+    from hraftd.replicated.remote.queries import RemoteInterface
+    from hraftd.replicated.runtime.service import ReplicatedService
 
 _T = TypeVar("_T")
 

@@ -23,15 +23,15 @@ from hraftd.interfaces import StorageError
 from hraftd.kv.store import KeyValueStore
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.raft.configuration import Configuration
-from hraftd.replicated.batches import Ledger, decode_batch, decode_header
-from hraftd.replicated.checkpoints import from_chunks
+from hraftd.replicated.checkpoints.codec import from_chunks
+from hraftd.replicated.checkpoints.comparisons import Comparisons
 from hraftd.replicated.classes import Application
-from hraftd.replicated.comparisons import Comparisons
-from hraftd.replicated.edits import Incompatible
-from hraftd.replicated.locking import ReadWriteLock
-from hraftd.replicated.manifests import manifest_in
-from hraftd.replicated.replica import Replica
-from hraftd.replicated.versions import Versions
+from hraftd.replicated.runtime.batches import Ledger, decode_batch, decode_header
+from hraftd.replicated.runtime.locking import ReadWriteLock
+from hraftd.replicated.runtime.replica import Replica
+from hraftd.replicated.upgrades.edits import Incompatible
+from hraftd.replicated.upgrades.manifests import manifest_in
+from hraftd.replicated.upgrades.versions import Versions
 from hraftd.storage.copies import copy_database
 
 if TYPE_CHECKING:

@@ -9,8 +9,8 @@ applied it.
 The caller of a remote call may meanwhile repeat it at another member. Only its
 idempotency key prevents a second run, and the cluster forgets old keys. So this member
 checks its batch before each attempt, and the leader checks it on arrival
-(:mod:`hraftd.replicated.attempts`). Leaders before 0.7.0 do not, so a remote call that
-has had to wait is sent only once this member's copy has caught up.
+(:mod:`hraftd.replicated.remote.attempts`). Leaders before 0.7.0 do not, so a remote
+call that has had to wait is sent only once this member's copy has caught up.
 
 A call with time zones is sent in UTC while a member might be unable to read it.
 """
@@ -29,9 +29,14 @@ from hraftd.interfaces import ClientRequest
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import JournalEntry
 from hraftd.raft.errors import NotLeader, TransferInProgress
-from hraftd.replicated.batches import REMOTE_CALLS, TIME_ZONES, Batch, encode_batch
 from hraftd.replicated.classes import MAX_ARGUMENT_BYTES
-from hraftd.replicated.versions import zones_missing_on
+from hraftd.replicated.runtime.batches import (
+    REMOTE_CALLS,
+    TIME_ZONES,
+    Batch,
+    encode_batch,
+)
+from hraftd.replicated.upgrades.versions import zones_missing_on
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -40,11 +45,11 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
-    from hraftd.replicated.attempts import CallAttempts
     from hraftd.replicated.classes import Invocation, Outcome
-    from hraftd.replicated.edits import Report
-    from hraftd.replicated.replica import Replica
-    from hraftd.replicated.versions import Versions
+    from hraftd.replicated.remote.attempts import CallAttempts
+    from hraftd.replicated.runtime.replica import Replica
+    from hraftd.replicated.upgrades.edits import Report
+    from hraftd.replicated.upgrades.versions import Versions
     from hraftd.server.raft_server import RaftServer
 
 
@@ -171,7 +176,7 @@ class CallSender:
         :param is_cancelled: if this returns true before the call is sent, the call is
             dropped.
         :param tag: makes this a remote call, whose result is its encoded outcome; see
-            :mod:`hraftd.replicated.remote_calls`.
+            :mod:`hraftd.replicated.remote.remote_calls`.
         :param since: an index up to which the call has not run, if the caller is able
             to repeat the call.
         """

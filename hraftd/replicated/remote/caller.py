@@ -32,7 +32,7 @@ from hraftd.client.responses import InvalidResponse, read
 from hraftd.kv.commands import MAX_IDEMPOTENCY_KEY_LENGTH, is_idempotency_key
 from hraftd.replicated.classes import Application
 from hraftd.replicated.exceptions import Raised, rebuild_exception
-from hraftd.replicated.queries import RemoteInterface
+from hraftd.replicated.remote.queries import RemoteInterface
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from hraftd.client.failover.retry import Session
     from hraftd.client.messages.validation import Duration
     from hraftd.client.responses import Reply
-    from hraftd.replicated.json_calls import RemoteMethod
+    from hraftd.replicated.remote.json_calls import RemoteMethod
 
 _State = TypeVar("_State")
 _P = ParamSpec("_P")

@@ -29,9 +29,9 @@ from msgspec import NODEFAULT
 from msgspec import inspect as types
 
 from hraftd.replicated.code.fingerprints import fingerprint, is_different
-from hraftd.replicated.edits import root_of
 from hraftd.replicated.encoding.audits import varying_defaults
 from hraftd.replicated.encoding.columns import enum_family
+from hraftd.replicated.upgrades.edits import root_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator

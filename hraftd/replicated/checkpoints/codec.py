@@ -57,7 +57,7 @@ from hraftd.replicated.encoding.values import (
     fill_defaults,
 )
 from hraftd.replicated.encoding.zones import UnknownZone
-from hraftd.replicated.schemas import (
+from hraftd.replicated.upgrades.schemas import (
     StoredField,
     TypeDescription,
     annotation_of,

@@ -6,7 +6,7 @@ import inspect
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from hraftd.replicated.classes import Command, is_command
-from hraftd.replicated.json_calls import RemoteMethod
+from hraftd.replicated.remote.json_calls import RemoteMethod
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -30,20 +30,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hraftd.replicated.batches import decode_batch
 from hraftd.replicated.code.fingerprints import is_changed
-from hraftd.replicated.edits import Incompatible, changes, differences, root_of
-from hraftd.replicated.manifests import manifest_in
+from hraftd.replicated.runtime.batches import decode_batch
+from hraftd.replicated.upgrades.edits import Incompatible, changes, differences, root_of
+from hraftd.replicated.upgrades.manifests import manifest_in
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
     from hraftd.kv.journal import Journal
-    from hraftd.replicated.batches import Batch, Ledger
     from hraftd.replicated.classes import Application
-    from hraftd.replicated.edits import Report
-    from hraftd.replicated.manifests import Manifest
-    from hraftd.replicated.versions import Versions
+    from hraftd.replicated.runtime.batches import Batch, Ledger
+    from hraftd.replicated.upgrades.edits import Report
+    from hraftd.replicated.upgrades.manifests import Manifest
+    from hraftd.replicated.upgrades.versions import Versions
 
 
 class Replay:

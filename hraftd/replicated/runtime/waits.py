@@ -2,8 +2,8 @@
 Runs the queries of pending ``wait`` calls in the event loop that made them.
 
 Waking a task costs far more than a typical query. So the waits of one event loop share
-a single notification (:mod:`hraftd.replicated.changes`), their queries run in one pass,
-and a task is woken only when its wait is over.
+a single notification (:mod:`hraftd.replicated.runtime.changes`), their queries run in
+one pass, and a task is woken only when its wait is over.
 """
 
 from __future__ import annotations

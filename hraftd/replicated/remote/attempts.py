@@ -19,14 +19,14 @@ from hraftd.errors import Overloaded
 from hraftd.gateway.attempts import DELAYED, too_old
 from hraftd.kv.codec import decode_command
 from hraftd.kv.commands import JournalEntry
-from hraftd.replicated.batches import decode_batch
-from hraftd.replicated.remote_calls import TAG_BYTES
+from hraftd.replicated.remote.remote_calls import TAG_BYTES
+from hraftd.replicated.runtime.batches import decode_batch
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from hraftd.gateway.client_requests import Gateway
-    from hraftd.replicated.replica import Replica
+    from hraftd.replicated.runtime.replica import Replica
     from hraftd.server.refusals import Refusal
 
 

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING
 from attrs import Factory, define
 from msgspec.msgpack import Decoder, encode
 
-from hraftd.replicated.checkpoints import to_chunks
+from hraftd.replicated.checkpoints.codec import to_chunks
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

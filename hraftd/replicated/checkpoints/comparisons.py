@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING
 
 from attrs import Factory, define
 
-from hraftd.replicated.edits import differences
+from hraftd.replicated.upgrades.edits import differences
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from hraftd.replicated.edits import Report
+    from hraftd.replicated.upgrades.edits import Report
 
 _CAUSE = "a command is not deterministic, or its code was changed"
 

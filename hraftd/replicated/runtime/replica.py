@@ -13,24 +13,24 @@ from itertools import islice, zip_longest
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 from hraftd.client.errors import OutcomeUnknown
-from hraftd.replicated.batches import asks_for_checkpoint, decode_batch
-from hraftd.replicated.checkpointing import Checkpointer
-from hraftd.replicated.edits import Incompatible
-from hraftd.replicated.outcomes import encode_outcome
-from hraftd.replicated.replays import Replay
-from hraftd.replicated.results import copy_outcome
+from hraftd.replicated.checkpoints.checkpointing import Checkpointer
+from hraftd.replicated.remote.outcomes import encode_outcome
+from hraftd.replicated.runtime.batches import asks_for_checkpoint, decode_batch
+from hraftd.replicated.runtime.results import copy_outcome
+from hraftd.replicated.upgrades.edits import Incompatible
+from hraftd.replicated.upgrades.replays import Replay
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from hraftd.kv.journal import Journal
     from hraftd.kv.store import KeyValueStore
-    from hraftd.replicated.batches import Batch, Ledger
+    from hraftd.replicated.checkpoints.comparisons import Comparisons
     from hraftd.replicated.classes import Application, Command, Outcome
-    from hraftd.replicated.comparisons import Comparisons
-    from hraftd.replicated.locking import ReadWriteLock
-    from hraftd.replicated.remote_calls import RemoteCalls
-    from hraftd.replicated.versions import Versions
+    from hraftd.replicated.remote.remote_calls import RemoteCalls
+    from hraftd.replicated.runtime.batches import Batch, Ledger
+    from hraftd.replicated.runtime.locking import ReadWriteLock
+    from hraftd.replicated.upgrades.versions import Versions
 
 _State = TypeVar("_State")
 

@@ -3,7 +3,7 @@ The JSON form of what a remote call has returned or raised.
 
 An encoded outcome is one byte that tells which of the two it is, followed by JSON.
 A result may be followed by the response's next field, which is its zone tree
-(:mod:`hraftd.replicated.json_zones`). Release 0.5.0 passes that on unchanged.
+(:mod:`hraftd.replicated.remote.json_zones`). Release 0.5.0 passes that on unchanged.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from msgspec import json
 
 from hraftd.replicated.encoding.values import encoder_for, explain
 from hraftd.replicated.exceptions import encode_exception
-from hraftd.replicated.json_zones import tree_writer
-from hraftd.replicated.schemas import TypeDescription
+from hraftd.replicated.remote.json_zones import tree_writer
+from hraftd.replicated.upgrades.schemas import TypeDescription
 
 if TYPE_CHECKING:
     from collections.abc import Callable

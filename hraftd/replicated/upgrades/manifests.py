@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hraftd.replicated.code.fingerprints import is_changed
-from hraftd.replicated.edits import ClassVersion
-from hraftd.replicated.schemas import (
+from hraftd.replicated.upgrades.edits import ClassVersion
+from hraftd.replicated.upgrades.schemas import (
     Schema,
     moved_fields,
     value_conflicts,

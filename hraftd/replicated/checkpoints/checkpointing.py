@@ -6,8 +6,8 @@ state of an arbitrary object. Encoding only reads the object, so queries run alo
 it. Both encoding and loading are generators that yield after each small step.
 
 A checkpoint is a list of *blocks*, each split into chunks: a header
-(:mod:`hraftd.replicated.batches`), the segments of remote calls, and then the parts of
-the object (:mod:`hraftd.replicated.checkpoints`).
+(:mod:`hraftd.replicated.runtime.batches`), the segments of remote calls, and then the
+parts of the object (:mod:`hraftd.replicated.checkpoints.codec`).
 """
 
 from __future__ import annotations
@@ -19,29 +19,34 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from attrs import define, field, frozen
 from msgspec.msgpack import Decoder, encode
 
-from hraftd.replicated.batches import (
+from hraftd.replicated.checkpoints.codec import Part, from_chunks, to_chunks
+from hraftd.replicated.checkpoints.inlining import Block, group, inline, take_apart
+from hraftd.replicated.encoding.audits import Audit, VaryingDefaults
+from hraftd.replicated.encoding.datetimes import is_zoned
+from hraftd.replicated.remote.remote_calls import RemoteCalls
+from hraftd.replicated.runtime.batches import (
     CheckpointHeader,
     Ledger,
     decode_header,
     encode_header,
     has_zones,
 )
-from hraftd.replicated.checkpoints import Part, from_chunks, to_chunks
-from hraftd.replicated.edits import Incompatible, Report, changes, dropped_fields
-from hraftd.replicated.encoding.audits import Audit, VaryingDefaults
-from hraftd.replicated.encoding.datetimes import is_zoned
-from hraftd.replicated.inlining import Block, group, inline, take_apart
-from hraftd.replicated.remote_calls import RemoteCalls
-from hraftd.replicated.schemas import lost_fields
-from hraftd.replicated.versions import zones_missing_on
+from hraftd.replicated.upgrades.edits import (
+    Incompatible,
+    Report,
+    changes,
+    dropped_fields,
+)
+from hraftd.replicated.upgrades.schemas import lost_fields
+from hraftd.replicated.upgrades.versions import zones_missing_on
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
     from hraftd.kv.store import KeyValueStore
+    from hraftd.replicated.checkpoints.inlining import Recipe
     from hraftd.replicated.classes import Application
-    from hraftd.replicated.inlining import Recipe
-    from hraftd.replicated.versions import Versions
+    from hraftd.replicated.upgrades.versions import Versions
 
 _State = TypeVar("_State")
 

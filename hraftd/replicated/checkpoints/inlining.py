@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, get_args, get_origin, get_type
 import msgspec
 from attrs import Factory, define
 
-from hraftd.replicated.checkpoints import LAST_ITEM, Part, Path
+from hraftd.replicated.checkpoints.codec import LAST_ITEM, Part, Path
 from hraftd.replicated.encoding.msgpack_items import (
     decode_header,
     encode_header,
@@ -30,7 +30,7 @@ from hraftd.replicated.encoding.msgpack_items import (
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator
 
-    from hraftd.replicated.checkpoints import CheckpointCodec
+    from hraftd.replicated.checkpoints.codec import CheckpointCodec
 
 #: A part's path, and the pieces of its data: bytes, or a range of the block's data.
 Recipe: TypeAlias = tuple[Path, list[bytes | tuple[int, int]]]

@@ -21,13 +21,13 @@ from hraftd.replicated.classes import MAX_ARGUMENT_BYTES
 from hraftd.replicated.encoding.datetimes import encode_zoned
 from hraftd.replicated.encoding.values import ATOMS, encoder_for, field_names
 from hraftd.replicated.encoding.zones import UnknownZone
-from hraftd.replicated.json_zones import (
+from hraftd.replicated.remote.json_zones import (
     attach_tree,
     detach_tree,
     tree_writer,
     with_zones,
 )
-from hraftd.replicated.outcomes import convert_abstract, result_type
+from hraftd.replicated.remote.outcomes import convert_abstract, result_type
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence

@@ -1,0 +1,1 @@
+"""Encodes the object into checkpoints, loads them, and compares their checksums."""

@@ -1,0 +1,1 @@
+"""Both sides of a call from a program that is not a member."""

@@ -1,0 +1,1 @@
+"""Runs a member: sends its calls, applies the journal, and serves its reads."""
