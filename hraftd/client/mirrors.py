@@ -8,15 +8,13 @@ from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
 from inspect import isawaitable
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from twisted.internet.defer import (
     CancelledError,
     Deferred,
     DeferredLock,
     TimeoutError,
-    fail,
-    succeed,
 )
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -49,6 +47,15 @@ _FORKED = (
 _RELOAD_SECONDS = 1.0
 
 _log = Logger()
+
+
+class _Indexed(Protocol):
+    @property
+    def index(self) -> int: ...
+
+
+#: What a client's writes return.
+WriteResult: TypeAlias = int | _Indexed
 
 
 class Mirrored(Mapping[str, str]):
@@ -113,6 +120,8 @@ class Mirror(Mirrored):
         #: The index that ``_values`` has reached, and until when it is current.
         self._index: int | None = None
         self._current_until = -inf
+        #: The id of the cluster that they come from, if its nodes report one.
+        self._cluster: str | None = None
         #: The calls of :meth:`wait_for`, each with its index.
         self._waiting: dict[Deferred[None], int] = {}
 
@@ -127,56 +136,69 @@ class Mirror(Mirrored):
         return is_running and self._watch._session.seconds() < self._current_until
 
     def wait_for(
-        self, index: int, *, timeout: Duration | None = None
+        self, index: WriteResult, *, timeout: Duration | None = None
     ) -> Deferred[None]:
         """
         Wait until the mirror has every change up to an index, such as a write's.
 
+        An index does not name its cluster, so this also asks a node whether the cluster
+        has been replaced.
+
         Do not wait for this in ``on_change``: the mirror is not updated until that
         callback has finished.
 
+        :param index: an index, or the result of any write.
         :param timeout: in seconds; by default the client's timeout.
         :raises Unavailable: if the mirror has not reached the index by then.
         :raises Closed: if the mirror or its client is closed.
         """
-        if isinstance(index, bool) or not isinstance(index, int) or index < 0:
+        # "expire" returns a boolean, and changes nothing that a mirror shows.
+        number = 0 if isinstance(index, bool) else getattr(index, "index", index)
+        if not isinstance(number, int) or number < 0:
             raise ValueError(f"index must be a valid index, not {index!r}")
         session = self._watch._session
         seconds = session.timeout_of(timeout)
-        try:
-            self._now()
-        except Exception:
-            return fail()
-        if self._has_reached(index):
-            return succeed(None)
 
         def timed_out() -> Failure:
-            reached = f"reached index {self._index or 0}, not {index}"
-            text = f"timed out after {seconds:g} s: the mirror has {reached}"
+            state = f"reached index {self._index or 0}, not {number}"
+            if self._has_reached(number):
+                state = "not confirmed that it follows the current cluster"
+            text = f"timed out after {seconds:g} s: the mirror has {state}"
             return Failure(Unavailable(text))
 
-        waiting: Deferred[None] = Deferred(self._stop_waiting)
-        self._waiting[waiting] = index
-        self._watch.expect(index)
+        waiting = Deferred.fromCoroutine(self._until_reached(number, seconds))
         return with_timeout(session.reactor, seconds, waiting, timed_out)
+
+    async def _until_reached(self, index: int, timeout: float) -> None:
+        self._now()
+        self._watch.expect(index)
+        while True:
+            if self._has_reached(index):
+                if (known := self._cluster) is None:
+                    return
+                try:
+                    current = await self._watch.check_cluster(timeout)
+                finally:
+                    self._check_not_ended()
+                if self._cluster != known:
+                    continue
+                if current in (known, None):
+                    return
+            update: Deferred[None] = Deferred(self._waiting.__delitem__)
+            self._waiting[update] = index
+            await update
+            self._check_not_ended()
 
     def _has_reached(self, index: int) -> bool:
         return self._index is not None and self._index >= index
 
-    def _stop_waiting(self, waiting: Deferred[None]) -> None:
-        del self._waiting[waiting]
-
     def _wake_waiters(self) -> None:
-        """End each wait whose index is reached, or all if the mirror has ended."""
+        """Wake each wait whose index is reached, or all if the mirror has ended."""
         for waiting, index in list(self._waiting.items()):
+            is_due = self._error is not None or self._has_reached(index)
             # An earlier waiter may have cancelled this one.
-            if waiting not in self._waiting:
-                continue
-            if self._error is not None:
-                self._stop_waiting(waiting)
-                waiting.errback(self._error)
-            elif self._has_reached(index):
-                self._stop_waiting(waiting)
+            if is_due and waiting in self._waiting:
+                del self._waiting[waiting]
                 waiting.callback(None)
 
     def _now(self) -> dict[str, str]:
@@ -309,6 +331,7 @@ class Mirror(Mirrored):
                 values[event.key] = event.value
         self._values = values
         self._index, self._current_until = self._watch.index, self._watch.current_until
+        self._cluster = self._watch.cluster
         self._wake_waiters()
         return values is not before and values != before
 

@@ -22,7 +22,7 @@ from hraftd.client.streams.event_stream import Cursor
 from hraftd.client.streams.feed import Feed
 from hraftd.client.streams.listing import list_consistently
 from hraftd.client.streams.outage import Outage
-from hraftd.client.streams.pages import read_page
+from hraftd.client.streams.pages import read_cluster_id, read_page
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
@@ -173,6 +173,13 @@ class Watch:
     def expect(self, index: int) -> None:
         """Reach a committed index soon, even if its entry changes no watched key."""
         self._feed.expect(index)
+
+    async def check_cluster(self, timeout: float) -> str | None:
+        """Return the current cluster's id, if known, and leave any other cluster."""
+        current = await read_cluster_id(self._session, self._prefix, timeout)
+        if current not in (None, self._feed.cursor.cluster):
+            self._feed.abandon_node("the cluster was replaced")
+        return current
 
     def close(self) -> Deferred[None]:
         """Close the connection, and end the iteration."""

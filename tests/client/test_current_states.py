@@ -8,12 +8,13 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from hraftd.cli.config_files.consistent_read import read_prefix
-from hraftd.client import Closed, Unavailable
+from hraftd.client import Closed, Unavailable, transactions
 from hraftd.client.streams.event_stream import HEARTBEAT_SECONDS
 from hraftd.kv.commands import Delete, Set
 from hraftd.web.routes import watch as watch_route
 from hraftd.web.watchers import ALIVE_SECONDS, Watcher
 from tests.client import HEAD, A, B, FakeResponse, World, chunk
+from tests.client.test_locks import RealWorld
 from tests.client.test_mirror_convergence import KEYS, Chaos, MirroredCluster
 from tests.client.test_watching import event, tell, watched
 from tests.seeds import SEED
@@ -120,6 +121,22 @@ def test_mirror_reaches_the_index_of_a_write(key: str, request) -> None:
             mirror.wait_for(index, timeout=1 if is_announced else ALIVE_SECONDS + 3)
         )
         assert mirror.get("p/watched") == (value if key == "p/watched" else None)
+
+
+def test_mirror_waits_for_the_result_of_any_write() -> None:
+    world = RealWorld()
+    client = world.client
+    mirror = world.result_of(client.mirror().start())
+    for write, expected in (
+        (lambda: client.set_all({"a": "1", "b": "1"}), {"a": "1", "b": "1"}),
+        (lambda: client.delete("b"), {"a": "1"}),
+        (lambda: client.update("a", lambda _: "2"), {"a": "2"}),
+        (lambda: client.expire("a", 60), {"a": "2"}),
+        (lambda: client.transact([], [transactions.Set("a", "3")]), {"a": "3"}),
+        (lambda: client.delete_prefix("a"), {}),
+    ):
+        seen = write().addCallback(mirror.wait_for).addCallback(lambda _: dict(mirror))
+        assert world.result_of(seen) == expected
 
 
 WITH_HEARTBEATS = HEAD.replace(b"\r\n\r\n", b"\r\nHraftd-Heartbeat: true\r\n\r\n")

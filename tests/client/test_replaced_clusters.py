@@ -26,7 +26,7 @@ class ReplacedNode:
         self.world.client._session.page_keys = 1
         self.world[A].otherwise = self.respond
         self.requests, self.new_index = requests, new_index
-        self.status_is_allowed = True
+        self.status_is_allowed = self.ends_old_stream = True
 
     def respond(self, request: ReceivedRequest) -> FakeResponse | bytes:
         is_old = len(self.world.asked) <= self.requests
@@ -45,7 +45,7 @@ class ReplacedNode:
         if request.headers.get("hraftd-cluster", cluster) != cluster:
             return FakeResponse(410, {"error": "unknown", "code": "unknown_index"})
         head = HEAD[:-2] + f"Hraftd-Cluster: {cluster}\r\n\r\n".encode()
-        if is_old:
+        if is_old and self.ends_old_stream:
             # The old cluster's last change is still on its way when the stream ends.
             change = event("set", "a", "changed", OLD_INDEX + 1)
             return head + chunk(change.encode()) + chunk(b"")
@@ -73,6 +73,21 @@ def test_export_reads_one_cluster_or_fails(requests: int, new_index: int) -> Non
     world = ReplacedNode(requests, new_index).world
     with suppress(Compacted):
         assert world.result_of(read_prefix(world.client, "")) in (OLD, NEW)
+
+
+@pytest.mark.parametrize("new_index", NEW_INDEXES)
+@pytest.mark.parametrize("status_is_allowed", [True, False])
+def test_wait_is_not_satisfied_by_an_index_of_the_old_cluster(
+    new_index: int, status_is_allowed: bool
+) -> None:
+    node = ReplacedNode(1000, new_index)
+    node.status_is_allowed, node.ends_old_stream = status_is_allowed, False
+    mirror = node.world.result_of(node.world.client.mirror().start())
+    node.world.result_of(mirror.wait_for(OLD_INDEX))
+    assert mirror == OLD
+    node.requests = 0
+    waiting = mirror.wait_for(new_index).addCallback(lambda _: dict(mirror))
+    assert node.world.result_of(waiting) == NEW
 
 
 def test_listing_works_behind_a_proxy_that_forbids_the_status() -> None:

@@ -16,6 +16,7 @@ from hraftd.client import responses
 from hraftd.client.failover.retry import Call
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.messages.validation import query
+from hraftd.client.streams.event_stream import Cursor, StreamRequest
 from hraftd.client.transport.attempt_timeout import AttemptTimeout
 
 if TYPE_CHECKING:
@@ -26,6 +27,26 @@ if TYPE_CHECKING:
     from hraftd.client.transport.waiters import Waiter
 
 _STATUS = Request(RequestKind.LOCAL, "GET", "/status")
+
+
+async def read_cluster_id(session: Session, prefix: str, timeout: float) -> str | None:
+    """Return the id of the cluster that takes this client's writes, if it has one."""
+
+    async def attempt(
+        address: str, request: Request, limit: AttemptTimeout, waiter: Waiter
+    ) -> Reply:
+        reply = await session.connections.exchange(address, request, limit, waiter)
+        # A refusal is not worth a retry.
+        return reply if reply.status >= 500 else evolve(reply, status=200)
+
+    request = evolve(_STATUS, kind=RequestKind.READ)
+    call = Call(request, lambda reply: reply.content, timeout, exchange=attempt)
+    if "cluster" in (status := await session.send(call)):
+        return str(status["cluster"] or "")
+    # The status is forbidden, but any stream that the user may open names its cluster.
+    stream = await StreamRequest(session, prefix, Cursor(), False).send(timeout)
+    stream.close()
+    return stream.cluster
 
 
 def read_page(
