@@ -29,10 +29,15 @@ generator acquires the lock again at its first step, and raises ``NotAcquired`` 
 busy. With an asynchronous client, await the call to get that generator. The lock does
 not cover a thread or task that the function starts, the methods of other objects that
 it returns, or a plain generator that a coroutine returns.
+
+The body runs in its caller's task and context. A generator that is dropped without
+being closed releases its lock within three TTLs. To find out whether it was dropped,
+the client runs the garbage collector about every two TTLs while a generator is paused.
 """
 
 from __future__ import annotations
 
+import sys
 from abc import abstractmethod
 from contextlib import aclosing, asynccontextmanager, closing, contextmanager
 from functools import partial, wraps
@@ -42,6 +47,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 from twisted.internet.defer import Deferred
 
 from hraftd.client.errors import NotAcquired
+from hraftd.client.locking.abandonment import Pause
 from hraftd.client.locking.call_kinds import (
     Kind,
     kind_of_function,
@@ -264,14 +270,15 @@ class _BlockingGuard:
                     closing(function(*args, **kwargs)) as generator,
                 ):
                     # Like "yield from", but checks the lock around each step.
-                    step = partial(generator.send, None)
+                    step, pause = partial(generator.send, None), Pause(lock)
                     while True:
                         try:
                             item = lock.guard(step)
                         except StopIteration as end:
                             return end.value
                         try:
-                            step = partial(generator.send, (yield item))
+                            with pause:
+                                step = partial(generator.send, (yield item))
                         except GeneratorExit:
                             raise
                         except BaseException as error:
@@ -330,8 +337,7 @@ class _AsyncGuard:
             try:
                 async with self._new_lock() as lock:
                     work = self._finish(function, args, kwargs)
-                    [result] = await lock.guard(work)
-                    return result
+                    return await lock._guard_inline(work)
             except NotAcquired as busy:
                 if lock is not None:
                     raise
@@ -342,12 +348,8 @@ class _AsyncGuard:
 
     async def _finish(
         self, function: Callable[..., Any], args: Any, kwargs: Any
-    ) -> tuple[Any]:
-        """
-        Call a function and await its result. The lock is held.
-
-        :return: what the caller gets, in a tuple so that Twisted does not run it.
-        """
+    ) -> Any:
+        """Call a function and await its result. The lock is held."""
         result = function(*args, **kwargs)
         kind = kind_of_result(result)
         if kind in self._awaited_kinds:
@@ -358,7 +360,7 @@ class _AsyncGuard:
         if isinstance(result, Deferred):
             # As in Twisted, the result of one Deferred is never another.
             result = await self._as_awaitable(result)
-        return (self._guarded(result),)
+        return self._guarded(result)
 
     def _guarded(self, result: Any) -> Any:
         """Return a result, wrapped so that its asynchronous code takes the lock."""
@@ -385,10 +387,12 @@ class _AsyncGuard:
                     self._new_lock() as lock,
                     aclosing(function(*args, **kwargs)) as generator,
                 ):
-                    step = partial(generator.asend, None)
-                    while items := await lock.guard(_next_item(step)):
+                    step: Callable[[], Any] = partial(_first_step, generator)
+                    pause = Pause(lock)
+                    while items := await lock._guard_inline(_next_item(step)):
                         try:
-                            step = partial(generator.asend, (yield items[0]))
+                            with pause:
+                                step = partial(generator.asend, (yield items[0]))
                         except GeneratorExit:
                             raise
                         except BaseException as error:
@@ -405,6 +409,21 @@ class _AsyncGuard:
         async with self._new_lock() as lock, new_manager() as value:
             yield value
             lock.check()
+
+
+def _first_step(generator: AsyncGenerator[_T, Any]) -> Awaitable[_T]:
+    """
+    Start an asynchronous generator that only its wrapper may close.
+
+    Otherwise the event loop would close both at once when they are dropped, and the
+    lock would be released before the generator's cleanup has finished.
+    """
+    hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(firstiter=None, finalizer=lambda _: None)
+    try:
+        return generator.asend(None)
+    finally:
+        sys.set_asyncgen_hooks(*hooks)
 
 
 async def _next_item(step: Callable[[], Awaitable[_T]]) -> list[_T]:

@@ -21,17 +21,18 @@ Programs that wait for a lock form a queue (:mod:`hraftd.client.locking.lock_que
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+import gc
+from collections.abc import Coroutine, Generator
 from functools import partial
 from logging import getLogger
 from math import inf
+from types import coroutine
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from twisted.internet.defer import (
     CancelledError,
     Deferred,
     DeferredLock,
-    ensureDeferred,
     fail,
     succeed,
 )
@@ -76,6 +77,8 @@ _log = getLogger("hraftd.client")
 
 #: Seconds between a failed renewal and the next.
 PAUSE = 0.05
+
+RENEWALS_PER_TTL = 3
 
 _TOO_LATE = "it was not renewed in time, and may have expired"
 
@@ -155,7 +158,7 @@ class Lock:
 
     async def __aenter__(self) -> Lock:
         """
-        Wait until the lock is held.
+        Wait until the lock is held. Tasks that share this object take turns.
 
         :raises NotAcquired: if another program still holds the lock when the wait times
             out.
@@ -163,13 +166,8 @@ class Lock:
             timeout. After :exc:`~hraftd.client.errors.OutcomeUnknown` or a
             cancellation, the lock may stay unavailable to everyone until its TTL runs
             out.
-        :raises RuntimeError: if this object is already in use.
+        :raises LockLost: if this object has lost the lock and has not been released.
         """
-        if self._turn.locked:
-            raise RuntimeError(
-                f"this Lock object for {self.name!r} is already in use; create a new "
-                "one with client.lock()"
-            )
         await self._enter(self._wait)
         return self
 
@@ -329,6 +327,15 @@ class Lock:
         """Whether the lock is certainly still held, judging by this machine's clock."""
         return self._loss() is None
 
+    def locked(self) -> bool:
+        """
+        Return whether this object has been acquired and not yet released.
+
+        Unlike ``is_held``, this stays true if the lock is lost. It says nothing about
+        other objects or programs.
+        """
+        return self._needs_release
+
     def check(self) -> None:
         """
         Check that the lock is certainly still held.
@@ -371,24 +378,54 @@ class Lock:
             elif isinstance(work, Deferred):
                 work.addErrback(lambda _: None).cancel()
             return fail(loss)
-        running: Deferred[_T] = ensureDeferred(work)  # type: ignore[arg-type]
+        return Deferred.fromCoroutine(self._guard_inline(work))
+
+    @coroutine
+    def _guard_inline(self, work: Awaitable[_T]) -> Generator[Any, Any, _T]:
+        """Like :meth:`guard`, but in the caller's coroutine, and so in its context."""
+        steps = work if isinstance(work, Generator) else work.__await__()
+        awaited: object = None
         losses: list[LockLost] = []
 
-        def ended(error: LockLost | None) -> None:
-            text = (
-                f"the lock {self.name!r} was released while the guarded work was "
-                "running"
-            )
-            losses.append(error or LockLost(text))
-            running.cancel()
-
-        def done(result: Any) -> Any:
-            lost.cancel()
-            return Failure(losses[0]) if losses else result
+        def interrupt(error: LockLost | None) -> None:
+            losses.append(error or self._released_early())
+            if isinstance(awaited, Deferred):
+                awaited.cancel()
 
         lost = self.lost()
-        lost.addCallbacks(ended, lambda failure: failure.trap(CancelledError))
-        return running.addBoth(done)
+        lost.addCallbacks(interrupt, lambda failure: failure.trap(CancelledError))
+        # Like "yield from", but it remembers what to cancel.
+        step = partial(steps.send, None)
+        try:
+            self.check()
+            while True:
+                awaited = None
+                awaited = step()
+                try:
+                    step = partial(steps.send, (yield awaited))
+                except GeneratorExit:
+                    raise
+                except BaseException as error:
+                    step = partial(steps.throw, error)
+        except Exception as end:
+            if losses:
+                raise losses[0] from None
+            if isinstance(end, StopIteration):
+                return cast("_T", end.value)
+            raise
+        finally:
+            lost.cancel()
+            steps.close()
+
+    def _released_early(self) -> LockLost:
+        return LockLost(
+            f"the lock {self.name!r} was released while the guarded work was running"
+        )
+
+    def _collect_garbage_if(self, is_due: Callable[[], bool]) -> None:
+        """Run the garbage collector after each renewal at which it is due."""
+        call_later = self._reactor.callLater
+        self._on_renewal = lambda: is_due() and call_later(0, gc.collect)
 
     def _seconds_left(self) -> float:
         """Return how long the lock is guaranteed to be held if it is not renewed."""
@@ -541,11 +578,11 @@ class Lock:
         # Counted from the request that took the lock, whose response may have been
         # slow.
         requested = self._valid_until + self._margin - self._ttl
-        renewal = requested + self._ttl / 3
+        renewal = requested + self._ttl / RENEWALS_PER_TTL
         while True:
             await sleep_until(self._reactor, self._seconds, renewal)
             began = self._seconds()
-            renewal = began + self._ttl / 3
+            renewal = began + self._ttl / RENEWALS_PER_TTL
             try:
                 outcome = await self._client._renew(
                     self.condition,

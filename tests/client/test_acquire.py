@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from random import Random
 from typing import Any
 
@@ -26,7 +27,7 @@ def test_lock_behaves_like_a_threading_lock(address: str) -> None:
     calls = [
         *[("acquire", arguments) for arguments in [(False,), (False, -1), (False, 1)]],
         *[("acquire", (True, timeout)) for timeout in (0, 0.01, -2)],
-        *[("release", ())] * 3,
+        *[("release", ()), ("locked", ())] * 3,
     ]
     with blocking.Client(address) as client:
         ours, model = client.lock("model", 60), threading.Lock()
@@ -36,10 +37,14 @@ def test_lock_behaves_like_a_threading_lock(address: str) -> None:
 
 
 def test_threads_take_turns_with_one_lock_object(address: str) -> None:
-    def increment(_: int) -> None:
-        assert lock.acquire()
-        client.set("count", str(int(client.get("count").value) + 1))
-        lock.release()
+    def increment(number: int) -> None:
+        with ExitStack() as stack:
+            if number % 3:
+                stack.enter_context(lock)
+            else:
+                assert lock.acquire()
+                stack.callback(lock.release)
+            client.set("count", str(int(client.get("count").value) + 1))
 
     with blocking.Client(address) as client, ThreadPoolExecutor(4) as pool:
         lock = client.lock("threads", 60)

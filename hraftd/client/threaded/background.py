@@ -27,9 +27,11 @@ therefore handed to the reactor inside the ``try`` block that cancels it.
 from __future__ import annotations
 
 import atexit
+import gc
 import os
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
 from threading import Event, Lock, RLock, Thread, current_thread, get_ident
@@ -351,6 +353,13 @@ def _new_reactor() -> ReactorBase:
         from twisted.internet.selectreactor import SelectReactor
 
         return SelectReactor()
+
+
+def collect_garbage() -> None:
+    """Start a collection in a thread of its own, since it runs application code."""
+    # No thread can start while the program exits.
+    with suppress(RuntimeError):
+        Thread(target=gc.collect, name="hraftd.client collector", daemon=True).start()
 
 
 def closed_error(*, may_have_happened: bool) -> HraftdError:

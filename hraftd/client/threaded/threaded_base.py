@@ -25,7 +25,7 @@ from hraftd.client.failover.endpoints import Endpoints
 from hraftd.client.keys import KeyMethods
 from hraftd.client.methods import copy_signature
 from hraftd.client.mirrors import Mirrored
-from hraftd.client.threaded.background import background, closed_error
+from hraftd.client.threaded.background import background, closed_error, collect_garbage
 from hraftd.client.transport.auth import choose_access
 from hraftd.client.transport.connections import import_agents
 
@@ -373,6 +373,14 @@ class BaseLock(BaseKeptKey):
         """Whether the lock is definitely still held, based on this machine's clock."""
         self._background.check_usable()
         return self._kept.is_held
+
+    def locked(self) -> bool:
+        """Return whether this object has been acquired and not yet released."""
+        return self._kept.locked()
+
+    def _collect_garbage_if(self, is_due: Callable[[], bool]) -> None:
+        """Run the garbage collector after each renewal at which it is due."""
+        self._kept._on_renewal = lambda: collect_garbage() if is_due() else None
 
     def check(self) -> None:
         """
