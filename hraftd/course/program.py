@@ -1,0 +1,107 @@
+"""Loads a student's file, and explains what keeps it from running."""
+
+import ast
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from io import StringIO
+from pathlib import Path
+from threading import Event, Thread, get_ident
+from traceback import StackSummary, extract_stack, extract_tb
+from types import ModuleType
+from typing import Any
+from unittest.mock import patch
+
+_NO_WAITING = "a server must not wait or start threads; call host.set_timer, and return"
+
+#: Seconds after which a method counts as stuck.
+_STUCK_SECONDS = 3
+
+
+def say(text: str) -> None:
+    sys.stdout.write(text)
+    sys.stdout.flush()
+
+
+class Program:
+    """A student's file, which may import the modules beside it."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path.resolve()
+        self._tree = ast.parse(path.read_bytes(), path.name)
+        self._code = compile(self._tree, self.path, "exec")
+        #: Takes what the servers print. Log handlers keep it, so it is never replaced.
+        self._output = StringIO()
+        #: The turn that a server is in, if any.
+        self.running: object = None
+        sys.path.append(str(self.path.parent))
+        # Dataclasses look up their module.
+        sys.modules.setdefault("student", ModuleType("student"))
+
+    def start(self, *arguments: object) -> Any:
+        """Return a new server. Like a process, it has its own copy of the module."""
+        names: dict[str, Any] = {"__name__": "student", "__file__": str(self.path)}
+        exec(self._code, names)
+        if "Server" not in names:
+            raise NameError(f"the class in {self.path.name} must be named Server")
+        return names["Server"](*arguments)
+
+    def empty_methods(self, step: int) -> Iterator[str]:
+        """Yield the methods that have a task in this step, but no code."""
+        for node in ast.walk(self._tree):
+            if isinstance(node, ast.FunctionDef):
+                is_empty = {*map(ast.unparse, node.body[1:])} <= {"pass", "..."}
+                if is_empty and f"Step {step}:" in (ast.get_docstring(node) or ""):
+                    yield node.name
+
+    def explain(self, error: BaseException) -> str:
+        """Describe an exception, after the student's lines that led to it."""
+        lines = self.own_lines(extract_tb(error.__traceback__))
+        return f"{lines}{type(error).__name__}: {error}"
+
+    def own_lines(self, stack: StackSummary) -> str:
+        lines = [
+            f"{file.name}, line {frame.lineno}, in {frame.name}: {frame.line}\n"
+            for frame in stack
+            if (file := Path(frame.filename)).parent == self.path.parent
+        ]
+        return "".join(lines[-3:])
+
+    @contextmanager
+    def captured(self) -> Iterator[StringIO]:
+        """Collect what the servers print or log."""
+        self._output.seek(self._output.truncate(0))
+        with redirect_stdout(self._output), redirect_stderr(self._output):
+            yield self._output
+
+    @contextmanager
+    def supervised(self) -> Iterator[None]:
+        """Skip breakpoints, refuse to wait, and end the process if a method hangs."""
+        done, marker, terminal = Event(), get_ident(), sys.stdout
+
+        def watch() -> None:
+            turn, seconds = None, 0
+            while not done.wait(1):
+                seconds = seconds + 1 if turn and turn is self.running else 0
+                turn = self.running
+                if seconds == _STUCK_SECONDS:
+                    lines = self.own_lines(extract_stack(sys._current_frames()[marker]))
+                    terminal.write(f"stuck.\n\n{lines}This call or loop never ends.\n")
+                    terminal.flush()
+                    os._exit(1)
+
+        def refuse(*_: object) -> None:
+            raise RuntimeError(_NO_WAITING)
+
+        Thread(target=watch, daemon=True).start()
+        try:
+            with (
+                patch("sys.breakpointhook", lambda: None),
+                patch("time.sleep", refuse),
+                patch("builtins.input", refuse),
+                patch("threading.Thread.start", refuse),
+            ):
+                yield
+        finally:
+            done.set()
