@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -48,7 +48,12 @@ async def run_in_steps(steps: Generator[None, None, _T], call_later: CallLater) 
         except StopIteration as end:
             result: _T = end.value
             return result
-        await pause(call_later)
+        try:
+            await pause(call_later)
+        except CancelledError:
+            # A reference cycle would keep its memory until the next garbage collection.
+            steps.close()
+            raise
 
 
 def pause(call_later: CallLater) -> Deferred[None]:

@@ -12,12 +12,12 @@ Nodes remember different amounts, so no command in the log may depend on it.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from operator import itemgetter
+from itertools import groupby
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from hraftd.etcd.layout import KEYS, LAST_CHARACTER
+from hraftd.etcd.layout import KEYS, LAST_CHARACTER, common_prefix
 
 if TYPE_CHECKING:
     from hraftd.etcd.layout import Span
@@ -29,10 +29,8 @@ _FORMAT = MARK + b"1\n"
 #: The bytes that a deletion takes besides its key, at most.
 _OVERHEAD = 16
 
-#: The oldest deletions are summarised by this many prefixes, cut to the first of these
-#: lengths that is short enough.
-_MAX_PREFIXES = 128
-_PREFIX_LENGTHS = 48, 24, 16, 12, 6, 3, 1, 0
+#: The oldest deletions are summarised by this many prefixes, of at most this length.
+_MAX_PREFIXES, _PREFIX_LENGTH = 128, len(KEYS) + 48
 
 _Encoded = tuple[int, list[tuple[str, int]], dict[str, int]]
 
@@ -71,13 +69,8 @@ class Deletions:
         dropped = [each for each in self._recent if each[1] <= last]
         self._recent = [each for each in self._recent if each[1] > last]
         self._bytes -= sum(_size(name) for name, _ in dropped)
-        # In this order, each prefix ends up with its latest index.
-        older = sorted([*self._older.items(), *dropped], key=itemgetter(1))
-        for length in _PREFIX_LENGTHS:
-            end = len(KEYS) + length
-            self._older = {name[:end]: index for name, index in older}
-            if len(self._older) <= _MAX_PREFIXES:
-                break
+        older = [(name[:_PREFIX_LENGTH], index) for name, index in dropped]
+        self._older = _merged(sorted([*self._older.items(), *older]), _MAX_PREFIXES)
 
     def since(self, span: Span, after: int) -> list[tuple[str, int]]:
         """Return the known deletions in a span after an index, each with its index."""
@@ -110,6 +103,24 @@ class Deletions:
             return
         self.start, self._recent, self._older = parts
         self._bytes = sum(_size(name) for name, _ in self._recent)
+
+
+def _merged(items: list[tuple[str, int]], most: int) -> dict[str, int]:
+    """
+    Reduce sorted deletions to a number of prefixes, each with its latest index.
+
+    Branches get equal shares, so that one with many names does not blur the others.
+    """
+    first, last = items[0][0], items[-1][0]
+    prefix = common_prefix(first, last)
+    end = len(prefix) + 1
+    branches = [[*branch] for _, branch in groupby(items, lambda it: it[0][:end])]
+    if first == last or len(branches) > most:
+        return {prefix: max(index for _, index in items)}
+    merged: dict[str, int] = {}
+    for done, branch in enumerate(sorted(branches, key=len)):
+        merged |= _merged(branch, (most - len(merged)) // (len(branches) - done))
+    return merged
 
 
 def _size(name: str) -> int:

@@ -1,0 +1,19 @@
+"""The summary of old deletions hides none, and casts doubt on few other keys."""
+
+from random import Random
+
+from hraftd.etcd.layout import name_of, span_of
+from hraftd.kv.deletions import Deletions
+from tests.seeds import SEED
+
+
+def test_churn_under_some_prefixes_does_not_concern_their_siblings():
+    random, deletions = Random(SEED), Deletions(40_000)
+    prefixes = random.choices([b"/myapp/q/", b"/myapp/locks/", b"x"], k=3000)
+    keys = [b"%b%x" % (prefix, random.getrandbits(64)) for prefix in prefixes]
+    for index, key in enumerate(keys, 1):
+        deletions.add(name_of(key), index)
+    assert deletions.is_complete(span_of(b"/myapp/config/", b"/myapp/config0"), 0)
+    for before, key in enumerate(keys):
+        span = span_of(key, b"")
+        assert deletions.since(span, before) or not deletions.is_complete(span, before)
