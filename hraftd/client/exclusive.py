@@ -37,7 +37,6 @@ the client runs the garbage collector about every two TTLs while a generator is 
 
 from __future__ import annotations
 
-import sys
 from abc import abstractmethod
 from contextlib import aclosing, asynccontextmanager, closing, contextmanager
 from functools import partial, wraps
@@ -47,7 +46,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 from twisted.internet.defer import Deferred
 
 from hraftd.client.errors import NotAcquired
-from hraftd.client.locking.abandonment import Pause
+from hraftd.client.locking.abandonment import Pause, close_generator, start_generator
 from hraftd.client.locking.call_kinds import (
     Kind,
     kind_of_function,
@@ -387,13 +386,14 @@ class _AsyncGuard:
                     self._new_lock() as lock,
                     aclosing(function(*args, **kwargs)) as generator,
                 ):
-                    step: Callable[[], Any] = partial(_first_step, generator)
+                    step: Callable[[], Any] = partial(start_generator, generator)
                     pause = Pause(lock)
                     while items := await lock._guard_inline(_next_item(step)):
                         try:
                             with pause:
                                 step = partial(generator.asend, (yield items[0]))
                         except GeneratorExit:
+                            await close_generator(generator, lock)
                             raise
                         except BaseException as error:
                             step = partial(generator.athrow, error)
@@ -409,21 +409,6 @@ class _AsyncGuard:
         async with self._new_lock() as lock, new_manager() as value:
             yield value
             lock.check()
-
-
-def _first_step(generator: AsyncGenerator[_T, Any]) -> Awaitable[_T]:
-    """
-    Start an asynchronous generator that only its wrapper may close.
-
-    Otherwise the event loop would close both at once when they are dropped, and the
-    lock would be released before the generator's cleanup has finished.
-    """
-    hooks = sys.get_asyncgen_hooks()
-    sys.set_asyncgen_hooks(firstiter=None, finalizer=lambda _: None)
-    try:
-        return generator.asend(None)
-    finally:
-        sys.set_asyncgen_hooks(*hooks)
 
 
 async def _next_item(step: Callable[[], Awaitable[_T]]) -> list[_T]:

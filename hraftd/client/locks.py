@@ -33,6 +33,7 @@ from twisted.internet.defer import (
     CancelledError,
     Deferred,
     DeferredLock,
+    ensureDeferred,
     fail,
     succeed,
 )
@@ -378,22 +379,34 @@ class Lock:
             elif isinstance(work, Deferred):
                 work.addErrback(lambda _: None).cancel()
             return fail(loss)
-        return Deferred.fromCoroutine(self._guard_inline(work))
+        running: Deferred[_T] = ensureDeferred(work)  # type: ignore[arg-type]
+        losses: list[LockLost] = []
+
+        def done(result: Any) -> Any:
+            lost.cancel()
+            return Failure(losses[0]) if losses else result
+
+        lost = self._on_loss(losses, running.cancel)
+        return running.addBoth(done)
+
+    def _on_loss(
+        self, losses: list[LockLost], cancel: Callable[[], object]
+    ) -> Deferred[Any]:
+        """Wait for the lock to end; then record why, and call ``cancel``."""
+
+        def ended(error: LockLost | None) -> None:
+            losses.append(error or self._released_early())
+            cancel()
+
+        return self.lost().addCallbacks(ended, lambda it: it.trap(CancelledError))
 
     @coroutine
     def _guard_inline(self, work: Awaitable[_T]) -> Generator[Any, Any, _T]:
         """Like :meth:`guard`, but in the caller's coroutine, and so in its context."""
-        steps = work if isinstance(work, Generator) else work.__await__()
-        awaited: object = None
+        steps = work.__await__()
+        awaited: Any = None
         losses: list[LockLost] = []
-
-        def interrupt(error: LockLost | None) -> None:
-            losses.append(error or self._released_early())
-            if isinstance(awaited, Deferred):
-                awaited.cancel()
-
-        lost = self.lost()
-        lost.addCallbacks(interrupt, lambda failure: failure.trap(CancelledError))
+        lost = self._on_loss(losses, lambda: awaited and awaited.cancel())
         # Like "yield from", but it remembers what to cancel.
         step = partial(steps.send, None)
         try:

@@ -20,7 +20,7 @@ from textwrap import indent
 import pytest
 from twisted.internet.task import deferLater
 
-from hraftd.client import aio, blocking
+from hraftd.client import LockLost, aio, blocking
 from tests.client.test_locks import RealWorld
 from tests.processes import DEADLINE, until
 from tests.seeds import SEED
@@ -129,6 +129,34 @@ def test_generated_function_sees_the_same_with_and_without(address, flavour, kin
         run(closed)
 
 
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_only_a_real_cancellation_takes_precedence_over_a_loss(address, is_cancelled):
+    async def fail():
+        raise KeyError
+
+    async def work(lock, others):
+        with suppress(ExceptionGroup):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail())
+        try:
+            if is_cancelled:
+                asyncio.current_task().cancel()
+            await asyncio.sleep(0)
+        finally:
+            others.append(asyncio.create_task(lock.release()))
+            await asyncio.Event().wait()
+
+    async def main():
+        async with aio.Client(address) as client:
+            lock, others = client.lock("precedence", 60), []
+            await lock.acquire()
+            with pytest.raises(asyncio.CancelledError if is_cancelled else LockLost):
+                await lock.guard(work(lock, others))
+            await others[0]
+
+    asyncio.run(main())
+
+
 @pytest.fixture
 def drop():
     """Return a function that leaves an object in a cycle, which nothing collects."""
@@ -142,12 +170,19 @@ def drop():
     gc.enable()
 
 
-def test_slow_generator_keeps_its_lock_until_it_is_dropped(drop):
+# Python itself complains about a cleanup that waits without asyncio.
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.parametrize("cleanup_waits", [False, True])
+def test_slow_generator_keeps_its_lock_until_it_is_dropped(drop, cleanup_waits):
     world, ttl = RealWorld(), 3
 
     @world.client.exclusive("rows", ttl)
     async def rows():
-        yield
+        try:
+            yield
+        finally:
+            if cleanup_waits:
+                await deferLater(world.clock, 0)
 
     async def start():
         await anext(held[0])

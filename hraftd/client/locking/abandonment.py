@@ -10,9 +10,17 @@ which closes the generator if it is unreachable.
 from __future__ import annotations
 
 import gc
-from typing import Any
+import sys
+import weakref
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred
 
 from hraftd.client.locks import RENEWALS_PER_TTL
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Awaitable
 
 
 class Pause:
@@ -40,3 +48,37 @@ class Pause:
             return False
         before, self._collections = self._collections, gc.get_stats()[-1]["collections"]
         return before == self._collections
+
+
+def start_generator(generator: AsyncGenerator[Any, Any]) -> Awaitable[Any]:
+    """
+    Start an asynchronous generator that only its wrapper may close.
+
+    Otherwise the event loop would close both at once when they are dropped, and the
+    lock would be released before the generator's cleanup has finished.
+    """
+    hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(firstiter=None, finalizer=lambda _: None)
+    try:
+        return generator.asend(None)
+    finally:
+        sys.set_asyncgen_hooks(*hooks)
+
+
+async def close_generator(generator: AsyncGenerator[Any, Any], lock: Any) -> None:
+    """Run a generator's cleanup, and release its lock if nothing can finish that."""
+
+    async def clean_up() -> None:
+        # After aclose(), a collection in another thread would interrupt the cleanup.
+        with suppress(GeneratorExit, StopAsyncIteration):
+            await generator.athrow(GeneratorExit())
+            raise RuntimeError("async generator ignored GeneratorExit")
+
+    def release() -> None:
+        Deferred.fromCoroutine(lock.__aexit__(GeneratorExit, GeneratorExit(), None))
+
+    # Without asyncio, Python discards a dropped generator when its cleanup first waits.
+    cleanup = clean_up()
+    finalizer = weakref.finalize(cleanup, release)
+    await cleanup
+    finalizer.detach()
