@@ -51,6 +51,27 @@ def test_only_a_majority_answers_during_a_rolling_restart(names):
                     cluster.call(name, "fits", 3)
 
 
+VERBOSE = False
+
+
+def test_members_may_have_different_settings(monkeypatch):
+    def new_class():
+        @dataclass
+        class Greeter:
+            @command
+            def greet(self) -> str:
+                if VERBOSE:
+                    print("greeting")
+                return "hello"
+
+        return Greeter
+
+    cluster = VirtualCluster(new_class())
+    monkeypatch.setitem(globals(), "VERBOSE", True)
+    cluster.restart("a", new_class())
+    assert cluster.call("a", "greet") == "hello"
+
+
 def test_outvoted_member_keeps_no_result_for_a_retry():
     cluster, tag = VirtualCluster(Old), tag_of("key", b"")
     cluster.restart("a", New)

@@ -45,6 +45,7 @@ SUPPORTED = [
     record,
 ]
 OTHERS = [
+    lambda hint, value: (dict[int | str, hint], {1: value}),
     lambda hint, value: (abc.Sized, [value]),
     lambda hint, value: (deque[hint], deque([value])),
     lambda hint, value: (abc.Iterable[hint] | int, [value]),
@@ -76,6 +77,10 @@ def test_result_is_unchanged_or_the_call_fails():
                 assert repr(received(hint, value)) == repr(value), hint
             except TypeError:
                 assert outer in OTHERS or inner in OTHERS, hint
+
+
+def test_text_is_an_iterable_of_text():
+    assert received(abc.Iterable[str], "text") == "text"
 
 
 @pytest.mark.parametrize("leaf", LEAVES, ids=repr)

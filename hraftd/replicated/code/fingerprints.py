@@ -42,9 +42,11 @@ def fingerprint(values: Mapping[str, object], classes: Sequence[type]) -> str:
 
 
 @lru_cache(1024)
-def is_changed(earlier: str, now: str) -> bool:
+def is_changed(earlier: str, now: str, ignored: frozenset[str] = frozenset()) -> bool:
     """Return whether an edit changed a part, or deleted a name that the code uses."""
     before, after = _checksums_in(earlier), _checksums_in(now)
+    keys = {*map(_checksum, ignored)}
+    before = {part: before[part] for part in before if part[0] not in keys}
     if any(before[part] != after[part] for part in before.keys() & after.keys()):
         return True
     removed = before.keys() - after.keys()

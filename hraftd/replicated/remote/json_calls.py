@@ -27,7 +27,7 @@ from hraftd.replicated.remote.json_zones import (
     tree_writer,
     with_zones,
 )
-from hraftd.replicated.remote.outcomes import convert_abstract, result_type
+from hraftd.replicated.remote.outcomes import check_keys, convert_abstract, result_type
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
@@ -126,7 +126,8 @@ class RemoteMethod:
     @cached_property
     def _result_decoder(self) -> json.Decoder[Any]:
         try:
-            return json.Decoder(result_type(self.command), dec_hook=convert_abstract)
+            check_keys(hint := result_type(self.command))
+            return json.Decoder(hint, dec_hook=convert_abstract)
         except TypeError as error:
             raise TypeError(f"{self._where} cannot return its type: {error}") from None
 

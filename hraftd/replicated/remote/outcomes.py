@@ -12,7 +12,8 @@ from collections import abc
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, get_args, get_origin, get_type_hints
 
-from msgspec import json
+from msgspec import inspect as types
+from msgspec import json, structs
 
 from hraftd.replicated.encoding.values import encoder_for, explain
 from hraftd.replicated.exceptions import encode_exception
@@ -45,6 +46,22 @@ def result_type(command: Command) -> Any:
     return list[arguments[0]] if origin in _VIEWS else hint  # type: ignore[valid-type]
 
 
+def check_keys(hint: Any) -> None:
+    """Raise :exc:`TypeError` if a type has keys whose type JSON would hide."""
+    parts: list[Any] = [types.type_info(hint)]
+    seen = set()
+    for part in parts:
+        if isinstance(part, types.DictType):
+            options = getattr(part.key_type, "types", ())
+            if any(isinstance(option, types.StrType) for option in options):
+                raise TypeError("JSON cannot tell text from the other types of a key")
+        if isinstance(part, tuple):
+            parts += part
+        elif isinstance(part, types.Type | types.Field) and id(part) not in seen:
+            seen.add(id(part))
+            parts += structs.astuple(part)
+
+
 def convert_abstract(hint: Any, value: object) -> object:
     """
     Convert a part of a result whose type msgspec would only check with ``isinstance``.
@@ -52,6 +69,8 @@ def convert_abstract(hint: Any, value: object) -> object:
     :raises TypeError: if the type does not say what the JSON value stands for.
     """
     if hint is object or not isinstance(value, (str, list, dict)):
+        return value
+    if isinstance(value, str) and get_args(hint) == (str,):
         return value
     return _concrete_decoder(hint, isinstance(value, dict)).decode(json.encode(value))
 
@@ -62,6 +81,7 @@ def _concrete_decoder(hint: Any, is_dict: bool) -> json.Decoder[Any]:
         raise TypeError(f"JSON cannot be converted to {hint}; use a concrete type")
     [item] = get_args(hint) or [Any]
     concrete = dict[item, Any] if is_dict else list[item]  # type: ignore[valid-type]
+    check_keys(concrete)
     return json.Decoder(concrete, dec_hook=convert_abstract)
 
 

@@ -81,10 +81,13 @@ class Manifest(msgspec.Struct, frozen=True, dict=True):
                 for moved in moved_fields(written, read):
                     yield f"{name}({parameter})", moved
 
-    def edited_from(self, other: Manifest) -> Iterator[tuple[str, str]]:
+    def edited_from(
+        self, other: Manifest, ignored: frozenset[str] = frozenset()
+    ) -> Iterator[tuple[str, str]]:
         """Yield each command whose code differs, with its fingerprint in the other."""
         for name, theirs in other.commands.items():
-            if (ours := self.commands.get(name)) and is_changed(theirs.code, ours.code):
+            ours = self.commands.get(name)
+            if ours and is_changed(theirs.code, ours.code, ignored):
                 yield name, theirs.code
 
     @property

@@ -9,6 +9,8 @@ kept only if every member could load it from a snapshot.
 from __future__ import annotations
 
 from collections import Counter
+from functools import cached_property
+from inspect import unwrap
 from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Any
 
@@ -72,6 +74,13 @@ class Versions:
                 return _blame(member, f"does not have {min(missing)}")
         return self.outvoted_commands(ledger).get(name)
 
+    @cached_property
+    def _settings(self) -> frozenset[str]:
+        """The globals that may differ without any edit, such as a member's name."""
+        methods = (unwrap(each.method) for each in self._application.commands.values())
+        found = (getattr(method, "__globals__", {}).copy() for method in methods)
+        return frozenset(name for it in found for name in it if not callable(it[name]))
+
     def outvoted_commands(self, ledger: Ledger) -> dict[str, str]:
         """
         Return an error message for each command whose result here may not stand.
@@ -84,7 +93,7 @@ class Versions:
             return {}
         voters = self._voters()
         rivals = filter(None, (manifest_in(offers[m]) for m in others if m in voters))
-        votes = Counter(chain(*map(own.edited_from, rivals)))
+        votes = Counter(chain(*(own.edited_from(it, self._settings) for it in rivals)))
         return {
             name: f"the code of {self._application.name}.{name} on {self.member} "
             "differs from the other members'; finish the upgrade, or undo the edit"
