@@ -73,6 +73,7 @@ _LONGEST = (
     *("crashes/test_power_cuts.py", "crashes/test_failing_disk.py"),
     *("replicated/edits/test_edits.py", "replicated/test_simulate.py"),
     *("simulator/test_schedules.py", "replicated/test_examples.py"),
+    "course/test_marker.py",
 )
 
 #: Seconds of processor time that a test may take in CI without being marked as slow. On

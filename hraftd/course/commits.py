@@ -116,7 +116,7 @@ class Commits:
         for rival, disk in self._disks.items():
             voters = [name for name in ends if ends[name] <= ends[rival]]
             if 2 * len(voters) > len(ends) and not has(disk, entry):
-                return f"{rival} lacks it, and could be elected by {', '.join(voters)}"
+                return f"{', '.join(voters)} could elect {rival}, which lacks it"
         return ""
 
     def _check_read(self, number: int, applied: int) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Hashable, Iterator
 from random import Random
 
 from hraftd.course.cluster import Cluster
-from hraftd.course.turns import Event, Message, end_of
+from hraftd.course.turns import Event, Message, common_length, end_of
 
 
 class Faults:
@@ -34,25 +34,25 @@ class Faults:
         self._focus = focus
         random, self._waiting = self._random, []
         random.seed(seed)
-        self._noise = random.choice((0, 0, 0.1, 0.4))
+        self._noise = random.choice((0, 0, 0, 0.1, 0.4))
         leaders = [*self._judge.leaders.values()][-3:]
         # Step 2 has a single leader, so that no log needs repair.
-        likely = [*self._names, *leaders, *focus * 5]
+        likely = [*self._names, *leaders, *focus * random.choice((0, 9))]
         names = [*self._names, *filter(self._is_electable, likely * 3)]
         name = "a" if self._step == 2 else random.choice(names)
         if self._step != 2 and random.random() < 0.2:
             # A contested election, or the heartbeats of a rival leader.
             self._time_out(random.choice(self._names))
-        for _ in range(3):
+        for attempt in range(3):
             is_latest = self._judge.terms[name] == max(self._judge.terms.values())
             if is_latest and self._judge.has_won(name):
                 break
             self._time_out(name)
             self._interrupt(name)
-            self._partition(name, least=len(self._names) // 2)
+            self._partition(name, least=len(self._names) // 2 + attempt * 2)
             self._deliver(name, only_votes=not self._judge.has_won(name))
         self._partition(name)
-        for _ in range(random.randint(1, 3)):
+        for _ in range(random.choice((1, 1, 2, 3))):
             self._lead(name)
             for other in filter(self._judge.has_won, self._names.replace(name, "")):
                 self._interrupt(other)
@@ -64,7 +64,7 @@ class Faults:
     def _lead(self, name: str) -> None:
         """Give a server some work, and let it talk to some of its peers."""
         random = self._random
-        for _ in range(random.choice((0, 0, 1, 1, 2, 3)) if self._step >= 2 else 0):
+        for _ in range(random.choice((0, 0, 1, 1, 2, 4)) if self._step >= 2 else 0):
             if random.random() < 0.7:
                 self._waiting.clear()
             self._play(Event("command", name))
@@ -79,9 +79,10 @@ class Faults:
         """Choose the peers that a server can reach: just enough or too few, mostly."""
         peers, needed = self._names.replace(name, ""), len(self._names) // 2
         count = self._random.choice((needed - 1, needed - 1, needed, len(peers)))
-        self._group = name + "".join(self._random.sample(peers, max(count, least)))
-        if self._random.random() < 0.5:
-            self._group += self._focus
+        ranked = self._random.sample(peers, len(peers))
+        if self._random.random() < 0.7:
+            ranked.sort(key=lambda peer: peer != self._focus)
+        self._group = name + "".join(ranked[: max(count, least)])
 
     def _play(self, event: Event) -> list[Message]:
         sent = self._cluster.play(event)
@@ -129,23 +130,28 @@ class Faults:
         yeses = {
             (it.sender, it.request.term): it for it in old if it.response and it.is_yes
         }
-        old = random.choice(([], old[-6:], old, [*yeses.values()], [*yeses.values()]))
-        for message in random.sample(old, min(len(old), 4)):
+        some = random.sample(old, min(len(old), 4))
+        claims = [*yeses.values()][-12:]
+        # Other messages would keep repairing the logs, so quiet phases have none.
+        choices = ([], claims, old[-4:], some) if self._noise else ([], claims)
+        for message in random.choice(choices):
             self._play(message.arrival())
 
     def situations(self) -> Iterator[tuple[str, Hashable]]:
         """Describe each server coarsely, so that the marker can seek rare states."""
         judge, commits = self._judge, self._judge.commits
+        rivals = [judge.disks[name] for name in self._names if self._is_electable(name)]
         for name, disk in judge.disks.items():
             terms = commits.confirmed[name].values()
             confirmed = max((max(peers.values()) for peers in terms), default=0)
+            # No leader can overwrite this many of its entries.
+            safe = min(common_length(disk, rival) for rival in rivals)
             situation = (
                 len(self._names),
                 judge.has_won(name),
                 self._is_electable(name),
-                confirmed > len(commits.log),
+                confirmed > safe + 1,
                 confirmed > len(disk.log),
-                commits.applied[name] == len(disk.log),
                 any(a != b for a, b in zip(disk.log, commits.log, strict=False)),
                 any(read[0] == name for read in commits.reads.values()),
             )

@@ -43,6 +43,8 @@ class Judge:
         self._entries: dict[tuple[int, int], tuple[Entry, int]] = {}
         #: Mistakes that only slow a cluster down.
         self.remarks: set[str] = set()
+        #: Whether a timer has fired without effect, so that its resets mean little.
+        self.counts_ticks = False
 
     def has_won(self, name: str, term: int | None = None) -> bool:
         """Return whether a server has a majority's votes, by default in its term."""
@@ -60,6 +62,7 @@ class Judge:
             self._voters[me, before.current_term].clear()
         elif kind in ("timer", "AppendEntries"):
             self._awaited[me].clear()
+            self.counts_ticks |= not turn.sent
         elif message and message.response and not _is_pre_vote(message):
             self._record_response(me, message)
         for sent in turn.sent:
@@ -92,7 +95,9 @@ class Judge:
             if turn.timer and request.term < old.current_term:
                 remark("an old leader resets the timer (on_append_entries)")
             elif not turn.timer and request.term == response.response.term:
-                remark("the leader does not always reset the timer (on_append_entries)")
+                remark(
+                    "a heartbeat does not always reset the timer (on_append_entries)"
+                )
 
     def _record_response(self, me: str, message: Message) -> None:
         request = message.request
@@ -153,8 +158,8 @@ class Judge:
 
     def _check_leader(self, me: str, term: int) -> None:
         if not self.has_won(me, term):
-            voters = ", ".join(sorted({me, *self._voters[me, term]}))
-            what = f"{me} acts as leader of term {term}, with votes from {voters} only."
+            votes = f"{len(self._voters[me, term]) + 1} of {len(self.disks)} votes"
+            what = f"{me} acts as leader of term {term}, with only {votes}."
             raise Broken("majority", what, "on_timer", "observe_term")
         self._check_vote(me, term, me)
         self.leaders[term], self._leader_disks[term] = me, self.disks[me]

@@ -40,7 +40,8 @@ class KeyAPI:
                 "read", lambda: None if ready.called else ready.callback(True)
             )
             if not await self._in_time(ready):
-                return _reply(http, 503, error="only a leader with a majority can read")
+                error = "only a leader with a majority can read"
+                return _reply(http, 503, error=error, leader=self._node.leader)
         if self._data.get(key) is None:
             return _reply(http, 404, error="there is no such key")
         return _reply(http, 200, **{key: self._data[key]})
