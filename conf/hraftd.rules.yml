@@ -177,10 +177,11 @@ groups:
 
       - alert: HraftdFaults
         # The series begins with the first fault, which increase() does not count.
+        # As in etcd, locks and elections also use this status for ordinary errors.
         expr: |
-          increase(hraftd_http_requests_total{status="500"}[15m]) > 0
-            or hraftd_http_requests_total{status="500"}
-              unless hraftd_http_requests_total{status="500"} offset 15m
+          increase(hraftd_http_requests_total{status="500", route!~"/v3/(lock|election)/.*"}[15m]) > 0
+            or hraftd_http_requests_total{status="500", route!~"/v3/(lock|election)/.*"}
+              unless hraftd_http_requests_total{status="500", route!~"/v3/(lock|election)/.*"} offset 15m
         labels: {severity: warning}
         annotations:
           summary: "A fault in hraftd at {{ $labels.instance }}; its log has a traceback"
