@@ -137,6 +137,9 @@ def _lead_to_document(app: Sphinx, docname: str, reference: nodes.reference) -> 
                 reference["classes"] = ["internal"]
                 return
         _log.warning("unknown document %s", path, location=reference)
+    elif re.fullmatch(r"hraftd/[\w/]+\.py", path):
+        shown = nodes.Text(reference.astext())
+        reference.replace_self(_to_file(app, docname, path, shown))
 
 
 def _document(app: Sphinx, file: str) -> str | None:

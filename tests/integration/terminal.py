@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from tests.cli.real import free_base
 from tests.nodes import Node
-from tests.processes import DEADLINE, Program, environment, until
+from tests.processes import Program, environment, until
 
 if TYPE_CHECKING:
     from tests.project.pages import Command
@@ -132,7 +132,8 @@ class Terminal:
             input="yes\n",
             capture_output=True,
             text=True,
-            timeout=DEADLINE,
+            # A model check or a benchmark can take minutes on a busy machine.
+            timeout=_MOST_SECONDS,
         )
         *_, answered = ["200", *_ANSWERED.findall(done.stderr)]
         status = int(answered) if answered not in ("000", "200") else done.returncode

@@ -39,8 +39,12 @@ EXAMPLES = 8
 SECONDS = 10.0
 EXAMPLES_LATER = 2
 
-#: Routes whose responses are endless streams.
-ENDLESS = {"/events", "/watch", "/v3/watch"}
+#: Routes whose responses are endless streams, or wait for an earlier request's lock.
+ENDLESS = {"/events", "/watch", "/v3/watch", "/v3/election/observe"}
+ENDLESS |= {"/v3/lock/lock", "/v3/election/campaign"}
+
+#: Errors of an election, for which etcd itself uses the status 500.
+ELECTION_ERRORS = {"election: no leader", '"leader" field must be provided'}
 
 #: Generated data is never a valid backup or etcd request.
 NOT_MADE_UP = ("/restore", "/v3/")
@@ -106,7 +110,7 @@ def test_responses_match_the_openapi_document(
 ) -> None:
     """
     For valid and invalid requests, on the leader and on another node, the response
-    matches the document and is never a 500.
+    matches the document and is never an internal error.
     """
     nobody = f"127.0.0.1:{free_port()}"
     codes: set[int] = set()
@@ -130,7 +134,8 @@ def test_responses_match_the_openapi_document(
                 base_url=f"http://{node.http}", session=session, timeout=15
             )
             codes.add(response.status_code)
-            assert response.status_code != 500
+            if response.status_code == 500:
+                assert response.json()["error"] in ELECTION_ERRORS
             case.validate_response(response, checks=CHECKS)
 
     with requests.Session() as session:

@@ -110,6 +110,7 @@ def test_wheel_contains_only_the_package_and_the_twisted_plugin(
     files = {name for name in wheel if ".dist-info/" not in name}
     assert files == _sources() | {
         "hraftd/py.typed",
+        "hraftd/course/story.html",
         "twisted/plugins/hraftd_plugin.py",
         *(file.relative_to(ROOT).as_posix() for file in ROOT.glob("hraftd/*/page/*")),
     }

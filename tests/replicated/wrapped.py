@@ -94,9 +94,9 @@ def random_object(seed):
 
 
 def load_all(folder):
-    from hraftd.replicated.checkpoints.codec import Part, from_chunks
+    from hraftd.replicated.batches import decode_header
+    from hraftd.replicated.checkpoints import Part, from_chunks
     from hraftd.replicated.classes import Application
-    from hraftd.replicated.runtime.batches import decode_header
 
     for path in Path(folder).iterdir():
         expected = random_object(int(path.name))
