@@ -94,7 +94,8 @@ def random_object(seed):
 
 
 def load_all(folder):
-    from hraftd.replicated.batches import decode_header
+    # This runs under earlier releases, so these are their module paths.
+    from hraftd.replicated.batches import decode_header  # noqa: I001
     from hraftd.replicated.checkpoints import Part, from_chunks
     from hraftd.replicated.classes import Application
 
