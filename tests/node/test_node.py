@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import json
 import sqlite3
 import subprocess
@@ -434,15 +433,12 @@ class TestOnDisk:
     ) -> None:
         settings = evolve(SETTINGS, data_dir=tmp_path / "new")
         self.run(evolve(settings, join=("localhost:9",)))
-        # Only the end of the process closes the sync mark of a node that is refused,
-        # and Windows cannot delete that file for a second start until then.
-        for _ in range(1 if sys.platform == "win32" else 2):
-            node = Node(settings, Reactor(), fail)
+        for _ in range(2):
+            node = Node(settings, reactor := Reactor(), fail)
             with pytest.raises(CannotStart, match="has not finished joining"):
                 node.startService()
-            # A real process would exit now; here the node has to close its files.
-            del node
-            gc.collect()
+            # A daemon would exit now; a program that embeds the node abandons it.
+            self.wait(reactor, Deferred.fromCoroutine(node.abandon()))
 
     def test_removed_node_refuses_to_start_and_explains_the_fix(
         self, removed: Settings
