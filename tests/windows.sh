@@ -12,6 +12,9 @@ cd "$(dirname "$0")/.."
 where=$PWD/build/windows
 PATH=$PWD/venv/bin:$PATH
 export WINEPREFIX=$where/prefix WINEDEBUG=-all
+# Wine would ask this driver for the volume's serial number in every os.stat(), which
+# doubles the cost of that call.
+export WINEDLLOVERRIDES=mountmgr.sys=d
 
 # Python for Windows needs pipes for its standard streams.
 python() {
