@@ -47,9 +47,6 @@ if TYPE_CHECKING:
 #: The result and the revision of each lease's renewal.
 Outcomes: TypeAlias = dict[int, tuple[Evaluated, int]]
 
-#: Up to this many concurrent renewals are written as commands, which need no retry.
-FEW_LEASES = 2
-
 #: How many leases share a transaction, which fails if any of them has changed.
 _GROUP_LEASES = 50
 
@@ -96,7 +93,7 @@ class Renewals:
         outcomes: Outcomes = {}
         self._in_progress += len(leases)
         try:
-            is_busy = self._in_progress > FEW_LEASES
+            is_busy = self._in_progress > self._gateway.tuning.few_leases
             if is_busy and self._gateway.gate.allows(ETCD_VERSION):
                 outcomes = await self._renew_together(leases, writable, end)
             if rest := [lease for lease in leases if lease not in outcomes]:
