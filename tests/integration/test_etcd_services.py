@@ -7,7 +7,9 @@ from contextlib import closing
 from http.client import HTTPConnection
 from random import Random
 
-from tests.nodes import Connection
+import pytest
+
+from tests.nodes import Connection, leader_among
 from tests.ports import free_port
 from tests.processes import DEADLINE, until
 from tests.seeds import SEED
@@ -84,6 +86,23 @@ def test_candidates_wait_leave_and_are_observed_as_in_etcd(pair):
                 seen = json.loads(lines.readline())["result"]["kv"]
                 assert seen["value"] == b64(value)
             assert json.load(last.getresponse())["leader"]["key"] == seen["key"]
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_waiter_leaves_the_queue_when_its_node_stops(processes, role):
+    nodes = processes.cluster(3)
+    leader = leader_among(nodes)
+    follower, survivor = (node for node in nodes if node is not leader)
+    stopping, port = leader if role == "leader" else follower, survivor.http_port
+    holder, waiter = (post(port, "lease/grant", TTL=3600)["ID"] for _ in range(2))
+    key = post(stopping.http_port, "lock/lock", name=b64("q"), lease=holder)["key"]
+    call = begin(stopping.http_port, "lock/lock", name=b64("q"), lease=waiter)
+    with closing(call):
+        wait_for_queue(stopping.http_port, 2)
+        stopping.stop()
+        assert call.getresponse().status == 504
+    wait_for_queue(port, 1)
+    assert post(port, "election/leader", name=b64("q"))["kv"]["key"] == key
 
 
 @needs("etcdctl", "etcd")

@@ -9,6 +9,7 @@ import msgspec
 from hraftd.gateway.etcd import EtcdRequests
 from hraftd.web.etcd import wire
 from hraftd.web.etcd.rights import writable_by
+from hraftd.web.etcd.waiters import Waiters
 
 if TYPE_CHECKING:
     from hraftd.etcd.layout import Response
@@ -25,6 +26,7 @@ class Backend:
         self._server = parts.server
         self.limits, self.store = parts.requests.limits, parts.requests.store
         self.watchers = parts.watchers
+        self.waiters = Waiters()
         self.permissions = parts.permissions
         self.requests = EtcdRequests(parts.requests, parts.clock)
         self.until_fresh = self.requests.until_fresh

@@ -80,6 +80,8 @@ class Queue:
         """Join the queue, and return the place and the revision once it is first."""
         key = b"%b%x" % (self._keys.key, lease)
         require(self._request.as_user, self._prefix, is_write=False)
+        waiters = self._backend.waiters
+        waiters.check_not_stopping()
         put = Put(key, value, lease, prev_kv=True)
         joined: Pending[Answer] = Pending()
 
@@ -89,10 +91,10 @@ class Queue:
                 self._leave(_place_of(key, outcome))
             joined.resolve(outcome)
 
-        Pending.run(keys.execute(self._request, put)).listen(written)
+        waiters.write(keys.execute(self._request, put), written)
         place = _place_of(key, await joined)
         try:
-            return place, await self._until_first(key, place.created)
+            return place, await waiters.wait(self._until_first(key, place.created))
         except (CancelledError, Refusal) as error:
             self._leave(place)
             if isinstance(error, Refusal) and error.status == 503:
@@ -125,7 +127,7 @@ class Queue:
         txn = Txn([Compare(key, target="MOD", mod_revision=written)], [delete])
         if not self._backend.watchers.is_stopped:
             writable = writable_by(self._request.as_user)
-            Pending.run(self._backend.requests.write(txn, writable))
+            self._backend.waiters.write(self._backend.requests.write(txn, writable))
 
     def _check_rights(self) -> None:
         """Check the user's current rights, which may have changed during a wait."""
