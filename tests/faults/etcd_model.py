@@ -1,10 +1,10 @@
 """
 Checks that a history of calls to etcd's API is linearizable.
 
-No search is needed, since every response names its place in the order: its revision.
-The checker replays the writes in that order on a model that shares no code with hraftd,
-and compares each response and each watch event with the model's. It also checks that
-the order respects real time, and that no lease expires early.
+No search is needed, since the revision in each response gives its place in the order.
+The checker replays the writes in that order on the simulator's model, which shares no
+code with the store, and compares each response and each watch event with the model's.
+It also checks that the order respects real time, and that no lease expires early.
 
 A revision that has events but no acknowledged write must be explained by a call whose
 outcome is unknown, or by the end of leases. Clients make that unambiguous:
@@ -20,10 +20,16 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict
 from math import inf
-from operator import eq, gt, lt
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from attrs import define, evolve, field, frozen
+from attrs import evolve, frozen
+
+from hraftd.simulator.whole.users.conformance.etcd_model import (
+    NOT_FOUND,
+    EtcdModel,
+    Refused,
+    sparse,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -39,9 +45,6 @@ NO_LEASE = {"error": "lease not found"}
 #: Seconds by which a lease may seem to expire early, since its clock is rounded.
 _ROUNDING = 0.01
 
-_RELATIONS = {"EQUAL": eq, "GREATER": gt, "LESS": lt}
-_TARGETS = {"CREATE": "create_revision", "MOD": "mod_revision", "VERSION": "version"}
-
 
 class ViolationError(AssertionError):
     """No single copy of the keys could have produced the history."""
@@ -55,7 +58,7 @@ class Call:
     request: Message
     invoked: float
     responded: float = inf
-    #: Without headers; ``None`` if the outcome is unknown.
+    #: The response without its headers, or ``None`` if the outcome is unknown.
     response: Message | None = None
     revision: int | None = None
 
@@ -66,28 +69,29 @@ class Summary:
 
     #: Calls with an unknown outcome that took effect.
     settled: int
-    #: Leases that ended although nobody can have revoked them.
+    #: Leases that ended although no client can have revoked them.
     expired: int
 
 
-def _filled(**fields: Any) -> Message:
-    return {name: value for name, value in fields.items() if value}
+class _State(EtcdModel):
+    """
+    The keys and leases at a revision.
 
+    Keys and values are strings here, as in the history, rather than bytes. The model
+    allows that as long as no request has an unbounded range or compares values.
+    """
 
-@define
-class _Model:
-    """The keys and leases at a revision."""
+    def at(self, revision: int) -> _State:
+        """Return a copy that makes its changes at the given revision."""
+        copy = _State()
+        copy.revision = revision
+        copy.keys, copy.leases = dict(self.keys), dict(self.leases)
+        return copy
 
-    revision: int = 0
-    keys: dict[str, Message] = field(factory=dict)
-    #: By id: the seconds that were granted.
-    leases: dict[int, int] = field(factory=dict)
+    def differs_from(self, other: _State) -> bool:
+        return (self.keys, self.leases) != (other.keys, other.leases)
 
-    def at(self, revision: int) -> _Model:
-        """Return a copy whose changes get a revision."""
-        return _Model(revision, dict(self.keys), dict(self.leases))
-
-    def events_since(self, before: _Model) -> list[Message]:
+    def events_since(self, before: _State) -> list[Message]:
         """Return the events that lead from an earlier state to this one, by key."""
         return [
             {"kv": self.keys[key]}
@@ -97,94 +101,40 @@ class _Model:
             if before.keys.get(key) != self.keys.get(key)
         ]
 
-    def attached(self, lease: int) -> list[str]:
-        return sorted(key for key, kv in self.keys.items() if kv.get("lease") == lease)
-
     def run(self, call: Call) -> Message:
         """Carry out a call, and return its response."""
-        name = call.method.partition("/")[2].replace("deleterange", "delete_range")
-        before = dict(self.keys)
+        service, name = call.method.replace("deleterange", "delete_range").split("/")
         try:
-            response: Message = getattr(self, name)(call.request)
-        except _LeaseNotFoundError:
-            self.keys = before
+            if service == "kv":
+                return self.evaluate(name, call.request)
+            return self._run_lease_request(name, call.request)
+        except Refused as refusal:
+            if refusal.args[0] != NOT_FOUND:
+                raise
             return NO_LEASE
-        return response
 
-    def _select(self, request: Message) -> list[Message]:
-        first = request["key"]
-        end = request.get("range_end", first + "\0")
-        return [kv for key, kv in sorted(self.keys.items()) if first <= key < end]
-
-    def range(self, request: Message) -> Message:
-        found = self._select(request)
-        return _filled(kvs=found, count=len(found))
-
-    def put(self, request: Message) -> Message:
-        key, lease = request["key"], request.get("lease")
-        if lease and lease not in self.leases:
-            raise _LeaseNotFoundError
-        old = self.keys.get(key, {})
-        self.keys[key] = _filled(
-            key=key,
-            value=request["value"],
-            create_revision=old.get("create_revision", self.revision),
-            mod_revision=self.revision,
-            version=old.get("version", 0) + 1,
-            lease=lease,
-        )
-        return _filled(prev_kv=request.get("prev_kv") and old)
-
-    def delete_range(self, request: Message) -> Message:
-        found = self._select(request)
-        for kv in found:
-            del self.keys[kv["key"]]
-        return _filled(deleted=len(found), prev_kvs=request.get("prev_kv") and found)
-
-    def _holds(self, compare: Message) -> bool:
-        relation, target = _RELATIONS[compare["result"]], _TARGETS[compare["target"]]
-        values = [kv[target] for kv in self._select(compare)] or [0]
-        return all(relation(value, compare[target]) for value in values)
-
-    def txn(self, request: Message) -> Message:
-        succeeded = all(map(self._holds, request.get("compare", ())))
-        responses = []
-        for operation in request.get("success" if succeeded else "failure", ()):
-            [(kind, fields)] = operation.items()
-            name = kind.removeprefix("request_")
-            responses.append({f"response_{name}": getattr(self, name)(fields)})
-        return _filled(succeeded=succeeded, responses=responses)
-
-    def grant(self, request: Message) -> Message:
-        self.leases[request["ID"]] = request["TTL"]
-        return request
-
-    def keepalive(self, request: Message) -> Message:
-        return _filled(ID=request["ID"], TTL=self.leases.get(request["ID"]))
-
-    def revoke(self, request: Message) -> Message:
-        if self.leases.pop(request["ID"], None) is None:
-            raise _LeaseNotFoundError
-        for key in self.attached(request["ID"]):
-            del self.keys[key]
-        return {}
-
-    def timetolive(self, request: Message) -> Message:
-        """Return the response without the time that is left."""
+    def _run_lease_request(self, name: str, request: Message) -> Message:
         lease = request["ID"]
         granted = self.leases.get(lease)
-        return _filled(ID=lease, grantedTTL=granted, keys=self.attached(lease))
-
-
-class _LeaseNotFoundError(Exception):
-    pass
+        match name:
+            case "grant":
+                self.leases[lease] = request["TTL"]
+                return request
+            case "keepalive":
+                return sparse(ID=lease, TTL=granted)
+            case "timetolive":
+                # The history omits the remaining time.
+                return sparse(ID=lease, grantedTTL=granted, keys=self.attached(lease))
+            case "revoke":
+                return self.revoke(lease)
+        raise ValueError(f"unknown lease request {name!r}")
 
 
 def check(calls: Sequence[Call], events: Mapping[int, list[Message]]) -> Summary:
     """
     Check a history that begins without keys.
 
-    :param calls: all but those that were declined and so had no effect.
+    :param calls: all calls, except those that a node declined without any effect.
     :param events: by revision, all events up to the last revision in a response.
     :raises ViolationError: if the history is not linearizable.
     """
@@ -203,10 +153,10 @@ class _Replay:
     def __init__(self, calls: Sequence[Call]) -> None:
         self._calls = sorted(calls, key=lambda call: call.invoked)
         self._unknown = [call for call in self._calls if call.response is None]
-        self._states = [_Model()]
+        self._states = [_State()]
         #: The calls that have changed the state, and so come first at their revision.
         self._writes: set[Call] = set()
-        #: By lease: where it ended, unless a revocation was acknowledged.
+        #: The revision at which each lease ended without an acknowledged revocation.
         self._ends: dict[int, int] = {}
         self.settled: list[Call] = []
         self.answered: dict[int, list[Call]] = defaultdict(list)
@@ -226,25 +176,26 @@ class _Replay:
         for call in calls:
             if call not in self._writes:
                 after = state.at(revision)
-                if (response := after.run(call)) != call.response or after != state:
+                response = after.run(call)
+                if response != call.response or after.differs_from(state):
                     raise ViolationError(
                         f"wrong response in {call}; expected {response}"
                     )
         self._states.append(state)
 
     def _acknowledged_write(
-        self, before: _Model, revision: int, calls: Sequence[Call]
-    ) -> _Model | None:
+        self, before: _State, revision: int, calls: Sequence[Call]
+    ) -> _State | None:
         for call in calls:
             state = before.at(revision)
-            if state.run(call) == call.response and state != before.at(revision):
+            if state.run(call) == call.response and state.differs_from(before):
                 self._writes.add(call)
                 return state
         return None
 
     def _unacknowledged_write(
-        self, before: _Model, revision: int, events: list[Message]
-    ) -> _Model:
+        self, before: _State, revision: int, events: list[Message]
+    ) -> _State:
         for call in self._unknown:
             state = before.at(revision)
             if call.method.startswith("kv/"):
@@ -259,7 +210,7 @@ class _Replay:
             key = event["kv"]["key"]
             if key.startswith(ANCHORS) and key in state.keys:
                 lease = state.keys[key]["lease"]
-                state.revoke({"ID": lease})
+                state.revoke(lease)
                 self._ends[lease] = revision
         return state
 
@@ -317,7 +268,8 @@ class _Replay:
         return expired
 
 
-def _may_refuse(state: _Model, call: Call) -> bool:
+def _may_refuse(state: _State, call: Call) -> bool:
     # A lease that has no anchor yet may have expired without an event.
-    leases = {id_: ttl for id_, ttl in state.leases.items() if state.attached(id_)}
-    return _Model(state.revision, dict(state.keys), leases).run(call) == NO_LEASE
+    copy = state.at(state.revision)
+    copy.leases = {id_: ttl for id_, ttl in state.leases.items() if state.attached(id_)}
+    return copy.run(call) == NO_LEASE

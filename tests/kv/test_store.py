@@ -10,6 +10,7 @@ import os
 import subprocess
 import sys
 import tracemalloc
+from copy import deepcopy
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -24,31 +25,25 @@ from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import (
     Delete,
     DeletePrefix,
-    Expire,
     Get,
     Idempotent,
     Set,
-    SetKeepingTTL,
     Timestamped,
     Transaction,
 )
 from hraftd.kv.conditions import (
-    Absent,
     ChangedAt,
-    Condition,
-    Exists,
     HasValue,
     NotChangedAt,
 )
-from hraftd.kv.records import Versioned
 from hraftd.kv.results import (
     IdempotencyKeyReused,
     RecordedResult,
     Removed,
-    TransactionResult,
     result_of,
 )
 from hraftd.kv.store import KeyValueStore
+from hraftd.testbed.checks.model import Model
 from tests.kv.stores import COMMANDS, PAIRS, restore, restored
 from tests.kv.test_codec import in_lines
 
@@ -67,7 +62,7 @@ def test_store_provides_istatemachine() -> None:
 
 
 @pytest.mark.skipif(
-    sys.version_info >= (3, 14), reason="the collector knows every dictionary there"
+    sys.version_info >= (3, 14), reason="Python 3.14 tracks every dictionary"
 )
 def test_keys_add_no_objects_for_the_garbage_collector_to_track() -> None:
     held = KeyValueStore()
@@ -84,7 +79,7 @@ def test_keys_add_no_objects_for_the_garbage_collector_to_track() -> None:
 
 
 def test_only_one_snapshot_can_be_open_at_a_time() -> None:
-    """A snapshot ends when it is closed, even unread, or dropped."""
+    """A snapshot ends when it is closed, garbage collected or read to the end."""
     store = KeyValueStore()
     put(store, 1, a="1")
     pieces = store.snapshot()
@@ -128,7 +123,7 @@ def test_snapshot_does_not_depend_on_the_hash_seed() -> None:
 class _Held:
     """Tracks when a store of 4 MB in 4,096 keys frees memory, and how much."""
 
-    #: Bytes of all values.
+    #: The total size of the values, in bytes.
     FULL = 4096 * 1024
     #: The most that may be freed at once: a snapshot chunk and the rest of a leaf, plus
     #: Python's overhead for each value.
@@ -174,7 +169,7 @@ class _Held:
 
 @pytest.fixture
 def held() -> Iterator[_Held]:
-    """Return a store whose memory is watched."""
+    """Return a store whose memory use is traced."""
     tracemalloc.start()
     try:
         yield _Held()
@@ -256,27 +251,26 @@ def _are_lines(pairs: tuple[tuple[str, str], ...]) -> bool:
 
 
 @define
-class Model:
-    """A simple model of a store, made of dictionaries and lists."""
+class StoreModel:
+    """Adds expiry and idempotency keys to the testbed's model of the keys."""
 
-    #: The value of each key, and its deadline.
-    keys: dict[str, tuple[Versioned, int | None]] = field(factory=dict)
+    keys: Model = field(factory=Model)
     #: In log order: the idempotency key, the command, and its result.
     idempotency_keys: list[tuple[str, Command, RecordedResult]] = field(factory=list)
-    clock: int = 0
 
-    def copy(self) -> Model:
-        return Model({**self.keys}, [*self.idempotency_keys], self.clock)
+    def copy(self) -> StoreModel:
+        return StoreModel(deepcopy(self.keys), [*self.idempotency_keys])
 
-    def apply(self, index: int, command: Command | Get) -> Any:
+    def apply(self, index: int, command: Command) -> Any:
         match command:
             case Timestamped(now, inner):
-                self.clock = max(self.clock, now)
+                self.keys.clock = max(self.keys.clock, now)
                 if inner is not None:
                     return self.apply(index, inner)
-                for key, (_, deadline) in [*self.keys.items()]:
-                    if deadline is not None and deadline <= self.clock:
-                        del self.keys[key]
+                for key, deadline in [*self.keys.deadlines.items()]:
+                    if deadline <= self.keys.clock:
+                        self.keys.record(key, index, None)
+                return None
             case Idempotent(idempotency_key, write):
                 for known, other, done in self.idempotency_keys:
                     if known == idempotency_key:
@@ -289,58 +283,22 @@ class Model:
                 if len(self.idempotency_keys) > 6:
                     del self.idempotency_keys[:2]
                 return done
-            case Set(pairs, ttl):
-                deadline = None if ttl is None else self.clock + ttl
-                for key, value in pairs:
-                    self.keys[key] = Versioned(value, index), deadline
-            case Delete(key):
-                return self.keys.pop(key, None) is not None
-            case DeletePrefix(prefix):
-                keys = [key for key in self.keys if key.startswith(prefix)]
-                return Removed(len([self.keys.pop(key) for key in keys]))
-            case SetKeepingTTL(key, value):
-                _, deadline = self.keys.get(key, (None, None))
-                self.keys[key] = Versioned(value, index), deadline
-            case Expire(key, ttl):
-                if key in self.keys:
-                    deadline = None if ttl is None else self.clock + ttl
-                    self.keys[key] = self.keys[key][0], deadline
-                return key in self.keys
-            case Get(key):
-                return self.keys.get(key, (None, None))[0]
-            case Transaction(conditions, then, otherwise):
-                met = all(map(self.meets, conditions))
-                operations = then if met else otherwise
-                return TransactionResult(
-                    met, tuple(self.apply(index, each) for each in operations)
-                )
-        return None
-
-    def meets(self, condition: Condition) -> bool:
-        found, _ = self.keys.get(condition.key, (None, None))
-        if found is None:
-            return isinstance(condition, Absent | NotChangedAt)
-        match condition:
-            case HasValue(_, value):
-                return found.value == value
-            case ChangedAt(_, indexes):
-                return found.index in indexes
-            case NotChangedAt(_, indexes):
-                return found.index not in indexes
-        return isinstance(condition, Exists)
+            case DeletePrefix():
+                return Removed(self.keys.apply(index, command))
+        return self.keys.apply(index, command)
 
     def check(self, store: KeyValueStore) -> None:
         """Check that a store has the same contents as the model."""
-        found = tuple(sorted((key, value) for key, (value, _) in self.keys.items()))
+        found = tuple(sorted(self.keys.state().items()))
         page = store.page("", None, 100)
         assert (page.items, page.more) == (found, False)
-        assert len(store) == len(self.keys)
+        assert len(store) == len(found)
         assert all(store.get(key) == value for key, value in found)
-        deadlines = [when for _, when in self.keys.values() if when is not None]
+        deadlines = self.keys.deadlines.values()
         assert store.deadlines == len(deadlines)
         assert store.next_due == min(deadlines, default=None)
         assert (store.clock, store.idempotency_keys) == (
-            self.clock,
+            self.keys.clock,
             len(self.idempotency_keys),
         )
 
@@ -361,12 +319,12 @@ class StoreMachine(RuleBasedStateMachine):
             chunk_keys=2,
         )
         self.store = KeyValueStore(self.tuning)
-        self.model = Model()
+        self.model = StoreModel()
         self.index = 0
         self.reading: Generator[bytes, None, None] | None = None
         self.pieces: list[bytes] = []
-        self.at_its_time = Model()
-        self.last: tuple[list[bytes], Model] | None = None
+        self.at_snapshot = StoreModel()
+        self.last: tuple[list[bytes], StoreModel] | None = None
 
     @rule(command=COMMANDS)
     def apply(self, command: Command) -> None:
@@ -374,11 +332,11 @@ class StoreMachine(RuleBasedStateMachine):
         result = result_of(self.store.apply(self.index, encode_command(command)))
         assert result == self.model.apply(self.index, command)
 
-    @precondition(lambda self: self.model.keys)
+    @precondition(lambda self: self.model.keys.state())
     @rule()
     def compare(self) -> None:
-        """Try conditions that are met or nearly met, as random ones seldom are."""
-        key, (held, _) = min(self.model.keys.items())
+        """Try conditions that match or nearly match, which random ones seldom do."""
+        key, held = min(self.model.keys.state().items())
         values = held.value, held.value[1:], held.value[:-1], f"x{held.value}"
         indexes = (held.index,), (held.index - 1, held.index + 1), (0, held.index)
         for condition in (
@@ -399,7 +357,7 @@ class StoreMachine(RuleBasedStateMachine):
     def begin(self) -> None:
         self.reading = self.store.snapshot()
         self.pieces = []
-        self.at_its_time = self.model.copy()
+        self.at_snapshot = self.model.copy()
 
     @precondition(lambda self: self.reading is not None)
     @rule()
@@ -411,10 +369,10 @@ class StoreMachine(RuleBasedStateMachine):
             self.pieces.append(piece)
             return
         self.reading = None
-        self.last = self.pieces, self.at_its_time
+        self.last = self.pieces, self.at_snapshot
         copy = restored(self.pieces, self.tuning)
-        self.at_its_time.check(copy)
-        for idempotency_key, command, done in self.at_its_time.idempotency_keys:
+        self.at_snapshot.check(copy)
+        for idempotency_key, command, done in self.at_snapshot.idempotency_keys:
             retry = encode_command(Idempotent(idempotency_key, command))
             assert result_of(copy.apply(self.index + 1, retry)) == done
 
