@@ -8,9 +8,8 @@ A good order in which to read the modules:
 2. :mod:`~hraftd.node.node` assembles the parts of a node, and starts and stops them.
    :mod:`~hraftd.node.listening` opens its ports, :mod:`~hraftd.node.fd_limits` limits
    their connections, and :mod:`~hraftd.node.disk_space` monitors the disk.
-3. :mod:`~hraftd.node.joining` and :mod:`~hraftd.node.join_attempts` make a node a
-   member of a cluster. :mod:`~hraftd.node.leaderless` diagnoses why a node has no
-   leader.
+3. :mod:`~hraftd.node.joining` makes a node a member of a cluster, and diagnoses why it
+   has no leader.
 4. :mod:`~hraftd.node.log_writer`, :mod:`~hraftd.node.log_lines`,
    :mod:`~hraftd.node.log_files` and :mod:`~hraftd.node.audit_file` write the logs
    without blocking the reactor. :mod:`~hraftd.node.signals` and

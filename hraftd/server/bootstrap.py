@@ -19,7 +19,7 @@ expected number of nodes. Each node repeatedly asks the others which node they h
 A node that finds an existing cluster joins it instead. An address that does not respond
 may belong to such a cluster, so while there is one, a node applies the rules only after
 a grace period. If that cluster takes even longer to come back, there are two clusters,
-which :mod:`hraftd.node.other_clusters` reports.
+which :mod:`hraftd.node.joining.other_clusters` reports.
 
 A node reveals its promise only after writing it to disk. Two clusters cannot form as
 long as fewer than twice the expected number of nodes are started, because both founders

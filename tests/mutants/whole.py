@@ -179,7 +179,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "nodes do not look for a second cluster at their --join addresses",
-        "node.other_clusters",
+        "node.joining.other_clusters",
         "known = [*self._join, *(",
         "known = [*(",
         only="race recovery",

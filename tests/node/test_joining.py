@@ -26,14 +26,10 @@ from hraftd.errors import LeadershipLost, Stopped, UnreachableServer
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
-from hraftd.node import joining
-from hraftd.node.join_attempts import (
-    JOIN_TIMEOUT,
-    STATUS_TIMEOUT,
-    is_on_another_machine,
-    resolve_targets,
-)
-from hraftd.node.joining import FOUNDER_TIMEOUT, LONGEST_PAUSE, Joiner
+from hraftd.node.joining import joiner as joiner_module
+from hraftd.node.joining.attempts import JOIN_TIMEOUT, is_on_another_machine
+from hraftd.node.joining.joiner import FOUNDER_TIMEOUT, LONGEST_PAUSE, Joiner
+from hraftd.node.joining.survey import STATUS_TIMEOUT, resolve_targets
 from hraftd.raft.configuration import (
     Configuration,
     MembershipConflict,
@@ -179,7 +175,7 @@ class Joining(SynchronousTestCase):
             event["log_format"].format(**event)
             for event in self.events
             if event["log_level"] is level
-            and event["log_namespace"] == "hraftd.node.joining.Joiner"
+            and event["log_namespace"] == "hraftd.node.joining.joiner.Joiner"
         ]
 
     @property
@@ -974,7 +970,7 @@ class OtherMachineTests(Joining):
             assert address == there.http
             return is_elsewhere
 
-        self.patch(joining, "is_on_another_machine", answer)
+        self.patch(joiner_module, "is_on_another_machine", answer)
         member = self.member(there)
         member.server.configuration = Configuration((there,))
         self.stop(self.joiner(there.http, me=me))

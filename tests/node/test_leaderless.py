@@ -9,7 +9,13 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.gateway.client_requests import Gateway
-from hraftd.node.leaderless import LONG, QUERY_SECONDS, LeaderlessDiagnosis, conclude
+from hraftd.node.joining.leaderless import (
+    LONG,
+    QUERY_SECONDS,
+    LeaderlessDiagnosis,
+    conclude,
+)
+from hraftd.node.joining.survey import NodeStatus
 from hraftd.web.site import HttpSite
 from tests.network import Network
 from tests.servers import Group
@@ -47,7 +53,8 @@ def test_diagnosis_explains_why_there_is_no_leader(
     answers: dict[str, Any], reason: str
 ) -> None:
     """Only a peer with a leader and an up-to-date log is trusted on membership."""
-    told = conclude("node0", 5, MEMBERS, answers)
+    statuses = {name: NodeStatus.parse(each) for name, each in answers.items()}
+    told = conclude("node0", 5, MEMBERS, statuses)
     assert reason in told.reason
     assert told.is_removed == ("removed" in reason or "--join" in reason)
     assert told.others_lead == (told.is_removed or "is the leader, but" in reason)
@@ -56,7 +63,7 @@ def test_diagnosis_explains_why_there_is_no_leader(
 @pytest.mark.parametrize("raft", [ME.raft, "elsewhere:12000"])
 def test_network_is_not_blamed_if_the_id_has_moved_elsewhere(raft: str) -> None:
     status = answer() | {"members": [{"id": "node0", "raft": raft}]}
-    reason = conclude("node0", 5, MEMBERS, {"node1": status}).reason
+    reason = conclude("node0", 5, MEMBERS, {"node1": NodeStatus.parse(status)}).reason
     assert ("Raft port" in reason) == (raft == ME.raft)
     assert ("another process with that id" in reason) == (raft != ME.raft)
 
@@ -64,8 +71,16 @@ def test_network_is_not_blamed_if_the_id_has_moved_elsewhere(raft: str) -> None:
 @pytest.mark.parametrize("leader", [None, {"id": "node1"}])
 def test_node_at_an_unrecorded_address_says_that_it_may_be_a_copy(leader: Any) -> None:
     status = answer() | {"leader": leader, "members": [{"id": "node0"}]}
-    told = conclude("node0", 5, MEMBERS, {"node1": status}, ["node0 is elsewhere"])
+    told = conclude(
+        "node0", 5, MEMBERS, {"node1": NodeStatus.parse(status)}, ["node0 is elsewhere"]
+    )
     assert "may also be a copy of node0" in told.reason
+
+
+@pytest.mark.parametrize("garbage", [None, 1.5, [], [1, {"id": []}], {"id": 1}])
+def test_malformed_fields_of_a_status_count_as_missing(garbage: object) -> None:
+    names = [*answer(), "me", "cluster", "application", "founder", "leaderless"]
+    assert NodeStatus.parse(dict.fromkeys(names, garbage)) == NodeStatus.parse({})
 
 
 class DiagnosisTests(SynchronousTestCase):

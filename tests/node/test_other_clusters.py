@@ -8,8 +8,8 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 from twisted.web.server import Site
 
-from hraftd.node import other_clusters
-from hraftd.node.other_clusters import CHECK_SECONDS, OtherClusterCheck
+from hraftd.node.joining import other_clusters
+from hraftd.node.joining.other_clusters import CHECK_SECONDS, OtherClusterCheck
 from hraftd.server.other_clusters import find_other_clusters
 from tests.node.test_joining import Fixed, SilentAgent
 from tests.web.test_any_node import Cluster
@@ -23,7 +23,7 @@ def _no_dns(monkeypatch: pytest.MonkeyPatch) -> None:
     async def resolve(_: object, host: str, __: int) -> Sequence[str]:
         return ["10.0.0.1", "10.0.0.2"] if host == "all" else []
 
-    monkeypatch.setattr("hraftd.node.join_attempts.resolve", resolve)
+    monkeypatch.setattr("hraftd.node.joining.survey.resolve", resolve)
 
 
 def start_check(cluster: Cluster, *join: str, agent: Any = None) -> OtherClusterCheck:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.node.leaderless import QUERY_SECONDS, LeaderlessDiagnosis
+from hraftd.node.joining.leaderless import QUERY_SECONDS, LeaderlessDiagnosis
 from hraftd.web.root import APIS
 from tests.servers import member
 from tests.web.test_any_node import Cluster

@@ -38,6 +38,16 @@ def ttl_to_rewrite(remaining: float | None) -> float | None:
     return None if remaining is None else max(remaining, _SHORTEST_TTL)
 
 
+def requires_tls(code: str | None, message: str) -> bool:
+    """Return whether an error asks for TLS. Nodes before 0.5.0 send only the text."""
+    return "speaks TLS" in message if code is None else code == "tls_required"
+
+
+def lacks_bump_index(status: int, message: str) -> bool:
+    """Return whether a node before 0.6.0 has refused ``bump_index`` as unknown."""
+    return status == 400 and "parameter 'bump_index'" in message
+
+
 def is_from_old_node(
     status: int, headers: Mapping[str, str], content: Mapping[str, Any], body: bytes
 ) -> bool:

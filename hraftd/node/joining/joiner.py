@@ -2,7 +2,7 @@
 How a node started with ``--join`` becomes a member of an existing cluster.
 
 :class:`Joiner` asks the members named in ``--join``, over their HTTP API, to add this
-node; :mod:`hraftd.node.join_attempts` makes each attempt. The joiner never gives up,
+node; :mod:`.joining.attempts` makes each attempt. The joiner never gives up,
 because members may start later than this node and a cluster may be without a leader for
 a while. It logs "joined" only when a leader has confirmed the join *and* this node
 appears in a configuration in its own log.
@@ -28,22 +28,20 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from attrs import evolve
 from twisted.application.service import Service
-from twisted.internet.defer import CancelledError, Deferred, DeferredList, succeed
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from hraftd.client.transport.connections import Connections, new_agent
+from hraftd.client.transport.connections import new_agent
 from hraftd.common.periodic import Periodic
 from hraftd.errors import LeadershipLost, Stopped, UnreachableServer
 from hraftd.interfaces import ReadConfirmation
-from hraftd.node.join_attempts import (
-    MAX_ANSWER_BYTES,
+from hraftd.node.joining.attempts import (
     JoinAttempts,
     NotAnotherNode,
-    NotJoined,
     is_on_another_machine,
-    resolve_targets,
 )
+from hraftd.node.joining.survey import NotJoined, Survey, resolve_targets
 from hraftd.raft.configuration import MembershipConflict, Suffrage
 from hraftd.raft.errors import ChangeInProgress, NotLeader, TransferInProgress
 from hraftd.server.bootstrap import GRACE_SECONDS, Bootstrap, advice, node_of
@@ -210,15 +208,11 @@ class Joiner(Service):
             me = evolve(me, suffrage=suffrage)
         self._me = me
         self._reactor = reactor
-        connections = Connections(
-            reactor, new_agent(reactor) if agent is None else agent, MAX_ANSWER_BYTES
-        )
+        self._application = application
+        self._survey = Survey(reactor, new_agent(reactor) if agent is None else agent)
+        is_elsewhere = partial(is_on_another_machine, reactor)
         self._attempts = JoinAttempts(
-            server,
-            me,
-            connections,
-            partial(is_on_another_machine, reactor),
-            application,
+            server, me, self._survey, is_elsewhere, application
         )
         self._rng = Random() if rng is None else rng
         self._look_up = look_up or partial(resolve_targets, reactor)
@@ -396,27 +390,23 @@ class Joiner(Service):
         )
         while self.running and self._server.cluster_id is None:
             targets = await self._look_up(self._targets)
-            queries = [
-                Deferred.fromCoroutine(self._attempts.query_node(target))
-                for target in targets
-            ]
+            statuses = await self._survey.statuses_of(targets)
             promises: dict[str, str] = {}
             silent: list[str] = []
-            answers: list[Any] = await DeferredList(queries, consumeErrors=True)
-            for target, (succeeded, info) in zip(targets, answers, strict=True):
-                if not succeeded:
-                    info.trap(NotJoined)
+            for target in targets:
+                status = statuses.get(target)
+                if status is None or status.application != self._application:
                     silent.append(target)
-                elif info.cluster is not None:
+                elif status.cluster is not None:
                     return False
                 elif (
-                    info.founder is not None
-                    and info.id not in (None, self._me.id)
+                    status.founder is not None
+                    and status.id not in (None, self._me.id)
                     # If two nodes share an id by mistake, stay with the one already
                     # promised.
-                    and promises.get(info.id) != self._server.founder
+                    and promises.get(status.id) != self._server.founder
                 ):
-                    promises[info.id] = info.founder
+                    promises[status.id] = status.founder
             is_held = bootstrap.holds_back(promises, silent, self._reactor.seconds())
             if not is_held and await bootstrap.consider(promises):
                 self._log.info(

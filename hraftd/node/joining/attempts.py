@@ -5,7 +5,7 @@ The new node first asks the member for its cluster id, and then asks to be added
 member replies that another node is the leader, the new node sends the join request to
 that node instead. The attempt succeeds when a leader confirms the join. Any other
 outcome raises :exc:`NotJoined` with a message for the operator.
-:mod:`hraftd.node.joining` decides when to retry.
+:mod:`hraftd.node.joining.joiner` decides when to retry.
 
 A node's own requests have the header ``Hraftd-Applicant``, with the value ``new`` or
 ``member``. Such a request never changes whether an existing member votes, so it cannot
@@ -18,74 +18,35 @@ import json
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
-from attrs import frozen
-from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.error import ConnectError, DNSLookupError
 from twisted.internet.protocol import Factory, Protocol
 
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.responses import named_leader
-from hraftd.client.transport.connections import NotSent, ResponseLost
-from hraftd.common.addresses import Address, Host, is_loopback, parse_address, resolve
+from hraftd.common.addresses import Address, Host, is_loopback, parse_address
 from hraftd.interfaces import Applicant
+from hraftd.node.joining.survey import STATUS_TIMEOUT, NotJoined, not_hraftd, refused
 from hraftd.peers.hello import application_mismatch
 from hraftd.server.cluster_ids import ClusterId, missed_recovery, rejoin_advice
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from hraftd.client.responses import Reply
-    from hraftd.client.transport.connections import Connections
+    from hraftd.node.joining.survey import NodeStatus, Survey
     from hraftd.raft.configuration import Server
     from hraftd.server.raft_server import RaftServer
 
-#: Timeouts for a member's responses, in seconds. The leader responds to a join when the
-#: new node has caught up, or after ten seconds to say that it is still catching up.
-STATUS_TIMEOUT = 5.0
+#: Seconds to wait for the response to a join. The leader responds when the new node has
+#: caught up, or after ten seconds to say that it is still catching up.
 JOIN_TIMEOUT = 15.0
-
-#: The maximum size of a response. hraftd's responses to these requests are smaller than
-#: this in a cluster of any size.
-MAX_ANSWER_BYTES = 1 << 20
 
 #: How many members one attempt may contact while following hints about the leader.
 MAX_HOPS = 4
 
-#: The statuses with which a node may refuse ``GET /status``.
-_REFUSALS = (400, 401, 403, 429, 503)
-
-_WRONG_PASSWORD = (
-    "the member rejected this node's admin.password, which may be outdated; copy "
-    "that file from a member's --secure directory"
-)
-
-
-class NotJoined(Exception):
-    """
-    A join attempt failed. The message says why and, if possible, what to do.
-
-    :ivar retry_after: seconds to wait before retrying, if the failure appears to be
-        temporary; ``None`` to use the normal backoff.
-    """
-
-    def __init__(self, reason: str, retry_after: float | None = None) -> None:
-        super().__init__(reason)
-        self.reason = reason
-        self.retry_after = retry_after
-
 
 class NotAnotherNode(NotJoined):
     """A join attempt failed because the target address is that of this node."""
-
-
-@frozen
-class NodeInfo:
-    """The identity that a node reports in its status."""
-
-    id: str | None
-    cluster: str | None
-    #: See :attr:`hraftd.server.raft_server.RaftServer.founder`.
-    founder: str | None
 
 
 class JoinAttempts:
@@ -95,14 +56,14 @@ class JoinAttempts:
         self,
         server: RaftServer,
         me: Server,
-        connections: Connections,
+        survey: Survey,
         is_elsewhere: Callable[[str], Awaitable[bool]],
         application: str | None = None,
     ) -> None:
         self._application = application
         self._server = server
         self._me = me
-        self._connections = connections
+        self._survey = survey
         self._is_elsewhere = is_elsewhere
 
     async def join_through(self, target: str) -> str:
@@ -123,7 +84,7 @@ class JoinAttempts:
         for _ in range(MAX_HOPS):
             try:
                 request = self._join_request(is_voter=await self._wants_vote(address))
-                reply = await _send(self._connections, address, request, JOIN_TIMEOUT)
+                reply = await self._survey.send(address, request, JOIN_TIMEOUT)
             except NotJoined as error:
                 if address == target:
                     raise
@@ -138,21 +99,15 @@ class JoinAttempts:
             f"{address}"
         )
 
-    async def _status_of(self, target: str) -> Mapping[str, Any]:
+    async def _status_of(self, target: str) -> NodeStatus:
         """Return a node's status, after checking that its application matches ours."""
-        status = await status_of(self._connections, target)
-        theirs = status.get("application")
+        status = await self._survey.status_of(target)
+        theirs = status.application
         if theirs != self._application:
             raise NotJoined(
                 application_mismatch(("it", theirs), ("this node", self._application))
             )
         return status
-
-    async def query_node(self, target: str) -> NodeInfo:
-        """Ask a node for its identity; raise :exc:`NotJoined` if that fails."""
-        status = await self._status_of(target)
-        texts = [status["me"].get("id"), status.get("cluster"), status.get("founder")]
-        return NodeInfo(*(text if isinstance(text, str) else None for text in texts))
 
     async def skip_outdated(self, targets: Sequence[str]) -> Sequence[str]:
         """
@@ -163,8 +118,8 @@ class JoinAttempts:
         """
         if len(targets) == 1 or self._server.cluster_id is not None:
             return targets
-        statuses = await statuses_of(self._connections, targets)
-        clusters = {one: str(status.get("cluster")) for one, status in statuses.items()}
+        statuses = await self._survey.statuses_of(targets)
+        clusters = {one: status.cluster or "" for one, status in statuses.items()}
         current = [
             target
             for target, cluster in clusters.items()
@@ -172,9 +127,7 @@ class JoinAttempts:
         ]
         return current + [target for target in targets if target not in clusters]
 
-    async def _check_addresses(
-        self, target: str, members: Iterable[Mapping[str, object]]
-    ) -> None:
+    async def _check_addresses(self, target: str, status: NodeStatus) -> None:
         """
         Check that this node and the members can reach each other.
 
@@ -193,10 +146,10 @@ class JoinAttempts:
             if is_loopback(address)
         ]
         wrong += [
-            f"set --raddr on {member.get('id')} to an address that other nodes can "
-            f"reach, instead of {raft}"
-            for member in members
-            if isinstance(raft := member.get("raft"), str) and _is_local(raft)
+            f"set --raddr on {name} to an address that other nodes can "
+            f"reach, instead of {member.raft}"
+            for name, member in status.members.items()
+            if member.raft is not None and _is_local(member.raft)
         ]
         if wrong and not is_loopback(target) and await self._is_elsewhere(target):
             raise NotJoined(
@@ -212,9 +165,9 @@ class JoinAttempts:
         0.5.0 ignore the header, so the request also repeats what the leader lists.
         """
         if self._server.is_member:
-            for member in _members(await self._status_of(address)):
-                if member.get("id") == self._me.id:
-                    return member.get("suffrage") != "nonvoter"
+            status = await self._status_of(address)
+            if listed := status.members.get(self._me.id):
+                return listed.suffrage != "nonvoter"
         return self._me.is_voter
 
     def _join_request(self, *, is_voter: bool) -> Request:
@@ -243,11 +196,11 @@ class JoinAttempts:
         :raises NotJoined: if this node must not join that cluster.
         """
         status = await self._status_of(target)
-        me, cluster = status["me"], status.get("cluster")
-        if me.get("id") == self._me.id:
+        cluster, listed = status.cluster, status.members.get(self._me.id)
+        if status.id == self._me.id:
             # After a move, the cluster and /status still have this node's old address.
             known = self._server.status().configuration.get(self._me.id)
-            if me.get("address") in (None, self._me.raft, known and known.raft):
+            if status.raft in (None, self._me.raft, known and known.raft):
                 raise NotAnotherNode(
                     "this address points to the joining node itself; --join requires "
                     "the address of another member"
@@ -256,18 +209,13 @@ class JoinAttempts:
                 f"the node at this address also has the id {self._me.id}; choose "
                 "another --id, and start with an empty data directory"
             )
-        if not isinstance(cluster, str):
+        if cluster is None:
             raise NotJoined(
                 "the node at this address is not a member of any cluster yet", 1
             )
-        members = _members(status)
-        if not self._is_sought_by(cluster, members):
+        if not (listed and self._is_sought_by(cluster, listed.raft)):
             self._check_same_cluster(cluster)
-        votes = any(
-            (one.get("id"), one.get("suffrage")) == (self._me.id, "voter")
-            for one in members
-        )
-        if votes and not self._server.is_member:
+        if listed and listed.suffrage == "voter" and not self._server.is_member:
             # Without its data this node could vote twice in one term, and it would lack
             # entries whose commitment relied on its copy.
             raise NotJoined(
@@ -279,13 +227,11 @@ class JoinAttempts:
                 "directory. In a secure cluster, remove it with: hraftd remove "
                 f"--secure DIR --endpoint {target} {self._me.id}"
             )
-        await self._check_addresses(target, members)
+        await self._check_addresses(target, status)
         self._server.expect_cluster(cluster)
         return cluster
 
-    def _is_sought_by(
-        self, cluster: str, members: Iterable[Mapping[str, object]]
-    ) -> bool:
+    def _is_sought_by(self, cluster: str, listed_at: str | None) -> bool:
         """
         Whether this node awaits a recovery whose source looks for it elsewhere.
 
@@ -294,12 +240,8 @@ class JoinAttempts:
         """
         ours = ClusterId.parse(self._server.cluster_id or "")
         theirs = ClusterId.parse(cluster)
-        is_listed_elsewhere = any(
-            one.get("id") == self._me.id and one.get("raft") != self._me.raft
-            for one in members
-        )
         is_recovery = theirs.original == ours.original and theirs.start > 0
-        return ours.is_pending and is_recovery and is_listed_elsewhere
+        return ours.is_pending and is_recovery and listed_at != self._me.raft
 
     def _check_same_cluster(self, theirs: str) -> None:
         """Raise :exc:`NotJoined` if this node already belongs to another cluster."""
@@ -323,66 +265,6 @@ class JoinAttempts:
         )
 
 
-async def status_of(connections: Connections, target: str) -> Mapping[str, Any]:
-    """
-    Return a node's status.
-
-    :raises NotJoined: if the node is unreachable, refuses, or is not running hraftd.
-    """
-    ask = Request(RequestKind.LOCAL, "GET", "/status")
-    reply = await _send(connections, target, ask, STATUS_TIMEOUT)
-    if reply.is_error and reply.status in _REFUSALS:
-        raise _refused(reply)
-    if reply.status != 200 or not isinstance(reply.content.get("me"), dict):
-        raise _not_hraftd(reply)
-    return reply.content
-
-
-async def statuses_of(
-    connections: Connections, targets: Sequence[str]
-) -> dict[str, Mapping[str, Any]]:
-    """Query all targets at once, and return the status of each one that responds."""
-    queries = [Deferred.fromCoroutine(status_of(connections, one)) for one in targets]
-    answers: list[Any] = await DeferredList(queries, consumeErrors=True)
-    statuses = {}
-    for target, (succeeded, status) in zip(targets, answers, strict=True):
-        if succeeded:
-            statuses[target] = status
-        else:
-            status.trap(NotJoined)
-    return statuses
-
-
-async def _send(
-    connections: Connections, address: str, ask: Request, timeout: float
-) -> Reply:
-    try:
-        return await connections.ask(address, ask, timeout)
-    except (NotSent, ResponseLost) as error:
-        raise NotJoined(str(error)) from error
-
-
-async def resolve_targets(reactor: Any, targets: Sequence[str]) -> tuple[str, ...]:
-    """
-    Return the join targets, adding the IP addresses of any that has more than one.
-
-    For example, the name of a headless Kubernetes service resolves to several nodes.
-    The host name itself stays in the list, because a node's certificate may be valid
-    only for that name.
-    """
-    addresses: dict[str, None] = {}
-    for target in targets:
-        addresses[target] = None
-        # A loopback name often resolves to two addresses of the same node.
-        if not is_loopback(target):
-            name = parse_address(target)
-            hosts = await resolve(reactor, name.host, name.port)
-            found = {str(Address(host, name.port)): None for host in hosts}
-            if len(found) > 1:
-                addresses.update(found)
-    return tuple(addresses)
-
-
 async def is_on_another_machine(reactor: Any, address: str) -> bool:
     """Return whether a server is on another machine; false if it cannot be reached."""
     to = parse_address(address)
@@ -396,34 +278,12 @@ async def is_on_another_machine(reactor: Any, address: str) -> bool:
     return not (here.host == there.host or is_loopback(str(Address(there.host, 1))))
 
 
-def _not_hraftd(reply: Reply) -> NotJoined:
-    return NotJoined(
-        f"the response (status {reply.status}) is not from hraftd; --join requires "
-        "the HTTP address of a member"
-    )
-
-
-def _refused(reply: Reply) -> NotJoined:
-    """Convert a member's error response to an exception that explains it."""
-    if reply.status == 401:
-        return NotJoined(_WRONG_PASSWORD)
-    if reply.status == 429:
-        # A member throttles an address that has sent too many wrong passwords.
-        return NotJoined(f"{_WRONG_PASSWORD} (it says: {reply.message})")
-    if "speaks TLS" in reply.message:
-        return NotJoined(
-            "the cluster is secure; start this node with --secure and a copy of the "
-            "cluster's security directory"
-        )
-    return NotJoined(reply.message, 1.0 if reply.status in (503, 504) else None)
-
-
 def _leader_named_by(address: str, reply: Reply) -> str:
     """Return the leader's address from a response, or raise :exc:`NotJoined`."""
     if not reply.is_error:
-        raise _not_hraftd(reply)
+        raise not_hraftd(reply)
     if reply.status != 421:
-        raise _refused(reply)
+        raise refused(reply)
     http = named_leader(reply)
     if http is None:
         raise NotJoined(
@@ -445,10 +305,3 @@ def _is_local(address: str) -> bool:
         return is_loopback(address)
     except ValueError:
         return False
-
-
-def _members(status: Mapping[str, object]) -> list[Mapping[str, object]]:
-    """Return the members listed in a status, skipping malformed entries."""
-    members = status.get("members")
-    listed = members if isinstance(members, list) else []
-    return [member for member in listed if isinstance(member, dict)]

@@ -94,20 +94,14 @@ class OtherClusterCheck(Service):
         clusters = await self._ask(targets) if targets else {}
         self._report(find_other_clusters(self._server.cluster_id, clusters))
 
-    async def _ask(self, targets: Sequence[str]) -> dict[str, object]:
+    async def _ask(self, targets: Sequence[str]) -> dict[str, str | None]:
         """Return the cluster id that each responding address reports."""
-        # Imported here because they load the whole client.
-        from hraftd.client.transport.connections import Connections
-        from hraftd.node.join_attempts import (
-            MAX_ANSWER_BYTES,
-            resolve_targets,
-            statuses_of,
-        )
+        # Imported here because it loads the whole client.
+        from hraftd.node.joining.survey import Survey, resolve_targets
 
         addresses = await resolve_targets(self._reactor, targets)
-        connections = Connections(self._reactor, self._new_agent(), MAX_ANSWER_BYTES)
-        statuses = await statuses_of(connections, addresses)
-        return {address: status.get("cluster") for address, status in statuses.items()}
+        statuses = await Survey(self._reactor, self._new_agent()).statuses_of(addresses)
+        return {address: status.cluster for address, status in statuses.items()}
 
     def _report(self, found: tuple[OtherCluster, ...]) -> None:
         server, now = self._server, self._reactor.seconds()

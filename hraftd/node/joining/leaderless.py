@@ -27,14 +27,18 @@ level or freshness, with a 503.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.application.service import Service
-from twisted.internet.defer import CancelledError, Deferred, DeferredList, succeed
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.logger import Logger
 
-from hraftd.node.kept_apart import why_apart
-from hraftd.server.cluster_ids import ClusterId, missed_recovery, rejoin_advice
+from hraftd.server.cluster_ids import (
+    START_OVER,
+    ClusterId,
+    missed_recovery,
+    rejoin_advice,
+)
 from hraftd.server.status import Leaderless, removed
 
 if TYPE_CHECKING:
@@ -44,6 +48,7 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
     from twisted.web.iweb import IAgent
 
+    from hraftd.node.joining.survey import NodeStatus
     from hraftd.raft.configuration import Server
     from hraftd.server.raft_server import RaftServer
 
@@ -121,36 +126,30 @@ class LeaderlessDiagnosis(Service):
             )
 
     async def _diagnose(self) -> None:
-        from hraftd.client.transport.connections import Connections
-        from hraftd.node.join_attempts import MAX_ANSWER_BYTES, NotJoined, status_of
+        # Imported here because it loads the whole client.
+        from hraftd.node.joining.survey import Survey
 
         server = self._server
         known = server.status()
         members = known.configuration.servers
         others = [one for one in members if one.http and one.id != known.server_id]
-        connections = Connections(self._clock, self._new_agent(), MAX_ANSWER_BYTES)
-        asked = [
-            Deferred.fromCoroutine(status_of(connections, one.http)) for one in others
-        ]
-        found: list[Any] = await DeferredList(asked, consumeErrors=True)
-        answers: dict[str, Mapping[str, Any]] = {}
+        survey = Survey(self._clock, self._new_agent())
+        statuses = await survey.statuses_of([one.http for one in others])
+        answers: dict[str, NodeStatus] = {}
         moves = _own_move(self._me, members)
         is_outdated = False
         apart: list[str] = []
-        for one, (has_answered, answer) in zip(others, found, strict=True):
-            if not has_answered:
-                answer.trap(NotJoined)
-            elif (answer["me"].get("id"), answer.get("cluster")) == (
-                one.id,
-                known.cluster_id,
-            ):
+        for one in others:
+            if (answer := statuses.get(one.http)) is None:
+                continue
+            if (answer.id, answer.cluster) == (one.id, known.cluster_id):
                 answers[one.id] = answer
-            elif missed_recovery(known.cluster_id or "", str(answer.get("cluster"))):
+            elif missed_recovery(known.cluster_id or "", answer.cluster or ""):
                 is_outdated = True
-            elif (other := answer["me"].get("id")) != one.id:
-                moves.append(f"{other!r:.130} responds at the address of {one.id}")
+            elif answer.id != one.id:
+                moves.append(f"{answer.id!r:.130} responds at the address of {one.id}")
             elif one.is_voter:
-                apart.append(why_apart(known.cluster_id or "", one.id, answer))
+                apart.append(_why_apart(known.cluster_id or "", one.id, answer))
         if server.consensus.leader_id is not None:
             return
         is_pending = ClusterId.parse(server.cluster_id or "").is_pending
@@ -187,6 +186,33 @@ class LeaderlessDiagnosis(Service):
             self.on_removed()
 
 
+def _why_apart(cluster_id: str, member_id: str, status: NodeStatus) -> str:
+    """
+    Return why a member is not in this node's cluster, and what to do about it.
+
+    Nodes refuse each other unless their cluster ids are equal, so such a member needs
+    neither to be started nor to have its network repaired.
+
+    :param cluster_id: the id of this node's cluster.
+    :param status: the member's response to ``GET /status``.
+    """
+    theirs = status.cluster or ""
+    if ClusterId.parse(theirs).is_pending and status.leaderless:
+        why = status.leaderless
+    elif missed_recovery(theirs, cluster_id):
+        why = rejoin_advice(member_id)
+    else:
+        why = (
+            "it has none of this cluster's data. Restart it with its own data "
+            f"directory. If too few voters have theirs to form a majority, "
+            f"{START_OVER}"
+        )
+    return (
+        f"there is no leader, and {member_id} is running but is not part of this "
+        f"cluster: {why}"
+    )
+
+
 def _own_move(me: Server | None, members: Iterable[Server]) -> list[str]:
     """Describe how this node's Raft address differs from the record, if it does."""
     return [
@@ -201,7 +227,7 @@ def conclude(
     me: str,
     commit_index: int,
     members: tuple[Server, ...],
-    answers: Mapping[str, Mapping[str, Any]],
+    answers: Mapping[str, NodeStatus],
     moves: Sequence[str] = (),
 ) -> Leaderless:
     """
@@ -223,13 +249,11 @@ def conclude(
         "this node instead"
     )
     for answer in answers.values():
-        if not answer.get("leader") or answer.get("commit_index", 0) < commit_index:
+        if answer.leader is None or answer.commit_index < commit_index:
             continue
-        leader = answer["leader"].get("id")
-        now = [one for one in answer.get("members", ()) if isinstance(one, dict)]
-        if me in [one.get("id") for one in now]:
+        if me in answer.members:
             advice = f"each node must be able to reach the other's Raft port{copy}"
-            listed = next(one.get("raft") for one in now if one.get("id") == me)
+            listed = answer.members[me].raft
             if listed and any(one.id == me and one.raft != listed for one in members):
                 advice = (
                     f"the cluster now has {me} at {listed!r:.130}; if another process "
@@ -237,7 +261,7 @@ def conclude(
                     "of it, and otherwise start this node with --join"
                 )
             return Leaderless(
-                f"{leader} is the leader, but this node is not receiving its "
+                f"{answer.leader} is the leader, but this node is not receiving its "
                 f"messages; {moved + copy if moves else advice}",
                 others_lead=True,
             )

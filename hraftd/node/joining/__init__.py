@@ -1,0 +1,11 @@
+"""
+How a node joins its cluster, and notices that it has been separated from it.
+
+Three services act on what :mod:`.joining.survey` learns from other nodes:
+
+- :mod:`.joining.joiner` repeats :mod:`.joining.attempts` until the node is a member.
+- :mod:`.joining.leaderless` diagnoses why the node has no leader.
+- :mod:`.joining.other_clusters` notices a second cluster.
+
+The survey loads the whole client, so a node imports it only when it has to ask.
+"""

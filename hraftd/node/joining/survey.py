@@ -1,0 +1,184 @@
+"""Asks other nodes for their ``/status``, and explains why a request has failed."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from attrs import frozen
+from twisted.internet.defer import Deferred, DeferredList
+
+from hraftd.client.messages.fallbacks import requires_tls
+from hraftd.client.messages.request import Request, RequestKind
+from hraftd.client.transport.connections import Connections, NotSent, ResponseLost
+from hraftd.common.addresses import Address, is_loopback, parse_address, resolve
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from twisted.internet.interfaces import IReactorTime
+    from twisted.web.iweb import IAgent
+
+    from hraftd.client.responses import Reply
+
+#: Seconds to wait for a node's status.
+STATUS_TIMEOUT = 5.0
+
+#: The maximum size of a response. hraftd's responses to these requests are smaller than
+#: this in a cluster of any size.
+MAX_ANSWER_BYTES = 1 << 20
+
+#: The statuses with which a node may refuse ``GET /status``.
+_REFUSALS = (400, 401, 403, 429, 503)
+
+_WRONG_PASSWORD = (
+    "the member rejected this node's admin.password, which may be outdated; copy "
+    "that file from a member's --secure directory"
+)
+
+
+class NotJoined(Exception):
+    """
+    A join attempt failed. The message says why and, if possible, what to do.
+
+    :ivar retry_after: seconds to wait before retrying, if the failure appears to be
+        temporary; ``None`` to use the normal backoff.
+    """
+
+    def __init__(self, reason: str, retry_after: float | None = None) -> None:
+        super().__init__(reason)
+        self.reason = reason
+        self.retry_after = retry_after
+
+
+@frozen
+class ListedMember:
+    """A member as another node lists it."""
+
+    raft: str | None
+    suffrage: str | None
+
+
+@frozen
+class NodeStatus:
+    """What another node reports. Fields that are missing or malformed are empty."""
+
+    id: str | None
+    raft: str | None
+    cluster: str | None
+    application: str | None
+    #: See :attr:`hraftd.server.raft_server.RaftServer.founder`.
+    founder: str | None
+    #: The id of its leader, or else its diagnosis of why it has none.
+    leader: str | None
+    leaderless: str | None
+    commit_index: int
+    members: Mapping[str, ListedMember]
+
+    @classmethod
+    def parse(cls, status: Mapping[str, object]) -> NodeStatus:
+        """Read the status of any release. This never fails."""
+        index, members = status.get("commit_index"), status.get("members")
+        return cls(
+            id=_text(status.get("me"), "id"),
+            raft=_text(status.get("me"), "address"),
+            cluster=_text(status, "cluster"),
+            application=_text(status, "application"),
+            founder=_text(status, "founder"),
+            leader=_text(status.get("leader"), "id"),
+            leaderless=_text(status, "leaderless"),
+            commit_index=index if isinstance(index, int) else 0,
+            members={
+                name: ListedMember(_text(member, "raft"), _text(member, "suffrage"))
+                for member in (members if isinstance(members, list) else ())
+                if (name := _text(member, "id"))
+            },
+        )
+
+
+def _text(fields: object, name: str) -> str | None:
+    value = fields.get(name) if isinstance(fields, dict) else None
+    return value if isinstance(value, str) else None
+
+
+class Survey:
+    """Sends this node's HTTP requests to other nodes."""
+
+    def __init__(self, reactor: IReactorTime, agent: IAgent) -> None:
+        self._connections = Connections(reactor, agent, MAX_ANSWER_BYTES)
+
+    async def send(self, address: str, request: Request, timeout: float) -> Reply:
+        """Return a node's response; raise :exc:`NotJoined` if there is none."""
+        try:
+            return await self._connections.ask(address, request, timeout)
+        except (NotSent, ResponseLost) as error:
+            raise NotJoined(str(error)) from error
+
+    async def status_of(self, target: str) -> NodeStatus:
+        """
+        Return a node's status.
+
+        :raises NotJoined: if the node is unreachable, refuses, or does not run hraftd.
+        """
+        request = Request(RequestKind.LOCAL, "GET", "/status")
+        reply = await self.send(target, request, STATUS_TIMEOUT)
+        if reply.is_error and reply.status in _REFUSALS:
+            raise refused(reply)
+        if reply.status != 200 or not isinstance(reply.content.get("me"), dict):
+            raise not_hraftd(reply)
+        return NodeStatus.parse(reply.content)
+
+    async def statuses_of(self, targets: Sequence[str]) -> dict[str, NodeStatus]:
+        """Query all targets at once, and return the statuses of those that respond."""
+        queries = [Deferred.fromCoroutine(self.status_of(one)) for one in targets]
+        answers: list[Any] = await DeferredList(queries, consumeErrors=True)
+        statuses = {}
+        for target, (succeeded, status) in zip(targets, answers, strict=True):
+            if succeeded:
+                statuses[target] = status
+            else:
+                status.trap(NotJoined)
+        return statuses
+
+
+async def resolve_targets(reactor: Any, targets: Sequence[str]) -> tuple[str, ...]:
+    """
+    Return the join targets, adding the IP addresses of any that has more than one.
+
+    For example, the name of a headless Kubernetes service resolves to several nodes.
+    The host name itself stays in the list, because a node's certificate may be valid
+    only for that name.
+    """
+    addresses: dict[str, None] = {}
+    for target in targets:
+        addresses[target] = None
+        # A loopback name often resolves to two addresses of the same node.
+        if not is_loopback(target):
+            name = parse_address(target)
+            hosts = await resolve(reactor, name.host, name.port)
+            found = {str(Address(host, name.port)): None for host in hosts}
+            if len(found) > 1:
+                addresses.update(found)
+    return tuple(addresses)
+
+
+def not_hraftd(reply: Reply) -> NotJoined:
+    """Return the exception for a response from another kind of server."""
+    return NotJoined(
+        f"the response (status {reply.status}) is not from hraftd; --join requires "
+        "the HTTP address of a member"
+    )
+
+
+def refused(reply: Reply) -> NotJoined:
+    """Convert a member's error response to an exception that explains it."""
+    if reply.status == 401:
+        return NotJoined(_WRONG_PASSWORD)
+    if reply.status == 429:
+        # A member throttles an address that has sent too many wrong passwords.
+        return NotJoined(f"{_WRONG_PASSWORD} (it says: {reply.message})")
+    if requires_tls(reply.code, reply.message):
+        return NotJoined(
+            "the cluster is secure; start this node with --secure and a copy of the "
+            "cluster's security directory"
+        )
+    return NotJoined(reply.message, 1.0 if reply.status in (503, 504) else None)
