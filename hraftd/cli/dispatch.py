@@ -32,7 +32,9 @@ from hraftd.client import (
     Unavailable,
     VersionedValue,
 )
-from hraftd.client.responses import NOT_HRAFTD
+from hraftd.client.messages.fallbacks import requires_tls
+from hraftd.client.responses import InvalidResponse
+from hraftd.client.transport.transport_errors import lacks_tls
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -162,22 +164,23 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
             )
         case OutcomeUnknown():
             return UNKNOWN, f"{text}; it may still take effect later"
-        case Unavailable() if "does not speak TLS" in str(error):
+        case Unavailable() if lacks_tls(error):
             return FAILED, (
                 "the cluster does not use TLS; omit --secure and https://, and unset "
                 "HRAFTD_SECURE, HRAFTD_CA and HRAFTD_USER"
             )
         case Unavailable() if text.endswith("--help"):
             # The node has diagnosed the problem, and its message includes advice.
+            # Nodes send the same code with and without a diagnosis.
             return UNAVAILABLE, text
         case Unavailable():
             return (
                 UNAVAILABLE,
                 f"{text}; try again, or choose other nodes with --endpoint",
             )
-        case Refused(status=400) if "speaks TLS" in str(error):
+        case Refused(status=400) if requires_tls(error.code, text):
             return FAILED, f"the cluster requires TLS; {_HOW_TO_AUTHENTICATE}"
-        case Refused() if NOT_HRAFTD in text:
+        case Refused(__cause__=InvalidResponse()):
             # Advice about hraftd's users does not apply to a proxy.
             return FAILED, str(error)
         case Refused(status=401):

@@ -17,8 +17,9 @@ from twisted.web.iweb import UNKNOWN_LENGTH, IBodyProducer
 from zope.interface import implementer
 
 from hraftd.client.errors import OutcomeUnknown, Unavailable, refusal
+from hraftd.client.messages.fallbacks import lacks_bump_index
 from hraftd.client.messages.request import Request, RequestKind
-from hraftd.client.responses import InvalidResponse, Reply, retry_after
+from hraftd.client.responses import NOT_HRAFTD, InvalidResponse, Reply, retry_after
 from hraftd.client.responses import read as read_as
 from hraftd.client.transport.bodies import ResponseBody
 from hraftd.client.transport.connections import NotSent, ResponseLost
@@ -147,7 +148,7 @@ async def restore(
             f"the backup may or may not have been restored: {reply.message}",
             code=reply.code,
         )
-    if bump_index and reply.status == 400 and "parameter 'bump_index'" in reply.message:
+    if bump_index and lacks_bump_index(reply.status, reply.message):
         raise refusal(
             f"{address} is too old to bump the index; nothing was changed, so send the "
             "backup to a node that runs version 0.6.0 or later",
@@ -163,7 +164,7 @@ def _raise_for_status(address: str, reply: Reply) -> NoReturn:
         raise refusal(reply.message, reply.status, code=reply.code)
     text = f"{address}: {reply.message}"
     if reply.is_proxy_rejection and not reply.is_temporary:
-        raise refusal(text, reply.status)
+        raise refusal(text, reply.status) from InvalidResponse(NOT_HRAFTD)
     raise Unavailable(text, retry_after(reply), code=reply.code)
 
 

@@ -20,12 +20,18 @@ class EtcdError(Exception):
         self.grpc = grpc
 
 
+class RevisionCompacted(EtcdError):
+    """The requested revision has been discarded."""
+
+
 def future_revision() -> EtcdError:
     return EtcdError(400, "mvcc: required revision is a future revision", OUT_OF_RANGE)
 
 
 def revision_compacted() -> EtcdError:
-    return EtcdError(400, "mvcc: required revision has been compacted", OUT_OF_RANGE)
+    return RevisionCompacted(
+        400, "mvcc: required revision has been compacted", OUT_OF_RANGE
+    )
 
 
 def lease_not_found() -> EtcdError:

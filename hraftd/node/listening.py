@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 from typing import TYPE_CHECKING
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, inlineCallbacks, maybeDeferred
 from twisted.internet.endpoints import serverFromString
+from twisted.internet.error import CannotListenError
+
+from hraftd.interfaces import StorageInUse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -18,6 +22,14 @@ if TYPE_CHECKING:
 
 class CannotStart(Exception):
     """The node cannot start with these settings or this data. The message says why."""
+
+
+def is_already_in_use(error: CannotStart) -> bool:
+    """Return whether another process has the node's port or data directory."""
+    cause = error.__cause__
+    if isinstance(cause, CannotListenError):
+        return getattr(cause.socketError, "errno", None) == errno.EADDRINUSE
+    return isinstance(cause, StorageInUse)
 
 
 class Listener(Service):
@@ -65,7 +77,9 @@ class Listener(Service):
 
         endpoint.listen(self._factory).addCallbacks(listening, failures.append)
         for failure in failures:
-            raise CannotStart(f"cannot listen: {failure.getErrorMessage()}")
+            raise CannotStart(
+                f"cannot listen: {failure.getErrorMessage()}"
+            ) from failure.value
 
     @inlineCallbacks
     def stopService(self) -> Generator[Deferred[object], object, None]:

@@ -37,7 +37,7 @@ from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from hraftd.common.paths import exists, is_dir
-from hraftd.interfaces import StorageError
+from hraftd.interfaces import StorageError, StorageInUse
 from hraftd.storage.tables import (
     FORMAT,
     CorruptionError,
@@ -442,7 +442,7 @@ class DatabaseFile:
         )
 
     def _in_use(self) -> StorageError:
-        return StorageError(f"{self.path} is in use by another process")
+        return StorageInUse(f"{self.path} is in use by another process")
 
 
 def _remedy(version: object) -> str:

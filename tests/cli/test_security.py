@@ -300,12 +300,13 @@ def test_access_errors_suggest_a_fix_and_never_show_a_password(
         assert "\n" not in ran.err
 
 
+@pytest.mark.parametrize("command", ["get x", "watch x", "status", "backup -"])
 def test_client_configured_for_tls_reports_that_the_cluster_does_not_use_tls(
-    ask: Ask, secure: Path
+    ask: Ask, secure: Path, command: str
 ) -> None:
     plain = ServedNode()
     try:
-        ran = ask("get", "x", "--endpoint", plain.address, SECURE=secure)
+        ran = ask(*command.split(), "--endpoint", plain.address, SECURE=secure)
     finally:
         plain.end()
     assert (ran.status, ran.out) == (FAILED, "")

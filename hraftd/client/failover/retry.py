@@ -62,6 +62,7 @@ from hraftd.client.messages.validation import (
     checked_timeout,
 )
 from hraftd.client.responses import (
+    NOT_HRAFTD,
     InvalidResponse,
     TooOld,
     index_after_write,
@@ -73,6 +74,7 @@ from hraftd.client.responses import (
 from hraftd.client.transport.attempt_timeout import AttemptTimeout
 from hraftd.client.transport.connection_limit import MAX_IN_FLIGHT, Lane, Ticket
 from hraftd.client.transport.connections import NotSent, ResponseLost
+from hraftd.client.transport.transport_errors import lacks_tls
 from hraftd.client.transport.waiters import ReactorWaiter, sleep
 from hraftd.clock import steady_seconds
 
@@ -594,9 +596,11 @@ class RetryingRequest(Generic[_T]):
             )
         if self._refusals and reason is None:
             first = next(iter(self._refusals.values()))
-            raise refusal(text, first.status, code=first.code)
+            proxy = None if first.is_error else InvalidResponse(NOT_HRAFTD)
+            raise refusal(text, first.status, code=first.code) from proxy
         text = text or "timed out before trying any node"
-        raise Unavailable(text, self._retry_after, code=self._code)
+        cause = next(filter(lacks_tls, self._unreached.values()), None)
+        raise Unavailable(text, self._retry_after, code=self._code) from cause
 
 
 class Session:

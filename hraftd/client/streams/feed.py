@@ -151,7 +151,7 @@ class Feed:
         try:
             return await request.send(self._session.timeout)
         except Unavailable as error:
-            raise cannot_watch(error) from None
+            raise cannot_watch(error) from error.__cause__
 
     def _begin_search(self, error: Compacted, address: str) -> None:
         if self._search is None:

@@ -92,7 +92,7 @@ class Outage:
         left = self._seconds_left()
         if left < _SHORTEST_CALL:
             self.end()
-            raise cannot_watch(error)
+            raise cannot_watch(error) from error.__cause__
         delay = min(backoff(self._failures, self._session.rng), left / 2)
         await sleep(self._session.reactor, delay)
 

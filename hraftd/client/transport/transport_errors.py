@@ -27,12 +27,14 @@ class _NoReply(Exception):
     :ivar is_not_a_node: whether there appears to be no node at this address: nothing is
         listening there, or the server does not speak HTTP.
     :ivar is_untrusted: whether TLS failed in a way that a retry will not fix.
+    :ivar is_unencrypted: whether TLS failed because the server does not use it.
     """
 
     is_late = False
     is_timeout = False
     is_not_a_node = False
     is_untrusted = False
+    is_unencrypted = False
 
 
 class NotSent(_NoReply):
@@ -72,6 +74,13 @@ def may_hang(error: Exception) -> bool:
     return isinstance(error, _NoReply) and not error.is_not_a_node
 
 
+def lacks_tls(error: BaseException | None) -> bool:
+    """Return whether an error was caused by a server that does not use TLS."""
+    if isinstance(error, _NoReply):
+        return error.is_unencrypted
+    return error is not None and lacks_tls(error.__cause__)
+
+
 def timed_out(seconds: float, *, is_unsent: bool) -> NotSent | ResponseLost:
     """
     Return the error for a request that timed out after ``seconds``.
@@ -96,6 +105,9 @@ def classify(cause: BaseException, *, is_unsent: bool) -> NotSent | ResponseLost
         case twisted_errors.TimeoutError():
             outcome.is_timeout = True
         case SSLError():
+            from hraftd.security.tls import NotEncrypted
+
+            outcome.is_unencrypted = isinstance(cause, NotEncrypted)
             outcome.is_not_a_node = is_disconnect(cause)
             outcome.is_untrusted = not outcome.is_not_a_node
         case (
