@@ -33,7 +33,7 @@ yaml = pytest.importorskip("yaml", reason="needs PyYAML: pip install '.[test]'")
 
 pytestmark = [
     pytest.mark.skipif(not (ROOT / "conf").exists(), reason="needs the checkout"),
-    pytest.mark.skipif(sys.platform != "linux", reason="needs namespaces of Linux"),
+    pytest.mark.skipif(sys.platform != "linux", reason="needs Linux namespaces"),
 ]
 
 #: Seconds for nodes to import hraftd and find each other on a busy machine.
@@ -179,7 +179,7 @@ def until_cluster_forms(containers: Sequence[Container]) -> str:
         [cluster] = {each["cluster"] for each in found}
         return str(cluster)
 
-    cluster: str = until(together, "all are in one cluster", LONG)
+    cluster: str = until(together, "the nodes form one cluster", LONG)
     return cluster
 
 
@@ -189,6 +189,35 @@ def typed() -> dict[str, list[str]]:
     parts = re.split(r"^\*\*(Kubernetes|With passwords)", text, flags=re.M)[::2]
     lines = [[one.line for one in commands(part)] for part in parts]
     return dict(zip(("docker", "kubernetes", "secret"), lines, strict=True))
+
+
+def build_command(start: str) -> str:
+    """Return the Containerfile's one shell command that starts with these words."""
+    text = re.sub(r"(?m)^ *#.*\n", "", (ROOT / "conf/Containerfile").read_text())
+    scripts = re.findall(r"(?m)^RUN (.*)", text.replace("\\\n", ""))
+    steps = [step.strip() for script in scripts for step in script.split("&&")]
+    [found] = (step for step in steps if step.startswith(start))
+    return found
+
+
+def test_image_installs_the_grpc_extra() -> None:
+    assert ".[grpc]" in shlex.split(build_command("/opt/hraftd/bin/pip install "))
+
+
+def test_image_drops_the_tests_of_libraries_but_keeps_all_of_hraftd(
+    tmp_path: Path,
+) -> None:
+    packages = tmp_path / "lib/python3/site-packages"
+    caches = shutil.ignore_patterns("__pycache__")
+    shutil.copytree(ROOT / "hraftd", packages / "hraftd", ignore=caches)
+    installed = list(packages.rglob("*"))
+    suites = [packages / "twisted/test", packages / "zope/interface/tests"]
+    for suite in suites:
+        suite.mkdir(parents=True)
+    cleanup = build_command("find /opt/hraftd ").replace("/opt/hraftd", ".")
+    subprocess.run(["sh", "-ec", cleanup], cwd=tmp_path, check=True)
+    assert [path for path in installed if not path.exists()] == []
+    assert not any(suite.exists() for suite in suites)
 
 
 def test_docker_cluster_is_healthy_and_survives_a_full_restart(
