@@ -32,15 +32,26 @@ def _plan(seed: int, given: argparse.Namespace, kinds: list[str]) -> Plan:
 def main() -> int:
     """Run the command; return 1 as soon as a run fails."""
     parser = argparse.ArgumentParser("python -m tests.faults", description=__doc__)
-    parser.add_argument("--seconds", type=float, help="go on for that long")
-    parser.add_argument("--runs", type=int, help="do that many")
-    parser.add_argument("--seed", type=int, help="of the first run; others count up")
-    parser.add_argument("--nodes", type=int, help="in each run, not 3 or 5")
-    parser.add_argument("--run-seconds", type=float, default=25.0, help="each run")
-    parser.add_argument("--kinds", help=f"with commas, of: {', '.join(KINDS)}")
+    parser.add_argument(
+        "--seconds", type=float, help="keep starting runs for this long"
+    )
+    parser.add_argument("--runs", type=int, help="the number of runs")
+    parser.add_argument(
+        "--seed", type=int, help="the first run's seed; later runs count up from it"
+    )
+    parser.add_argument("--nodes", type=int, help="the cluster size (default: 3 or 5)")
+    parser.add_argument(
+        "--run-seconds",
+        type=float,
+        default=25.0,
+        help="how long each run injects faults",
+    )
+    parser.add_argument(
+        "--kinds", help=f"a comma-separated list of: {', '.join(KINDS)}"
+    )
     given = parser.parse_args()
     if unknown := set((given.kinds or "killed").split(",")) - set(KINDS):
-        parser.error(f"no such kinds: {', '.join(sorted(unknown))}")
+        parser.error(f"unknown fault kinds: {', '.join(sorted(unknown))}")
     if given.seconds is None and given.runs is None:
         given.runs = 1
     kinds = []
@@ -48,12 +59,12 @@ def main() -> int:
         if (missing := why_not(kind)) is None:
             kinds.append(kind)
         else:
-            print(f"without {kind}: it {missing}")
+            print(f"skipping {kind}, which {missing}")
     first = SystemRandom().randrange(10**9) if given.seed is None else given.seed
     end = time.monotonic() + (given.seconds or float("inf"))
     for number in count():
         if number == given.runs or time.monotonic() > end:
-            print(f"{number} runs, all well")
+            print(f"{number} runs passed")
             return 0
         plan = _plan(first + number, given, kinds)
         directory = Path(tempfile.mkdtemp(prefix="hraftd-faults-"))
@@ -62,7 +73,7 @@ def main() -> int:
             print(f"    {run_plan(plan, directory)}", flush=True)
         except BaseException:
             print_exc()
-            print(f"what the nodes logged is in {directory}; to try again:\n{plan}")
+            print(f"the nodes' logs are in {directory}; to try again:\n{plan}")
             return 1
         # Only the files of a failed run are worth keeping.
         shutil.rmtree(directory)

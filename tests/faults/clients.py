@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from tests.linearizability import Action, Outcome
     from tests.nodes import Answer, Node
 
-#: Client timeouts in seconds. A node gives up on a write after ten, so some clients see
-#: that response and others have left long before.
+#: Client timeouts in seconds. A node gives up on a write after ten seconds, so some
+#: clients see that response, while others time out long before it.
 _PATIENCE = (1.0, 3.0, 12.0)
 
 #: Statuses that mean that a write has not happened and never will.

@@ -61,7 +61,7 @@ class Cluster(Processes):
         :param clocks: give every second node a fake wall clock, if this machine can.
             This slows the node down.
         :param sync_delays: allow delaying each node's syncs, if this machine can.
-        :param snapshots: take several in a run, rather than none.
+        :param snapshots: make the nodes take several snapshots during a run.
         """
         super().__init__(directory)
         self.wires = Wires(seed)
@@ -114,7 +114,7 @@ class Cluster(Processes):
         """
         Reserve some nodes that no other fault is using, if there are any.
 
-        :param only: the node to take, rather than any.
+        :param only: reserve this node instead of random ones.
         """
         free = [node for node in self._free() if only in (None, node)]
         count = min(rng.randint(1, most), len(free))
@@ -151,9 +151,9 @@ class Cluster(Processes):
                 path.unlink()
 
     def await_answer(self, node: Node) -> None:
-        """Wait until a node that was launched answers."""
+        """Wait until a newly launched node responds."""
         until(lambda: node.answers() or not node.is_running, f"{node.id} is up")
-        assert node.is_running, f"{node.id} has ended: {node.log[-2000:]}"
+        assert node.is_running, f"{node.id} has exited: {node.log[-2000:]}"
 
     def add(self, node: Node) -> Answer | None:
         """Ask the leader to add a node with its current addresses."""

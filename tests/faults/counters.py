@@ -81,4 +81,7 @@ class Counters:
     def until_batched(self) -> None:
         """Wait until some more transactions have shared an entry."""
         enough = self.shared_indexes + 5
-        until(lambda: self._errors or self.shared_indexes >= enough, "they are batched")
+        until(
+            lambda: self._errors or self.shared_indexes >= enough,
+            "more transactions are batched",
+        )

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 #: Mounts a tmpfs of size ``$2`` on ``$1``, and waits for the end of its input.
 _KEEPER = 'mount -t tmpfs -o "size=$2,mode=700" tmpfs "$1" && echo ready && exec cat'
 
-#: With a user namespace if that is allowed; otherwise this needs root.
+#: Ways to create the mount namespace: inside a user namespace, or else as root.
 _WAYS: tuple[tuple[str, ...], ...] = (
     ("--user", "--map-root-user", "--mount"),
     ("--mount",),
@@ -39,7 +39,7 @@ _COMPILER = shutil.which("cc") or shutil.which("gcc")
 #: A delay that outlasts any test, in seconds.
 _FOREVER = 86_400
 
-#: What is missing for a :class:`SyncDelay`, as one line; ``None`` if nothing is.
+#: Why this machine cannot use a :class:`SyncDelay`, or ``None`` if it can.
 WHY_NO_SYNC_DELAY = (
     None
     if sys.platform == "linux" and _COMPILER is not None
@@ -85,7 +85,7 @@ def _way() -> tuple[str, ...] | None:
 
 
 def why_no_small_disk() -> str | None:
-    """Return what is missing for a small disk, as one line; ``None`` if nothing is."""
+    """Return why this machine cannot create a small disk, or ``None`` if it can."""
     if _way() is not None:
         return None
     return (

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     Kind: TypeAlias = Callable[[Cluster, Random], AbstractContextManager[None]]
 
-#: The longest that a hung disk is given to make its node stall, in seconds.
+#: How many seconds to wait at most for a node with a hung disk to stall.
 _STALL_SECONDS = 8.0
 
 
@@ -66,7 +66,7 @@ def parted(cluster: Cluster, rng: Random) -> Iterator[None]:
     rng.shuffle(names)
     leader = cluster.leader()
     if leader is not None and rng.random() < 0.5:
-        # On its own, the leader must find out that it no longer leads.
+        # An isolated leader must discover that it no longer leads.
         names.sort(key=lambda name: name != leader.id)
         side = set(names[:1])
     else:
@@ -228,7 +228,7 @@ def removed(cluster: Cluster, rng: Random) -> Iterator[None]:
             if not cluster.try_remove(leaving):
                 leaving.start()
                 return
-            # Not before now: its promises count until it is certain to have been
+            # The node must keep its votes and its log until it has certainly been
             # removed.
             cluster.wipe(leaving)
             leaving.join = [node.http for node in cluster.nodes if node is not leaving]

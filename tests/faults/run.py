@@ -72,7 +72,7 @@ class Report:
         return (
             f"{len(self.faults)} faults, {self.terms} terms; {self.operations} "
             f"operations, {self.unknown} of unknown outcome, {self.declined} declined; "
-            f"all linearizable, {self.keys} keys alike on all nodes"
+            f"all linearizable, {self.keys} keys identical on all nodes"
         )
 
 
@@ -160,9 +160,9 @@ def verdict(clients: Clients, found: dict[str, str]) -> None:
     for key, (value, outcome) in clients.once.items():
         match outcome:
             case Ok():
-                assert found.get(key) == value, f"{key} was answered 200 and is lost"
+                assert found.get(key) == value, f"{key} was acknowledged but is lost"
             case Failed():
-                assert key not in found, f"{key} was declined, and is there"
+                assert key not in found, f"{key} was declined but exists"
             case _:
                 assert found.get(key) in (None, value), f"{key} is {found[key]}"
     violation = check(clients.history, _BUDGET)

@@ -61,7 +61,7 @@ def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
     shared_cluster.heal()
     until_caught_up(nodes)
     leader = leader_among(nodes)
-    until(lambda: failures_tolerated(leader) == 1, "all nodes count again")
+    until(lambda: failures_tolerated(leader) == 1, "all nodes are healthy")
     for node in nodes:
         assert "Traceback" not in node.log[offsets[node.id] :]
 
@@ -201,7 +201,10 @@ def test_client_mirror_switches_away_from_a_follower_with_a_hung_disk(
     path = "/key/mirrored?freshness=1s"
     until(lambda: follower.ask("GET", path).status == 503, "a fresh read is refused")
     assert follower.get("mirrored") != "new"
-    until(lambda: failures_tolerated(leader) == 0, "the follower no longer counts")
+    until(
+        lambda: failures_tolerated(leader) == 0,
+        "the leader stops counting the follower as healthy",
+    )
 
 
 def test_follower_catches_up_after_its_data_directory_is_replaced_by_an_old_copy(
@@ -224,7 +227,10 @@ def test_follower_catches_up_after_its_data_directory_is_replaced_by_an_old_copy
         follower.learns("counter", f"{attempt}.19")
         # A new leader would not have known what the follower once had.
         assert leader.status()["term"] == term
-        until(lambda: f"{follower.id} has lost" in leader.log[offset:], "it is logged")
+        until(
+            lambda: f"{follower.id} has lost" in leader.log[offset:],
+            "the leader logs the lost entries",
+        )
 
     without_election(cluster, roll_back)
 
@@ -251,7 +257,7 @@ def test_large_values_on_a_10_mbit_link_do_not_trigger_an_election(
         until_caught_up(cluster.nodes)
 
     without_election(cluster, write_large_values)
-    # Keep it out of the snapshots of other tests.
+    # Keep this data out of the snapshots of other tests.
     leader_among(cluster.nodes).ask("DELETE", "/key/large")
 
 

@@ -262,9 +262,9 @@ class TestVerdict:
     @pytest.mark.parametrize(
         ("found", "said"),
         [
-            ({}, "yes was answered 200 and is lost"),
-            ({"yes": "0"}, "yes was answered 200 and is lost"),
-            ({"yes": "1", "no": "2"}, "no was declined, and is there"),
+            ({}, "yes was acknowledged but is lost"),
+            ({"yes": "0"}, "yes was acknowledged but is lost"),
+            ({"yes": "1", "no": "2"}, "no was declined but exists"),
             ({"yes": "1", "maybe": "4"}, "maybe is 4"),
         ],
     )

@@ -34,7 +34,7 @@ RUNS = {
 
 
 pytestmark = pytest.mark.skipif(
-    sys.platform == "win32", reason="needs SIGSTOP, which Windows has not"
+    sys.platform == "win32", reason="needs SIGSTOP, which Windows lacks"
 )
 
 
@@ -52,8 +52,8 @@ def test_history_is_linearizable_and_nodes_converge_after_faults(
     if not can:
         pytest.skip(f"{name} {next(iter(missing.values()))}")
     plan = Plan(SEED + list(RUNS).index(name), can, nodes, SECONDS)
-    # Shown if it fails.
-    print(f"what the nodes log is in {tmp_path}; to try again: {plan}")
+    # pytest shows this output if the test fails.
+    print(f"the nodes' logs are in {tmp_path}; to try again: {plan}")
     report = run_plan(plan, tmp_path)
     print(report)
     assert report.faults

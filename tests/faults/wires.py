@@ -46,7 +46,7 @@ _PIECE = 64 << 10
 #: On a throttled link, a connection sends for this many seconds before the next may.
 _TURN_SECONDS = 0.02
 
-#: Follows the last pair of a box. No name or number in a Hello contains it.
+#: The terminator of an AMP box, which cannot occur inside the fields of a Hello.
 _END_OF_BOX = b"\0\0"
 
 #: Seconds to wait for the thread to carry out a command.
@@ -67,7 +67,7 @@ class Slow:
 
 @frozen
 class Throttled:
-    """All connections together carry no more than this."""
+    """All connections share a limited bandwidth."""
 
     bits_per_second: int
 
@@ -203,7 +203,7 @@ class Wires:
         self._thread.join(_SOON)
         self._loop.close()
 
-    # In the thread.
+    # These methods run in the gates' thread.
 
     def _condition(self, direction: Direction) -> Condition:
         return self._conditions.get(direction, Clear())

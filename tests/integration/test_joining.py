@@ -43,7 +43,10 @@ def test_joining_node_retries_until_its_target_is_up(processes: Processes) -> No
     dead = f"localhost:{free_port()}"
     node0 = processes.prepare("node0")
     node1 = processes.start("node1", join=[dead, node0.http])
-    until(lambda: node1.log.count("cannot join through") == 2, "it says that it waits")
+    until(
+        lambda: node1.log.count("cannot join through") == 2,
+        "node1 logs that both addresses are unreachable",
+    )
     status = node1.status()
     assert (status["cluster"], status["leader"], status["members"]) == (None, None, [])
     assert node1.set(foo="bar").status == 503
@@ -54,7 +57,7 @@ def test_joining_node_retries_until_its_target_is_up(processes: Processes) -> No
     write([node0, node1], foo="bar")
     node1.learns("foo", "bar")
     assert node1.log.count("connection refused") == 2
-    until(lambda: node1.log.count("joined cluster") == 1, "it logs that it has joined")
+    until(lambda: node1.log.count("joined cluster") == 1, "node1 logs the join")
 
 
 def test_node_from_another_cluster_is_refused(processes: Processes) -> None:
@@ -68,7 +71,7 @@ def test_node_from_another_cluster_is_refused(processes: Processes) -> None:
     until(node1.is_voter, "node1 is a member")
     node1.stop()
     stranger = processes.start("node1", folder="stranger")
-    until(stranger.leads, "it has a cluster of its own")
+    until(stranger.leads, "the foreign node creates its own cluster")
     assert stranger.set(whose="its own").status == 200
     ours, theirs = node0.status()["cluster"], stranger.status()["cluster"]
     stranger.stop()
@@ -86,13 +89,12 @@ def test_node_from_another_cluster_is_refused(processes: Processes) -> None:
     assert stranger.leads()
     assert stranger.get("whose") == "its own"
     assert node0.get("whose") is None
-    # Without this log line, nobody might notice that its own cluster dials another
-    # address.
+    # The foreign node also warns that its own cluster has another address for it.
     assert "on record for node1" in stranger.log
 
 
 def test_node_removed_while_down_rejoins_on_restart(processes: Processes) -> None:
-    """It comes back while the leader is still sending to it."""
+    """The node restarts while the leader is still replicating to it."""
     nodes = processes.cluster(3)
     leader = leader_among(nodes)
     back = next(node for node in nodes if node is not leader)
@@ -101,8 +103,8 @@ def test_node_removed_while_down_rejoins_on_restart(processes: Processes) -> Non
     assert leader.ask("DELETE", f"/nodes/{back.id}").status == 200
     before = len(back.log)
     back.start()
-    until(lambda: "joined cluster" in back.log[before:], "it joins again", 20)
-    until(back.is_voter, "it has its vote")
+    until(lambda: "joined cluster" in back.log[before:], "the node rejoins", 20)
+    until(back.is_voter, "the node is a voter again")
 
 
 def test_member_told_to_join_another_cluster_asks_for_an_empty_data_directory(
@@ -110,15 +112,18 @@ def test_member_told_to_join_another_cluster_asks_for_an_empty_data_directory(
 ) -> None:
     first, second = nodes = [processes.start(name) for name in ("node0", "node1")]
     for node in nodes:
-        until(node.leads, "it leads")
+        until(node.leads, f"{node.id} leads its own cluster")
     second.stop()
     second.join = [first.http]
     second.start()
-    until(lambda: "start the node with an empty data directory" in second.log)
+    until(
+        lambda: "start the node with an empty data directory" in second.log,
+        "node1 asks for an empty data directory",
+    )
     second.stop()
     shutil.rmtree(second.data_dir)
     second.start()
-    until(second.is_voter, "it is a member")
+    until(second.is_voter, "node1 is a voter")
     assert len(members_of(first)) == 2
 
 
@@ -128,7 +133,8 @@ def test_isolated_removed_node_suggests_rejoining_first_and_recovery_last(
     """
     A member that cannot reach any other does not know that it was removed.
 
-    So it mentions that possibility before the last resort, as ``hraftd recover`` does.
+    Its advice therefore mentions that possibility before it suggests recovery. The
+    output of ``hraftd recover`` mentions it too.
     """
     nodes = processes.cluster(3)
     removed, *others = sorted(nodes, key=lambda node: node is leader_among(nodes))
@@ -146,7 +152,11 @@ def test_isolated_removed_node_suggests_rejoining_first_and_recovery_last(
     write(others, still="here")
 
     removed.start()
-    told = until(lambda: removed.status()["leaderless"], "it says why", 20)
+    told = until(
+        lambda: removed.status()["leaderless"],
+        "the node explains why it has no leader",
+        20,
+    )
     first, _, last = told.partition("As a last resort")
     assert "this node was removed, restart it with --join" in first
     assert "hraftd recover" in last
@@ -158,7 +168,7 @@ def test_isolated_removed_node_suggests_rejoining_first_and_recovery_last(
     assert "nothing was changed" in ran.stderr
     removed.join = [others[0].http]
     removed.start()
-    until(removed.is_voter, "it is a member again")
+    until(removed.is_voter, "the removed node is a voter again")
     removed.learns("still", "here")
 
 
@@ -166,7 +176,10 @@ def test_removal_that_would_lose_the_majority_is_refused(processes: Processes) -
     nodes = processes.cluster(3)
     down, needed, leader = sorted(nodes, key=lambda node: node is leader_among(nodes))
     down.kill()
-    until(lambda: leader.status()["failures_tolerated"] == 0, "the leader notices")
+    until(
+        lambda: leader.status()["failures_tolerated"] == 0,
+        "the leader notices the dead node",
+    )
     ran = real.run("remove", needed.id, "--endpoint", needed.http)
     assert ran.returncode == 1
     assert f"start or remove {down.id} first" in ran.stderr
@@ -178,18 +191,22 @@ def test_removal_that_would_lose_the_majority_is_refused(processes: Processes) -
 def test_node_removed_while_down_learns_of_its_removal_from_its_peers(
     processes: Processes,
 ) -> None:
-    """Nobody notifies it, so it asks the others why it has no leader."""
+    """No leader contacts the node, so it asks its former peers for their status."""
     nodes = processes.cluster(3)
     removed, *others = sorted(nodes, key=lambda node: node is leader_among(nodes))
     removed.join = ()
     removed.stop()
     assert ask_leader(others, "DELETE", f"/nodes/{removed.id}").status == 200
-    # The next leader does not send to it any more.
+    # Transfer the leadership, because a new leader does not contact the removed node.
     assert ask_leader(others, "POST", "/leader").status == 200
     removed.start()
-    until(lambda: removed.status()["role"] == "removed", "it knows", 20)
+    until(
+        lambda: removed.status()["role"] == "removed",
+        "the node learns of its removal",
+        20,
+    )
     reason = "this node was removed from the cluster and is not a member any more"
-    until(lambda: reason in removed.log, "it says so")
+    until(lambda: reason in removed.log, "the node logs its removal")
     assert reason in removed.status()["leaderless"]
     for answer in (removed.ask("GET", "/readyz"), removed.set(a="b")):
         assert answer.status == 503

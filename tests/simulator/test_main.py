@@ -57,7 +57,7 @@ OPTIONS = [
 def test_failed_schedule_reports_the_error_and_how_to_reproduce_it(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    """It also writes the requested output files."""
+    """The requested trace, diagram and page are written despite the failure."""
     trace, diagram = tmp_path / "trace", tmp_path / "diagram.svg"
     page = tmp_path / "page.html"
     files = ["--trace", str(trace), "--diagram", str(diagram), "--page", str(page)]
@@ -73,7 +73,7 @@ def test_failed_schedule_reports_the_error_and_how_to_reproduce_it(
     lines = trace.read_text().splitlines()
     assert lines[0] == "seed 7"
     assert "InvariantViolated" in lines[-1]
-    # The history that was drawn is the one that failed.
+    # The page and the diagram show the schedule that failed.
     sentence = lines[-1].partition("InvariantViolated: ")[2]
     assert "--seed 7 --schedules 1" in page.read_text("utf-8")
     words = re.findall(r"<text[^>]*>([^<]*)<", diagram.read_text())
@@ -92,7 +92,7 @@ def test_printed_command_reproduces_the_failure(
     assert capsys.readouterr().out == first
 
 
-@pytest.mark.skipif(os.name == "nt", reason="Wine loses what Python's processes send")
+@pytest.mark.skipif(os.name == "nt", reason="Wine loses messages between processes")
 @pytest.mark.slow
 def test_output_does_not_depend_on_the_number_of_workers(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "hraftd.simulator"]
@@ -112,7 +112,7 @@ def test_output_does_not_depend_on_the_number_of_workers(tmp_path: Path) -> None
 
 @pytest.mark.skipif(
     multiprocessing.get_start_method() != "fork",
-    reason="what is planted here is in other processes only where they are forks",
+    reason="worker processes inherit the planted bug only if they are forked",
 )
 @pytest.mark.usefixtures("_unsaved_votes")
 def test_lowest_failing_seed_is_reported(
@@ -140,7 +140,7 @@ def test_minutes_option_runs_schedules_until_the_time_is_up(
 def test_progress_is_shown_only_on_a_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is a single line that is updated in place."""
+    """Progress is shown on a single line, which is updated in place."""
     options = ["--seed", "1", "--seconds", "1", "--schedules", "2"]
     assert command.main(options) == 0
     assert not capsys.readouterr().err
@@ -156,7 +156,7 @@ def test_progress_is_shown_only_on_a_terminal(
 def test_interrupted_run_reports_its_progress(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It also has its own exit status."""
+    """The exit status is 130, as usual after Ctrl-C."""
 
     def interrupt(*arguments: object) -> None:
         raise KeyboardInterrupt
