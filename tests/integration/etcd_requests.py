@@ -1,8 +1,7 @@
 """
 Random requests for etcd's API, and the ways in which a client may spell them.
 
-The generator avoids only the differences from etcd that ``docs/etcd.rst`` and
-:mod:`hraftd.web.etcd.wire` list.
+The generator avoids only the differences from etcd that ``docs/etcd.rst`` lists.
 """
 
 from __future__ import annotations
