@@ -29,7 +29,10 @@ class Program:
 
     def __init__(self, path: Path) -> None:
         self.path = path.resolve()
-        self._tree = ast.parse(path.read_bytes(), path.name)
+        source = path.read_bytes()
+        if b"\0" in source:
+            raise ValueError("Python cannot read its encoding; save it as UTF-8")
+        self._tree = ast.parse(source, path.name)
         self._code = compile(self._tree, self.path, "exec")
         #: Takes what the servers print. Log handlers keep it, so it is never replaced.
         self._output = StringIO()

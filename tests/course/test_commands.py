@@ -60,6 +60,12 @@ def test_habit_works_or_is_explained(tmp_path, habit, expected):
 
 
 @pytest.mark.slow
+def test_file_in_utf_16_is_explained(tmp_path):
+    (file := tmp_path / "raft.py").write_text(SOLUTION.read_text(), "utf-16")
+    assert "save it as UTF-8" in course("mark", file)
+
+
+@pytest.mark.slow
 def test_last_step_leads_to_the_cluster_unless_the_class_was_renamed(tmp_path):
     (file := tmp_path / "raft.py").write_text(source := SOLUTION.read_text())
     assert f"run {file} --node 2" in course("mark", file, "--seeds", "1")
