@@ -223,6 +223,12 @@ class TestInMemory(SynchronousTestCase):
         self.successResultOf(self.node.stopService())
         assert sorted(draining) == ["Gateway", "RaftServer"]
 
+    def test_giving_up_during_the_drain_leaves_no_unhandled_error(self) -> None:
+        draining = Deferred()
+        self.patch(Gateway, "drain", lambda *_: draining)
+        self.node.stopService().cancel()
+        self.successResultOf(draining)
+
     def test_open_client_connections_are_closed_last_on_shutdown(self) -> None:
         transport = self.request(b"GET /status HTTP/1.1\r\nHost: x\r\n\r\n")
         assert not transport.disconnecting
