@@ -36,6 +36,8 @@ nitpick_ignore += [
     ("py:class", name)
     for name in ("Condition", "Duration", "KeyIterators", "Operation", "Read", "Write")
 ]
+# The types of decorators and callbacks, which the methods' docstrings describe.
+nitpick_ignore += [("py:class", name) for name in ("AsyncDecorator", "OnChange", "_P")]
 # Most examples are typed into a shell.
 highlight_language = "console"
 
@@ -66,6 +68,14 @@ def setup(app):
     """
     app.connect("doctree-read", _without_contents)
     app.connect("include-read", _with_images)
+    app.connect("autodoc-process-signature", _with_twisted_watch)
+
+
+def _with_twisted_watch(app, kind, name, thing, options, signature, returns):
+    """Say which of the three classes named ``Watch`` the Twisted client returns."""
+    if name == "hraftd.client.Client.watch":
+        return signature, "~hraftd.client.watching.Watch"
+    return None
 
 
 def _with_images(app, path, document, content):

@@ -41,7 +41,11 @@ class Election(Lock):
 
     @property
     def lock(self) -> Lock:
-        """Return ``self``, for compatibility with earlier releases."""
+        """
+        Return ``self``, for compatibility with earlier releases.
+
+        :meta private:
+        """
         return self
 
     def leader(self) -> Deferred[str | None]:

@@ -10,29 +10,7 @@ returns a wrapper that holds the lock while it runs, or stops it and raises
 The rule is applied to results, because a lambda or a wrapper can return anything. The
 function is inspected only to act sooner when its kind of result is certain.
 
-=============================== ============= ============= =============
-The function is or returns      Blocking      asyncio       Twisted
-=============================== ============= ============= =============
-a plain value                   guarded       guarded       guarded
-an awaitable                    ``TypeError`` guarded       guarded
-a generator                     guarded       ``TypeError`` awaited
-a ``contextmanager``            guarded       ``TypeError`` ``TypeError``
-an asynchronous generator or    ``TypeError`` guarded       guarded
-``asynccontextmanager``
-=============================== ============= ============= =============
-
-If the lock stays busy, a generator yields nothing, and a context manager raises
-``NotAcquired``. A generator holds the lock from its first step until it ends or is
-closed. The decorator itself raises the ``TypeError``, unless a lambda or a wrapper
-hides the kind of function; then the call stops the result and raises. A hidden
-generator acquires the lock again at its first step, and raises ``NotAcquired`` if it is
-busy. With an asynchronous client, await the call to get that generator. The lock does
-not cover a thread or task that the function starts, the methods of other objects that
-it returns, or a plain generator that a coroutine returns.
-
-The body runs in its caller's task and context. A generator that is dropped without
-being closed releases its lock within three TTLs. To find out whether it was dropped,
-the client runs the garbage collector about every two TTLs while a generator is paused.
+``docs/client.rst`` has a table of what each client does with each kind of result.
 """
 
 from __future__ import annotations

@@ -247,7 +247,11 @@ class Mirror(Mirrored):
         return self._inherited is not None
 
     async def fill(self) -> None:
-        """Load the current keys, unless they are already loaded."""
+        """
+        Load the current keys, unless they are already loaded.
+
+        :meta private:
+        """
         async with self._filling:
             self._check_not_ended()
             if self._pid is None:
@@ -283,6 +287,8 @@ class Mirror(Mirrored):
         :raises Exception: any error that stops the mirror; being closed or cancelled
             does not count as an error. Reading a key then raises the same error, so
             that the program never mistakes stale values for current ones.
+
+        :meta private:
         """
         if self._is_followed:
             return
@@ -314,7 +320,11 @@ class Mirror(Mirrored):
         return self._watch.close()
 
     def is_shutdown(self, error: BaseException) -> bool:
-        """Return whether ``on_change`` failed only because the mirror was closed."""
+        """
+        Return whether ``on_change`` failed only because the mirror was closed.
+
+        :meta private:
+        """
         return isinstance(error, Closed) and self._watch.is_closed
 
     def _update(self) -> bool:

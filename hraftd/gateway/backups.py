@@ -19,10 +19,7 @@ new index. Other clients keep writing during the upload, so the restore is compl
 only if their writes cannot have reached that index. Otherwise a key's index could fall,
 and a comparison with an index from before the restore could succeed.
 
-A node sends one backup at a time. The node aborts the download if the client reads
-nothing for a minute, or if so many writes arrive in the meantime that the node cannot
-postpone its next snapshot any longer. An incomplete file cannot be restored by mistake,
-because a restore verifies its checksum.
+``docs/recovery.rst`` says when a node aborts the download of a backup.
 
 A restore waits for the clock if it is at most five seconds behind, so two restores in
 quick succession take about two seconds longer.

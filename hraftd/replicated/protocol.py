@@ -22,17 +22,22 @@ class MemberProtocol(Protocol[_State_co]):
     """
 
     @property
-    def id(self) -> str: ...
+    def id(self) -> str:
+        """See :attr:`Member.id`."""
 
     @property
-    def leads(self) -> bool: ...
+    def leads(self) -> bool:
+        """See :attr:`Member.leads`."""
 
     @property
-    def random(self) -> Random: ...
+    def random(self) -> Random:
+        """See :attr:`Member.random`."""
 
-    def time(self) -> float: ...
+    def time(self) -> float:
+        """See :meth:`Member.time`."""
 
-    async def sleep(self, seconds: float) -> None: ...
+    async def sleep(self, seconds: float) -> None:
+        """See :meth:`Member.sleep`."""
 
     async def call(
         self,
@@ -40,17 +45,21 @@ class MemberProtocol(Protocol[_State_co]):
         /,
         *args: _P.args,
         **kwargs: _P.kwargs,
-    ) -> _T: ...
+    ) -> _T:
+        """See :meth:`Member.call`."""
 
-    def peek(self, query: Callable[[_State_co], _T]) -> _T: ...
+    def peek(self, query: Callable[[_State_co], _T]) -> _T:
+        """See :meth:`Member.peek`."""
 
     async def read(
         self,
         query: Callable[Concatenate[_State_co, _P], _T],
         *args: _P.args,
         **kwargs: _P.kwargs,
-    ) -> _T: ...
+    ) -> _T:
+        """See :meth:`Member.read`."""
 
     async def wait(
         self, query: Callable[[_State_co], _T], timeout: float | None = None
-    ) -> _T: ...
+    ) -> _T:
+        """See :meth:`Member.wait`."""

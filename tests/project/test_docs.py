@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 import hraftd
+from hraftd.cli.programs.variables import _PROTECTED
 from hraftd.cli.tap import Options
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.snapshots import SnapshotPolicy
@@ -23,7 +24,7 @@ from hraftd.web.parsing.target import PARAMETERS
 from hraftd.web.root import APIS
 from hraftd.web.routes.page import PageAPI
 from tests.integration.releases import RELEASED
-from tests.project.pages import PAGES, ROOT, literals, text_of
+from tests.project.pages import PAGES, ROOT, literals, sections, text_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -153,16 +154,27 @@ def test_documented_error_codes_and_their_statuses_match_the_source() -> None:
     ]
 
 
-def test_documented_options_exist_and_help_shows_the_real_defaults() -> None:
-    """Documented options exist, and --help shows the actual defaults."""
+def test_reference_lists_every_node_option_with_its_default() -> None:
+    options, policy = Options(), SnapshotPolicy()
+    declared = {name.removesuffix("="): "" for name in options.longOpt}
+    declared |= {name: default or "" for name, _, default, _ in options.optParameters}
+    declared["snapshot-threshold"] = str(policy.threshold_entries)
+    declared["snapshot-trailing"] = str(policy.trailing_entries)
+    text = sections(text_of("docs/reference.rst"))["Options"]
+    terms = " ".join(re.findall(r"^``--.+", text, re.M))
+    listed = re.findall(r"``--([a-z-]+)``(?: \((.+?)\))?", terms)
+    assert sorted(listed) == sorted(declared.items())
+
+
+def test_manual_lists_every_protected_variable() -> None:
+    text = text_of("docs/programs.rst").split("\nProtected variables")[1]
+    listed = literals(text.partition("\n\n")[0])
+    names = [name.removesuffix("_*") for name in listed]
+    assert names == re.findall(r"[A-Z]\w+", _PROTECTED.pattern)
+
+
+def test_help_shows_the_real_snapshot_defaults() -> None:
     texts = {name: text for name, _, _, text in Options.optParameters}
-    # These may be repeated, so they are methods.
-    names = {name for name, *_ in Options.optFlags} | {"allow-origin", "trust-proxy"}
-    text = text_of("docs/reference.rst").split("\nOptions\n")[1].split("\nPorts\n")[0]
-    explained = re.findall(r"^``--.+", text, re.M)
-    assert len(explained) >= 10
-    for option in re.findall(r"``--([a-z-]+)``", "".join(explained)):
-        assert option in names | set(texts)
     policy = SnapshotPolicy()
     assert f"[{policy.threshold_entries}]" in texts["snapshot-threshold"]
     assert f"[{policy.trailing_entries}]" in texts["snapshot-trailing"]

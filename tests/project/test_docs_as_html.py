@@ -1,5 +1,5 @@
 """
-The HTML documentation builds without warnings, and has no broken links.
+The HTML documentation builds without warnings or broken links, and covers the API.
 
 These tests are skipped without Sphinx and its theme, which ``pip install ".[docs]"``
 installs.
@@ -7,14 +7,17 @@ installs.
 
 from __future__ import annotations
 
+import inspect
 import re
 import shutil
 import subprocess
 import sys
 from functools import cache
 from html.parser import HTMLParser
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
+from pkgutil import resolve_name
 from urllib.parse import unquote, urlsplit
 
 import pytest
@@ -125,6 +128,81 @@ def test_front_page_includes_the_readme(html: Path) -> None:
     page = (html / "index.html").read_text("utf-8")
     assert "Three nodes, and one that is killed" in page
     assert "docs/quick-start.rst" not in page
+
+
+#: Every member of these modules' classes is public, unless its name begins with an
+#: underscore or its docstring says ``:meta private:``.
+HIGH_LEVEL = (
+    *("hraftd.client", "hraftd.client.aio", "hraftd.client.blocking"),
+    *("hraftd.replicated", "hraftd.replicated.testing"),
+)
+#: In these modules, the manual decides which members of a class are public.
+LOW_LEVEL = ("hraftd.errors", "hraftd.server", "hraftd.storage")
+
+
+@pytest.fixture(scope="module")
+def entries(html: Path) -> dict[str, str]:
+    """Return the text of each entry in the API reference that has a description."""
+    page = (html / "python-api.html").read_text("utf-8")
+    found = {}
+    for entry in page.split('<dt class="sig sig-object py" id="')[1:]:
+        name, _, markup = entry.partition('">')
+        if markup.partition("<dd>")[2].startswith("<p>"):
+            found[name] = re.sub(r"<[^>]+>", "", markup)
+    return found
+
+
+def public_members(cls: type) -> set[str]:
+    """Return a class's public members, including those from hraftd's base classes."""
+    return {
+        name
+        for base in cls.__mro__
+        if base.__module__.startswith("hraftd.")
+        for name, member in vars(base).items()
+        if not name.startswith("_") and ":meta private:" not in (member.__doc__ or "")
+    }
+
+
+def definition(name: str) -> object:
+    """Return what a name stands for, so that aliases and shared methods are equal."""
+    owner, _, last = name.rpartition(".")
+    thing = getattr(resolve_name(owner), last, name)
+    if isinstance(thing, property):
+        return thing
+    return (
+        inspect.unwrap(getattr(thing, "__func__", thing)) if callable(thing) else name
+    )
+
+
+@pytest.mark.parametrize("module", [*HIGH_LEVEL, *LOW_LEVEL])
+def test_api_reference_describes_every_public_name(
+    module: str, entries: dict[str, str]
+) -> None:
+    described = {definition(name): text for name, text in entries.items()}
+    missing = []
+    for export in import_module(module).__all__:
+        name = f"{module}.{export}"
+        thing = definition(name)
+        if thing not in described:
+            missing.append(name)
+        elif inspect.isclass(thing) and module in HIGH_LEVEL:
+            # The fields of a result are in the signature of its class.
+            signature = described[thing].strip().splitlines()[0]
+            fields = re.findall(r"(\w+): ", signature)
+            members = (f"{name}.{each}" for each in public_members(thing) - set(fields))
+            missing += [each for each in members if definition(each) not in described]
+    assert missing == []
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["hraftd.client.Client", "hraftd.replicated.Member", "hraftd.replicated.Remote"],
+)
+def test_api_reference_describes_the_parameters_of_constructors(
+    name: str, entries: dict[str, str]
+) -> None:
+    described = re.findall(r"(\w+) \N{EN DASH} ", entries[name])
+    assert set(inspect.signature(resolve_name(name)).parameters) <= set(described)
 
 
 def test_outdated_code_reference_fails_the_docs_build(tmp_path: Path) -> None:

@@ -3,10 +3,7 @@ Manages a program and its descendants on Windows, using a job object.
 
 Only the guard has a handle to the job, so Windows kills the job if the guard dies.
 
-``cmd.exe`` interprets the arguments of ``.bat`` and ``.cmd`` files, so hraftd refuses
-arguments for them that contain a line break or any of ``% ! & | < > ^ "``. Inside a
-batch file, ``%NAME%`` pastes a value into the command line; ``!NAME!`` with delayed
-expansion does not.
+``docs/programs.rst`` says which arguments of a batch file are refused.
 """
 
 from __future__ import annotations

@@ -12,18 +12,13 @@ code, so :mod:`hraftd.client.messages.fallbacks` recognizes them by what else th
 If in doubt, an error counts as a proxy's. That is the safe mistake: a 4xx still raises
 ``Refused``, and a write that got a 5xx has an unknown outcome.
 
-If the proxies at all addresses redirect or reject a call, with a 301 or a 413 for
-example, the call fails at once with ``Refused``, which quotes their answers. The client
-does not follow a proxy's redirects. It retries after a 408, 421, 425, 429 or 5xx, and
-after a 404 once any call has succeeded, because some proxies send that while the nodes
-restart.
+``docs/client.rst`` says which responses of a proxy are retried.
 
-The client speaks HTTP/1.1 and ignores cookies. If a proxy drops ``ETag`` headers, each
-``get`` takes two requests. A proxy's own errors say nothing about the data, even if
-they are JSON. Its 404 is not a missing key, and after its 503 the outcome of a write is
-unknown. The client recognizes a node's errors by the ``Server: hraftd`` header or by
-their ``code``. If the proxy replaces that header, as nginx does, and the node is older
-than 0.5.0, the client goes by the error's fields and wording.
+A proxy's own errors say nothing about the data, even if they are JSON. Its 404 is not
+a missing key, and after its 503 the outcome of a write is unknown. The client
+recognizes a node's errors by the ``Server: hraftd`` header or by their ``code``. If
+the proxy replaces that header, as nginx does, and the node is older than 0.5.0, the
+client goes by the error's fields and wording.
 """
 
 from __future__ import annotations

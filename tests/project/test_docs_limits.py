@@ -1,0 +1,99 @@
+"""The manual's table of limits agrees with the code."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from hraftd.cli.config_files import properties_format, toml_format, tree
+from hraftd.client.transport import connection_limit, connections
+from hraftd.common.tuning import DEFAULT_TUNING as TUNING
+from hraftd.encoding import nesting
+from hraftd.etcd import checks, keys, view
+from hraftd.gateway.limits import Limits
+from hraftd.kv import results
+from hraftd.peers import outbound
+from hraftd.replicated import classes
+from hraftd.replicated.encoding import values
+from hraftd.replicated.remote import json_calls, outcomes
+from hraftd.server import waiters
+from hraftd.web import request, watchers
+from hraftd.web.parsing import long_bodies, target
+from tests.project.pages import text_of
+
+REQUEST = Limits()
+SHARED = TUNING.shared
+UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20}
+
+LIMITS = {
+    "Key": [REQUEST.max_key_bytes],
+    "Value": [REQUEST.max_value_bytes],
+    "Request body": [REQUEST.max_body_bytes],
+    "Nesting of JSON": [nesting.MAX_NESTING],
+    "Keys in one write": [REQUEST.max_pairs],
+    "Conditions and operations": [REQUEST.max_operations],
+    "Values that a transaction reads": [results.MAX_RESULT_BYTES],
+    "Page of a listing": [target.MAX_PAGE_KEYS, TUNING.listing_bytes],
+    "Changes": [TUNING.history_changes, TUNING.history_bytes],
+    "Previous values of etcd keys": [TUNING.undo_bytes],
+    "Names of deleted etcd keys": [TUNING.deletion_bytes],
+    "Idempotency keys": [SHARED.idempotency_keys, SHARED.idempotency_bytes],
+    "Pending writes": [TUNING.pending_proposals, TUNING.pending_bytes],
+    "Pending reads": [waiters.MAX_WAITING],
+    "Forwarded requests": [outbound.MAX_FORWARDED, outbound.MAX_FORWARDED_BYTES],
+    "Partly received request bodies": [request.ARRIVING_BYTES],
+    "Large bodies yet to be parsed": [long_bodies.MAX_WAITING_BYTES],
+    "Unsent responses": [TUNING.output_bytes],
+    "Watchers": [watchers.MAX_WATCHERS],
+    "etcd key": [REQUEST.max_key_bytes - len("etcd/key/")],
+    "Nesting of transactions": [checks.MAX_NESTING],
+    "Response to a read": [TUNING.output_bytes * 3 // 4],
+    "Response to a write": [view.MAX_RESPONSE_BYTES],
+    "Keys examined by a read": [view.MAX_EXAMINED_BY_READ],
+    "Keys examined by a write": [view.MAX_EXAMINED_BY_WRITE],
+    "Sorted or filtered range": [keys.MAX_SORTED],
+    "Watches of a node": [watchers.SHARED_BYTES],
+    "Concurrent calls to a node": [connection_limit.MAX_IN_FLIGHT],
+    "Response": [connections.MAX_ANSWER_BYTES],
+    "Arguments of a call": [classes.MAX_ARGUMENT_BYTES],
+    "Nesting of values": [values.MAX_DEPTH],
+    "Values in a remote call": [json_calls.MAX_VALUES],
+    "Result of a remote call": [outcomes.MAX_RESULT_BYTES],
+    "Remembered remote calls": [SHARED.remembered_calls],
+    "Remembered results": [TUNING.outcome_bytes],
+    "File": [tree.MAX_SIZE],
+    "``.properties`` file": [properties_format.MAX_CHARACTERS],
+    "TOML file": [toml_format.MAX_CHARACTERS],
+    "Names and values in a file": [tree.MAX_NODES],
+    "Nesting in a file": [tree.MAX_DEPTH],
+}
+
+
+def documented(what: str) -> list[int]:
+    """Return the figures in a row of the table, with sizes in bytes."""
+    row = rf"^{re.escape(what)}  +(.+?)(?:  |$)"
+    [cell] = re.findall(row, text_of("docs/limits.rst"), re.M)
+    figures = re.findall(r"([\d,]+) ?([KM]iB)?", cell)
+    return [int(number.replace(",", "")) * UNITS[unit] for number, unit in figures]
+
+
+def test_documented_limits_match_the_code() -> None:
+    assert {what: documented(what) for what in LIMITS} == LIMITS
+
+
+def test_documented_grpc_limits_match_the_code() -> None:
+    pytest.importorskip("hpack")
+    pytest.importorskip("google.protobuf")
+    from hraftd.web.grpc import calls, connection, http2, renewals
+
+    limits = {
+        "Open calls of a node": [connection.STREAM_BUDGET_BYTES],
+        "Open calls of a new connection": [connection.MAX_UNTRUSTED_STREAMS],
+        "Unanswered renewals": [renewals.MAX_RENEWALS],
+        "Unanswered watch requests": [calls.MAX_PENDING],
+        "Headers of a call": [http2.MAX_HEADER_BYTES],
+        "Control frames": [connection.MAX_CONTROL_FRAMES],
+        "Control frames, new connection": [connection.MAX_UNTRUSTED_CONTROL_FRAMES],
+    }
+    assert {what: documented(what) for what in limits} == limits
