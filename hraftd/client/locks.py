@@ -509,6 +509,10 @@ class Lock:
                     await sleep(self._reactor, PAUSE)
                     continue
                 if outcome.succeeded:
+                    if condition != self.condition and self._is_nearly_over(began):
+                        # Renew it first, rather than lose it as the work begins.
+                        condition = self.condition
+                        continue
                     self._record_renewal(began)
                     if self.is_held:
                         break
@@ -543,6 +547,11 @@ class Lock:
             raise
         entry.leave()
         self.token = outcome.index
+
+    def _is_nearly_over(self, began: float) -> bool:
+        """Return whether a request's response leaves the lock valid, but only just."""
+        validity = self._ttl - self._margin
+        return 0 < began + validity - self._seconds() < validity / 4
 
     def _record_renewal(self, began: float) -> None:
         """
