@@ -79,6 +79,8 @@ class Cluster:
     lost: Machine | None = None
     #: By host: until when its disk was last hung.
     hung_until: dict[str, float] = field(factory=dict)
+    #: For each host, when a node's process last ended there.
+    exited_at: dict[str, float] = field(factory=dict)
     #: Which version of the replicated class a node gets when it starts.
     class_version: int = 0
     listeners: list[Callable[[Moment, Machine], None]] = field(factory=list)

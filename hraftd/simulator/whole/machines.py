@@ -240,6 +240,7 @@ class Machine:
         running, self.running = self.running, None
         if running is not None:
             self.cluster.transcript.say(self.id, "exits")
+            self.cluster.exited_at[self.host] = self.cluster.world.now
             if self.applied is not None and running.node.running:
                 server = running.node.server
                 saved = min(server.last_applied, server.consensus.stable_index)

@@ -18,6 +18,7 @@ from hraftd.client.errors import (
     PreconditionFailed,
 )
 from hraftd.simulator.whole.checks.availability import Call
+from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.machines import ALL_MEMBERS, HTTP_PORT
 from hraftd.simulator.whole.probes import after
@@ -183,7 +184,19 @@ class User:
             self.judge(call)
             raise
         except HraftdError as error:
-            is_excused = may_forget and isinstance(error, OutcomeUnknown)
+            is_excused = isinstance(error, OutcomeUnknown) and (
+                may_forget or self._has_outlasted_its_key(call)
+            )
             self.judge(evolve(call, error=error, is_excused=is_excused))
             raise
         self.judge(call)
+
+    def _has_outlasted_its_key(self, call: Call) -> bool:
+        """
+        Return whether idempotency keys as recent as a call's have been forgotten.
+
+        Its retries are then rightly refused. The client overestimates the call's age by
+        a tenth, because clocks may run at different rates.
+        """
+        earliest = call.began - (self.now - call.began) / 10
+        return Evictions.of(self.history.timeline).any_between(earliest, self.now)

@@ -170,7 +170,9 @@ class _Scene:
                 await round_.user.sleep(round_.one_of(0.1, _TTL / 2))
             await round_.user.sleep(0.1)
         self._expect("leader()", await observer.leader(), None)
-        self._expect("observe()", seen, [None, "a b", None, "c", None])
+        expected = [None, "a b", None, "c", None]
+        await round_.eventually("observe them all", lambda: len(seen) >= len(expected))
+        self._expect("observe()", seen, expected)
 
     async def be_present(self) -> None:
         """Check that a presence key is kept alive, but yields to another value."""

@@ -6,6 +6,7 @@ from contextlib import ExitStack, suppress
 from math import inf
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
+from attrs import evolve
 from twisted.internet.defer import Deferred
 
 from hraftd.client.errors import HraftdError, Refused
@@ -168,7 +169,10 @@ class Round:
 
     def report(self, what: str, began: float, host: str, error: object) -> None:
         """Have a request to one node judged for availability."""
-        self.user.judge(Call(self.who, what, began, error, host=host, may_wait=True))
+        call = Call(self.who, what, began, error, host=host, may_wait=True)
+        # A connection to a process that has ended may still look open.
+        has_exited = self.user.cluster.exited_at.get(host, -inf) >= self.start.time
+        self.user.judge(evolve(call, is_excused=has_exited))
 
     # Waiting.
 
