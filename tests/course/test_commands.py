@@ -98,12 +98,19 @@ def test_solution_keeps_its_keys_when_nodes_are_killed(file, tmp_path):
 
         return until(attempt, f"{method} {path} gets {status}")
 
-    port, everyone = free_ports(), range(3)
-    line = [*COURSE, "run", str(file), "--port", str(port), "--node"]
-    nodes = [Program(tmp_path / number, line=[*line, number]) for number in "012"]
-    try:
-        for node in nodes:
+    def launch_all():
+        # Wine sometimes keeps listening on a killed process's port, so take new ones.
+        port = free_ports()
+        line = [*COURSE, "run", str(file), "--port", str(port), "--node"]
+        for number, node in enumerate(nodes):
+            node.line = [*line, str(number)]
             node.launch()
+        return port
+
+    everyone = range(3)
+    nodes = [Program(tmp_path / str(number)) for number in everyone]
+    try:
+        port = launch_all()
         leader = int(ask([0], "POST", "/key", {"a": "1"})["leader"][-1])
         assert f"curl http://127.0.0.1:{port}/key/foo" in nodes[0].log
         nodes[leader].kill()
@@ -112,10 +119,10 @@ def test_solution_keeps_its_keys_when_nodes_are_killed(file, tmp_path):
         ask(everyone, "DELETE", "/key/a")
         for node in nodes:
             node.kill()
-        for node in nodes:
-            node.launch()
+        port = launch_all()
         assert ask([leader], "GET", "/key/b") == large
         ask(everyone, "GET", "/key/a?level=linearizable", status=404)
     finally:
         for node in nodes:
             node.kill()
+            print(node.log)
