@@ -6,6 +6,7 @@ These are test cases, so that trial runs them as well as pytest.
 
 from __future__ import annotations
 
+import socket
 import sys
 import tempfile
 from functools import wraps
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes import TERMINATED, Processes, leader_among, write
+from tests.ports import free_port
 from tests.processes import command, until
 
 if TYPE_CHECKING:
@@ -38,6 +40,15 @@ def with_nodes(test: Callable[[object, Processes], None]) -> Callable[[object], 
                 processes.end()
 
     return run
+
+
+def is_listening(node):
+    for port in (node.http_port, node.raft_port):
+        with socket.socket() as probe:
+            probe.settimeout(5)
+            if probe.connect_ex(("127.0.0.1", port)) == 0:
+                return True
+    return False
 
 
 class Walkthrough(SynchronousTestCase):
@@ -83,6 +94,10 @@ class Walkthrough(SynchronousTestCase):
         leader.kill()
         write(followers, user3="penguin")
 
+        if sys.platform == "win32" and is_listening(leader):
+            # Wine sometimes never closes the ports of a killed process.
+            leader.http_port, leader.raft_port = free_port(), free_port()
+            leader.join = [node.http for node in followers]
         leader.start()
         for key, value in (
             ("user1", "batman"),
