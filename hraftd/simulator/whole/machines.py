@@ -143,6 +143,7 @@ class Surroundings(Protocol):
     transcript: Transcript
     members: list[Machine]
     acknowledged: Counter[tuple[str, int, str]]
+    exited_at: dict[str, float]
 
     def announce(self, moment: Moment, machine: Machine) -> None: ...
 
@@ -240,7 +241,7 @@ class Machine:
         running, self.running = self.running, None
         if running is not None:
             self.cluster.transcript.say(self.id, "exits")
-            self.cluster.exited_at[self.host] = self.cluster.world.now
+            self.cluster.exited_at[self.host] = self.cluster.network.world.now
             if self.applied is not None and running.node.running:
                 server = running.node.server
                 saved = min(server.last_applied, server.consensus.stable_index)
