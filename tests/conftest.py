@@ -1,9 +1,10 @@
 """
 Test selection and command-line options.
 
-``pytest`` alone skips the tests marked ``slow``, and ``pytest -m slow`` runs only
-those; both run tests in parallel. ``pytest tests/storage`` runs all tests in that
-folder, and ``pytest tests`` runs everything.
+``pytest`` alone runs the quick tests, which are those marked neither ``medium`` nor
+``slow``. ``pytest -m medium`` and ``pytest -m slow`` run the others. All of these run
+tests in parallel. ``pytest tests/storage`` runs all tests in that folder, and ``pytest
+tests`` runs everything.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ import pytest
 from hypothesis import settings
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.integration.releases import PREVIOUS
 from tests.seeds import SEED, VARIABLE
 
 if TYPE_CHECKING:
@@ -56,6 +58,22 @@ _SLOW = {
 
 #: In a slow folder, but always run: three real nodes whose leader is killed.
 _ALWAYS = {"integration/test_walkthrough.py"}
+
+#: The slow tests in these folders run only before a release, with ``.ci/run --all``. So
+#: do those that run a release older than the previous one.
+_EXHAUSTIVE = {
+    *("benchmarks", "faults", "integration", "mutants", "page", "specification"),
+}
+
+#: In one of those folders, but run for every change: crashes, upgrades and rollbacks.
+_EVERY_CHANGE = {
+    *("integration/test_crashes.py", "integration/test_rollback.py"),
+    *("integration/test_upgrade.py", "integration/test_etcd_upgrade.py"),
+}
+
+#: The marker expressions that select the quick tests, and only slow tests.
+_QUICK = "not slow and not medium"
+_ONLY_SLOW = "slow", "slow and not exhaustive", "exhaustive"
 
 #: Files that take a minute or so, and so start first. One that started last would keep
 #: one worker busy while the others are idle.
@@ -138,21 +156,21 @@ def _names_tests(config: pytest.Config) -> bool:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_cmdline_main(config: pytest.Config) -> None:
-    """If no tests are selected, skip the slow ones and run in parallel."""
+    """If no tests are named, run in parallel, and by default only the quick tests."""
     given = config.option
-    if _names_tests(config) or given.markexpr not in ("", "slow"):
+    if _names_tests(config):
         return
-    given.markexpr = given.markexpr or "not slow"
+    given.markexpr = given.markexpr or _QUICK
     # pytest-cov has decided by now that there is one process.
     if not config.pluginmanager.hasplugin("xdist") or vars(given).get("cov_source"):
         return
     # Each worker also runs this hook, and must not start workers of its own.
     if "PYTEST_XDIST_WORKER" not in os.environ and given.numprocesses is None:
         # Slow tests wait for timers, disks and processes much of the time.
-        useful = (os.cpu_count() or 1) + (given.markexpr == "slow")
+        useful = (os.cpu_count() or 1) + (given.markexpr in _ONLY_SLOW)
         given.numprocesses = min(useful, _MOST_PROCESSES)
         given.dist = "loadfile"
-    if given.markexpr == "slow":
+    if given.markexpr in _ONLY_SLOW:
         # Otherwise a file with many tests would start before one that takes long.
         given.loadscopereorder = False
 
@@ -165,6 +183,15 @@ def _is_slow(file: str) -> bool:
     return bool(_SLOW & {file.partition("/")[0], file}) and file not in _ALWAYS
 
 
+def _is_exhaustive(item: pytest.Item) -> bool:
+    """Return whether a slow test runs only before a release."""
+    file = _place(item.path)
+    if file.partition("/")[0] in _EXHAUSTIVE and file not in _EVERY_CHANGE:
+        return True
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    return parameters.get("released", PREVIOUS) != PREVIOUS
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """
     Do not even import a file if none of its tests can be selected.
@@ -174,9 +201,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if collection_path.suffix != ".py" or _names_tests(config):
         return None
     is_slow, asked_for = _is_slow(_place(collection_path)), config.option.markexpr
-    if asked_for == "not slow":
+    if asked_for in (_QUICK, "not slow"):
         return is_slow or None
-    if asked_for == "slow" and not is_slow:
+    if asked_for == "medium":
+        return "mark.medium" not in collection_path.read_text("utf-8") or None
+    if asked_for in _ONLY_SLOW and not is_slow:
         # Individual tests in these files may be marked as slow.
         return "mark.slow" not in collection_path.read_text("utf-8") or None
     return None
@@ -190,9 +219,13 @@ def pytest_collection_modifyitems(
     for item in items:
         if _is_slow(_place(item.path)):
             item.add_marker("slow")
-        if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
+        if not item.get_closest_marker("slow"):
+            continue
+        if _is_exhaustive(item):
+            item.add_marker("exhaustive")
+        if not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(_SLOW_TIMEOUT))
-    if config.option.markexpr == "slow":
+    if config.option.markexpr in _ONLY_SLOW:
         ranks = {file: rank for rank, file in enumerate(_LONGEST)}
         items.sort(key=lambda item: ranks.get(_place(item.path), len(ranks)))
 

@@ -1,4 +1,4 @@
-# The README's test command on each system and each version of Python that hraftd supports, and
+# The quick and medium tests on each system and each version of Python that hraftd supports, and
 # the checks of types and style.
 name: tests
 
@@ -30,7 +30,7 @@ jobs:
           cache: pip
           cache-dependency-path: setup.py
       - run: python -m pip install ".[test]"
-      - run: python -m pytest
+      - run: python -m pytest -m "not slow"
 
   style:
     runs-on: ubuntu-latest
@@ -42,7 +42,7 @@ jobs:
           python-version: "3.11"
           cache: pip
           cache-dependency-path: setup.py
-      - run: python -m pip install ".[test]"
+      - run: python -m pip install ".[dev]"
       - run: python -m mypy
       - run: python -m ruff check .
       - run: python -m ruff format --check .

@@ -231,6 +231,7 @@ Child(Path({str(tmp_path)!r}), line=["sleep", "60"]).start()
     assert done.returncode == 7
 
 
+@pytest.mark.medium
 def test_cpu_time_and_memory_are_measured_for_the_right_process(tmp_path: Path) -> None:
     code = "import time; x = bytearray(64 << 20)\nwhile True: pass"
     child = Child(tmp_path, line=[sys.executable, "-c", code])

@@ -189,6 +189,7 @@ def recorder() -> Iterator[Recorder]:
     recorder.close()
 
 
+@pytest.mark.medium
 @needs_wrk
 def test_wrk_requests_every_key_and_counts_error_responses(recorder: Recorder) -> None:
     request = Request("POST", "/txn", item=f'["{KEY}", "{KEY}"]')
@@ -203,6 +204,7 @@ def test_wrk_requests_every_key_and_counts_error_responses(recorder: Recorder) -
     assert abs(result.bad - len(sent) // 3) <= 1
 
 
+@pytest.mark.medium
 @needs_wrk
 def test_response_without_the_expected_content_counts_as_failed(
     recorder: Recorder,

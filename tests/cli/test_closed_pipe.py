@@ -16,6 +16,7 @@ from .real import DEADLINE, ROOT
 _UNBUFFERED = ("PYTHONUNBUFFERED",)
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows tells it otherwise")
 @pytest.mark.parametrize(
     "arguments",

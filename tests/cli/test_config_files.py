@@ -259,6 +259,7 @@ def test_only_changed_keys_count_towards_the_import_limit(
     assert len(stored(shell)) == 6
 
 
+@pytest.mark.medium
 def test_import_over_the_size_limit_changes_nothing(shell: Shell) -> None:
     refused = load(shell, dict.fromkeys("abcdefghi", "x" * 1_000_000))
     assert "8 MiB" in refused.err

@@ -440,6 +440,7 @@ def test_long_values_need_memory_in_proportion_to_their_size(
     assert peak < 25 * size
 
 
+@pytest.mark.medium
 def test_thousands_of_toml_tables_may_be_out_of_order() -> None:
     """Parsing this file as a whole would take tomlkit many minutes."""
     tables = [f"a.{part}.n{number}" for number in range(3000) for part in "xy"]

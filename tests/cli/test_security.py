@@ -272,6 +272,7 @@ def test_ca_and_user_environment_variables_grant_only_that_users_access_rights(
     assert ask("list", "--secure", str(secure), **told).status == DONE
 
 
+@pytest.mark.medium
 def test_access_errors_suggest_a_fix_and_never_show_a_password(
     ask: Ask, secure: Path, tmp_path: Path
 ) -> None:

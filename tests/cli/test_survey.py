@@ -130,6 +130,7 @@ def orders(rng: Random, endpoints: list[str]) -> list[tuple[str, ...]]:
     ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["backup", "restore", "import", "remove", "transfer"])
 def test_command_acts_on_the_one_cluster_or_refuses(name: str, tmp_path: Path) -> None:
     rng, world = Random(f"{SEED} {name}"), Endpoints()
@@ -159,6 +160,7 @@ def test_command_acts_on_the_one_cluster_or_refuses(name: str, tmp_path: Path) -
         assert len(outcomes) == 1, endpoints
 
 
+@pytest.mark.medium
 def test_status_is_the_same_in_every_order() -> None:
     rng, world = Random(SEED), Endpoints()
     for endpoints in endpoint_lists(rng):

@@ -23,6 +23,7 @@ def outcome(lock: Any, method: str, arguments: tuple[Any, ...]) -> object:
         return type(error)
 
 
+@pytest.mark.medium
 def test_lock_behaves_like_a_threading_lock(address: str) -> None:
     calls = [
         *[("acquire", arguments) for arguments in [(False,), (False, -1), (False, 1)]],

@@ -35,6 +35,7 @@ def run(address: str) -> Run:
     return run
 
 
+@pytest.mark.medium
 def test_requests_are_coroutines_that_can_run_concurrently(run: Run) -> None:
     """Callbacks may be coroutine functions too."""
 
@@ -95,6 +96,7 @@ def test_watch_misses_no_change_after_a_wait_for_the_next_one_is_cancelled(
     run(work)
 
 
+@pytest.mark.medium
 def test_guard_raises_lock_lost_only_after_the_guarded_coroutine_ends(run: Run) -> None:
     steps = []
 

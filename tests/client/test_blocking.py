@@ -64,6 +64,7 @@ def in_thread(function: Callable[[], object]) -> tuple[threading.Thread, list[An
     return thread, outcome
 
 
+@pytest.mark.medium
 def test_keys_can_be_set_read_listed_and_deleted(client: blocking.Client) -> None:
     client.set("a", "1")
     assert client.get("a").value == "1"
@@ -105,6 +106,7 @@ def test_blocking_client_raises_the_usual_errors_with_the_callers_traceback(
         blocking.Client("nonsense")
 
 
+@pytest.mark.medium
 def test_client_tries_a_hosts_next_address_if_the_first_does_not_respond(
     address: str,
 ) -> None:
@@ -129,6 +131,7 @@ def test_client_tries_a_hosts_next_address_if_the_first_does_not_respond(
         reactor.installNameResolver(before)
 
 
+@pytest.mark.medium
 def test_request_is_retried_if_a_load_balancer_drops_an_idle_connection(
     address: str,
 ) -> None:
@@ -225,6 +228,7 @@ def test_watch_is_an_iterator_that_another_thread_can_close(
     assert {event.key for event in rest[0]} <= {"w/3"}
 
 
+@pytest.mark.medium
 def test_lock_is_a_context_manager_that_raises_if_the_lock_is_lost(
     client: blocking.Client,
 ) -> None:
@@ -408,6 +412,7 @@ def test_client_reference_documents_every_argument() -> None:
         assert written == ", ".join([wanted[0], "*", *wanted[1:]])
 
 
+@pytest.mark.medium
 def test_client_does_not_install_the_global_reactor() -> None:
     """A program may still choose its own reactor after its first call."""
     node = ServedNode()
@@ -447,6 +452,7 @@ def run(program: str) -> tuple[str, str]:
     return done.stdout, done.stderr
 
 
+@pytest.mark.medium
 def test_twisted_client_warns_if_no_reactor_is_running() -> None:
     program = """
 import asyncio

@@ -79,6 +79,7 @@ def test_queued_calls_learn_from_the_calls_ahead_of_them(reaction: Any) -> None:
     assert len(world[A].asked) <= MAX_IN_FLIGHT
 
 
+@pytest.mark.medium
 def test_crowd_takes_turns_on_open_connections_while_few_new_ones_are_opened(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -79,6 +79,7 @@ class ModelledCluster(MirroredCluster):
         return result
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("_nodes_of_each_age")
 def test_export_reads_a_state_that_existed_while_it_ran() -> None:
     world = ModelledCluster(Random(SEED))
@@ -87,6 +88,7 @@ def test_export_reads_a_state_that_existed_while_it_ran() -> None:
         assert world.result_of(read_prefix(world.client, "p/")) in world.states[first:]
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("_nodes_of_each_age")
 def test_mirror_moves_forward_through_states_that_existed() -> None:
     """It does so from its start, and when it reloads."""

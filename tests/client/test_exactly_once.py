@@ -10,6 +10,7 @@ from __future__ import annotations
 from itertools import product
 from typing import TYPE_CHECKING, Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -88,6 +89,7 @@ class Model(World):
         return answer
 
 
+@pytest.mark.medium
 @settings(max_examples=160, deadline=None)
 @given(
     st.lists(st.sampled_from(FAULTS), max_size=25),

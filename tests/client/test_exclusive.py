@@ -230,6 +230,7 @@ def test_twisted_client_holds_the_lock_or_refuses(kind: str) -> None:
     )
 
 
+@pytest.mark.medium
 def test_wrapper_that_finishes_what_it_wraps_is_not_refused(
     client: blocking.Client,
 ) -> None:

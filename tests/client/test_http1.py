@@ -225,6 +225,7 @@ def outcome(*pieces: bytes) -> object:
     return response.status, response.headers, response.body
 
 
+@pytest.mark.medium
 def test_fuzzed_response_parses_the_same_regardless_of_chunking() -> None:
     """Every input gives either a response or a documented error."""
     random = Random(SEED)

@@ -40,6 +40,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
         processes.end()
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(sys.platform != "linux", reason="needs this clock")
 def test_holder_notices_lock_loss_after_the_machine_was_suspended(address: str) -> None:
     """The client's clock keeps counting during a suspend."""
@@ -70,6 +71,7 @@ with Client("{address}") as client:
     assert logged == f"hraftd.client: the lock 'sleepy' was lost: {why}\n"
 
 
+@pytest.mark.medium
 @no_signals
 @pytest.mark.timeout(method="thread")  # The test needs the alarm for itself.
 def test_interrupted_release_still_frees_the_lock(node: Node) -> None:
@@ -181,6 +183,7 @@ def test_lock_wait_times_out_when_the_cluster_has_no_majority(trio: list[Node]) 
                 client.lock("job", 15, wait=wait).__enter__()
 
 
+@pytest.mark.medium
 def test_releasing_a_lock_wakes_only_the_next_waiter(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -244,6 +247,7 @@ def test_local_lock_operations_do_not_block_the_event_loop(address: str) -> None
     asyncio.run(main())
 
 
+@pytest.mark.medium
 def test_key_registered_with_present_exists_only_inside_the_with_block(
     node: Node, tmp_path: Path
 ) -> None:
@@ -271,6 +275,7 @@ with Client("{node.http}") as client, client.present("servers/a", "10.0.0.1:80",
         assert client.get("servers/a") is None
 
 
+@pytest.mark.medium
 def test_function_decorated_with_exclusive_never_runs_concurrently(
     address: str,
 ) -> None:

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
 
+@pytest.mark.medium
 def test_blocking_mirror_reports_each_change_once_and_reflects_a_restored_backup(
     address: str,
 ) -> None:

@@ -198,6 +198,7 @@ def test_every_recipe_recovers_after_an_outage(trio: list[Node]) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.medium
 def test_fencing_rejects_a_write_from_a_former_lock_holder(address: str) -> None:
     """Either the external service or the transaction refuses the write."""
     reports = RECIPES.Reports()

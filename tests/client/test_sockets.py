@@ -174,6 +174,7 @@ def test_request_to_an_unresponsive_node_times_out(caller: Caller) -> None:
     assert "no response within" in str(error)
 
 
+@pytest.mark.medium
 @not_on_windows
 def test_abandoned_write_resets_its_connection(listener: Listener) -> None:
     """After an orderly close, the system would keep trying to deliver the write."""
@@ -319,6 +320,7 @@ def test_client_works_with_file_descriptors_above_1023(
         assert reading.result(DEADLINE).value == "v"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "kind", ["blocking", pytest.param("aio", marks=not_on_windows)]
 )

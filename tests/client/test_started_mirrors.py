@@ -57,6 +57,7 @@ def in_child(work: Callable[[], object]) -> str:
     return result
 
 
+@pytest.mark.medium
 def test_mirror_keeps_updating_if_the_program_keeps_no_reference_to_the_client(
     client: blocking.Client, address: str
 ) -> None:

@@ -29,6 +29,7 @@ def course(*words, typed=""):
     return done.stdout + done.stderr
 
 
+@pytest.mark.medium
 def test_new_file_says_what_to_do_first(tmp_path):
     course("new", file := tmp_path / "raft.py")
     assert "self.host.send" not in file.read_text()
@@ -85,7 +86,10 @@ def free_ports():
 
 @pytest.mark.parametrize(
     "file",
-    [SOLUTION, pytest.param(OTHER, marks=pytest.mark.slow)],
+    [
+        pytest.param(SOLUTION, marks=pytest.mark.medium),
+        pytest.param(OTHER, marks=pytest.mark.slow),
+    ],
     ids=["model", "other"],
 )
 def test_solution_keeps_its_keys_when_nodes_are_killed(file, tmp_path):

@@ -161,6 +161,7 @@ class TestPayload:
 class TestEntries:
     """Many entries packed into one byte string."""
 
+    @pytest.mark.medium
     @given(st.integers(1, 2**60), st.lists(st.tuples(TERMS, PAYLOADS), max_size=6))
     @settings(max_examples=150, deadline=None)
     def test_packed_entries_round_trip_with_their_indexes(

@@ -30,6 +30,7 @@ def same(one: object, other: object) -> bool:
     return repr(one) == repr(other)
 
 
+@pytest.mark.medium
 @given(VALUES)
 @settings(max_examples=300, deadline=None)
 def test_any_plain_value_round_trips_with_its_types_preserved(value: object) -> None:

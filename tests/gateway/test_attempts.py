@@ -115,6 +115,7 @@ class Calls(Attempts):
 both = pytest.mark.parametrize("kind", [Writes, Calls])
 
 
+@pytest.mark.medium
 @both
 @pytest.mark.parametrize("seed", range(SEED, SEED + 2))
 def test_nothing_runs_twice_in_a_random_history(kind, seed):
@@ -282,6 +283,7 @@ def test_large_results_cannot_push_a_key_out_before_its_retry_is_applied():
     assert writes.runs()["retried"] == 1
 
 
+@pytest.mark.medium
 def test_leader_whose_object_is_held_back_still_accepts_calls():
     """Judged by its size alone, each of these calls could be a full batch."""
     tuning = Tuning(shared=SharedTuning(segments=40))

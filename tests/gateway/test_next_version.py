@@ -24,6 +24,8 @@ from hraftd.kv.codec import decode_command, version_of
 from hraftd.kv.commands import BATCH_VERSION, NEWEST_VERSION
 from hraftd.kv.store import KeyValueStore
 
+pytestmark = pytest.mark.medium
+
 NEXT = NEWEST_VERSION + 1
 
 #: How many writes of each kind ``next_version.write_concurrently`` sends.

@@ -122,6 +122,7 @@ def test_batch_that_is_truncated_corrupt_or_has_trailing_bytes_is_refused() -> N
             decode_command(data)
 
 
+@pytest.mark.medium
 @given(st.lists(COMMANDS, max_size=6), st.lists(st.tuples(WRITES, st.booleans())))
 @settings(max_examples=150, deadline=None)
 def test_batched_write_has_the_same_outcome_as_an_unbatched_write(before, candidates):

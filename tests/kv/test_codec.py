@@ -111,12 +111,14 @@ def test_example_commands_round_trip(command: Command) -> None:
     assert decode_command(encode_command(command)) == command
 
 
+@pytest.mark.medium
 @given(COMMANDS)
 @settings(max_examples=150, deadline=None)
 def test_any_command_round_trips(command: Command) -> None:
     assert decode_command(encode_command(command)) == command
 
 
+@pytest.mark.medium
 @given(LINES)
 @settings(max_examples=150, deadline=None)
 def test_newline_separated_keys_and_values_round_trip(
@@ -205,6 +207,7 @@ def test_ttl_and_timestamp_encoding_is_stable() -> None:
     assert encode_command(Timestamped(513, Idempotent("t", expiring))) == told + once
 
 
+@pytest.mark.medium
 @given(COMMANDS, st.integers(0, 2**63 - 1))
 @settings(max_examples=100, deadline=None)
 def test_leader_adds_timestamps_only_to_commands_that_need_them(

@@ -172,6 +172,7 @@ def test_commands_that_may_need_the_clock_can_be_timestamped() -> None:
     assert timed <= members(get_type_hints(Timestamped)["command"])
 
 
+@pytest.mark.medium
 @given(WRITES)
 @settings(max_examples=150, deadline=None)
 def test_transaction_uses_only_its_declared_keys(write: Write) -> None:

@@ -110,6 +110,7 @@ def observe(store: KeyValueStore, index: int):
     return [*store.snapshot()], changes, [*store.undo._records.items()][-3:]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(2))
 def test_shortcuts_agree_with_the_general_evaluation(seed, monkeypatch) -> None:
     rng, now, taken = Generator(seed), 0, Counter()

@@ -165,6 +165,7 @@ class TestBounds:
 
 
 class TestRead:
+    @pytest.mark.medium
     def test_reader_gets_every_change_under_its_prefix_once_and_in_order(self) -> None:
         """
         A reader that keeps reading misses nothing, or is told that it is too late.

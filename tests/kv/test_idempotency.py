@@ -40,6 +40,7 @@ def test_retry_is_not_applied_again() -> None:
     assert store.get("a") == Versioned("2", 8)
 
 
+@pytest.mark.medium
 def test_oldest_idempotency_key_is_evicted_first() -> None:
     """
     The number of idempotency keys is limited, and their age is their position in the
@@ -114,6 +115,7 @@ def test_idempotency_table_chunks_stay_within_the_byte_limit() -> None:
     assert len(sizes) == 5
 
 
+@pytest.mark.medium
 def test_store_restored_from_a_snapshot_evicts_the_same_idempotency_keys() -> None:
     """Its chunks start at the same idempotency keys as the original's."""
     tuning = Tuning(

@@ -88,6 +88,7 @@ def changes_in(store: KeyValueStore) -> list[tuple[Change, bool]]:
     return found
 
 
+@pytest.mark.medium
 @settings(max_examples=100, deadline=None)
 @given(st.lists(COMMANDS | st.just(BackupChunk("b", 0, b"")), max_size=12), st.data())
 def test_incremental_apply_gives_the_same_result_as_applying_at_once(

@@ -32,6 +32,7 @@ def sizes(records: OrderedRecords) -> list[tuple[int, int]]:
     ]
 
 
+@pytest.mark.medium
 @given(
     st.lists(
         st.tuples(st.sampled_from(KEYS), st.binary(max_size=12) | st.none()),
@@ -70,6 +71,7 @@ def test_records_behave_like_a_sorted_dictionary(
 _TEXT = st.text("abc", max_size=3)
 
 
+@pytest.mark.medium
 @given(
     st.lists(st.tuples(_TEXT, st.binary(max_size=9)), max_size=20),
     st.lists(st.tuples(_TEXT, st.none() | st.binary(max_size=9)), max_size=20),

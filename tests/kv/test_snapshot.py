@@ -370,6 +370,7 @@ def test_truncated_chunk_is_refused_at_every_length() -> None:
                 restoration.add(piece[:length])
 
 
+@pytest.mark.medium
 def test_bit_flip_is_either_rejected_or_leaves_the_snapshot_structure_intact() -> None:
     """The data is a name, a value or an index."""
     pieces = four_pieces()

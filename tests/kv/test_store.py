@@ -96,6 +96,7 @@ def test_only_one_snapshot_can_be_open_at_a_time() -> None:
     store.snapshot().close()
 
 
+@pytest.mark.medium
 def test_snapshot_does_not_depend_on_the_hash_seed() -> None:
     script = (
         "from hraftd.kv.codec import encode_command\n"
@@ -177,6 +178,7 @@ def held() -> Iterator[_Held]:
         tracemalloc.stop()
 
 
+@pytest.mark.medium
 def test_replaced_state_is_freed_incrementally_after_a_restore(held: _Held) -> None:
     """Freeing a million keys at once would take a tenth of a second."""
     restore(held.store, KeyValueStore().snapshot())
@@ -201,6 +203,7 @@ def test_state_replaced_by_one_restore_is_freed_during_the_next_restore(
     held.assert_freed_incrementally()
 
 
+@pytest.mark.medium
 def test_closing_a_snapshot_frees_its_state_incrementally(held: _Held) -> None:
     pieces = held.store.snapshot()
     restore(held.store, KeyValueStore().snapshot())
@@ -211,6 +214,7 @@ def test_closing_a_snapshot_frees_its_state_incrementally(held: _Held) -> None:
     held.assert_freed_incrementally()
 
 
+@pytest.mark.medium
 def test_snapshot_frees_records_as_they_are_read(held: _Held) -> None:
     """Only records that nothing else needs can be freed."""
     pieces = held.store.snapshot()
@@ -223,6 +227,7 @@ def test_snapshot_frees_records_as_they_are_read(held: _Held) -> None:
     assert held.most < 0.2 * held.FULL
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_superseded", [True, False])
 def test_data_of_an_abandoned_restore_is_freed_incrementally(
     held: _Held, is_superseded: bool

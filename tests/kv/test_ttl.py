@@ -6,6 +6,7 @@ import tracemalloc
 from time import perf_counter
 from typing import TYPE_CHECKING
 
+import pytest
 from attrs import define, field
 
 from hraftd.common.tuning import DEFAULT_TUNING
@@ -82,6 +83,7 @@ def test_listener_is_notified_of_every_clock_advance() -> None:
     assert told.times[4:] == [0]
 
 
+@pytest.mark.medium
 def test_renewing_a_ttl_does_not_use_more_memory() -> None:
     told = ClockedStore()
 
@@ -103,6 +105,7 @@ def test_renewing_a_ttl_does_not_use_more_memory() -> None:
     assert sum(map(len, pieces)) < 200
 
 
+@pytest.mark.medium
 def test_finding_the_next_deadline_stays_fast_with_many_deadlines() -> None:
     """With fifty times as many deadlines, the next one is found about as soon."""
 

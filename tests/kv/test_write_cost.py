@@ -76,6 +76,7 @@ def leaves_of(store: KeyValueStore) -> dict[int, Leaf]:
     return {id(leaf): leaf for each in maps for leaf in each._leaves}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("many_keys", [5, 5000], ids=["in steps", "at once"])
 @pytest.mark.parametrize("reader", READERS)
 @pytest.mark.parametrize("write", WRITES)

@@ -32,6 +32,7 @@ def test_slow_motion_scales_the_disk_delay_only_if_the_disk_is_set_to_slow(
     assert disk.delay == delay
 
 
+@pytest.mark.medium
 def test_slow_disk_delays_a_save() -> None:
     disk = Disk()
     disk.change(DiskState.SLOW)

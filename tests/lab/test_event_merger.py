@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from hraftd.lab.event_merger import HELD_BACK, EventMerger
 
 VOTE = {"from": "a", "to": "b", "what": "vote", "term": 2, "words": "vote?"}
@@ -35,6 +37,7 @@ def test_lost_message_is_flagged_and_not_paired_with_a_later_delivery() -> None:
     assert [one.get("lost", False) for one in found] == [False, False, True]
 
 
+@pytest.mark.medium
 def test_history_is_bounded_and_heartbeats_do_not_evict_process_events() -> None:
     moments = EventMerger()
     moments.add({"kind": "process", "at": 0.0, "node": "a", "state": "down"})

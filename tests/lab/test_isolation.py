@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from hraftd.lab.stage_files import FILES
 from hraftd.web.page_files import DIRECTORY
 from tests.project.test_layers import CODE, modules
@@ -12,6 +14,7 @@ from tests.project.test_layers import CODE, modules
 _LABORATORY = "hraftd.lab"
 
 
+@pytest.mark.medium
 def test_ordinary_node_does_not_import_the_dev_cluster_package() -> None:
     """Neither the node's components nor its command line import it."""
     program = (

@@ -87,6 +87,7 @@ def test_lines_are_buffered_until_a_full_disk_has_space_again(tmp_path: Path) ->
     assert [json.loads(line)["index"] for line in lines] == list(range(2000))
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(sys.platform == "win32", reason="needs named pipes")
 def test_lines_are_buffered_while_a_named_pipe_has_no_reader(tmp_path: Path) -> None:
     """Signals neither close nor rename the pipe."""

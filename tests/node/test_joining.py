@@ -220,6 +220,7 @@ class BootstrapTests(SynchronousTestCase):
     def clusters(self) -> set[str | None]:
         return {server.cluster_id for server in self.group.servers.values()}
 
+    @pytest.mark.medium
     def test_nodes_form_one_cluster_once_all_expected_nodes_are_up(self) -> None:
         self.start("c")
         self.start("b")
@@ -242,6 +243,7 @@ class BootstrapTests(SynchronousTestCase):
         self.seconds(3)
         assert self.group.leader().status().configuration.voter_ids == set("abcd")
 
+    @pytest.mark.medium
     def test_nodes_wait_for_a_silent_address_and_join_the_cluster_there(self) -> None:
         """The grace period begins only when enough nodes have found each other."""
         self.start("a")
@@ -258,6 +260,7 @@ class BootstrapTests(SynchronousTestCase):
         self.until(lambda: existing.configuration.voter_ids == set("abcd"))
         assert self.clusters() == {existing.cluster_id}
 
+    @pytest.mark.medium
     def test_bootstrap_waits_until_a_dead_founding_node_is_replaced(self) -> None:
         """
         The other nodes wait for the founder that they are pledged to, and log what to
@@ -319,6 +322,7 @@ class BootstrapTests(SynchronousTestCase):
         self.until(lambda: asked == set("bc"))
         return founder
 
+    @pytest.mark.medium
     def test_founder_that_is_lost_before_it_adds_any_node_can_be_replaced(self) -> None:
         """The other nodes have seen its cluster, but do not belong to it yet."""
         lost_cluster = self.start_founder_that_adds_nobody().cluster_id
@@ -329,6 +333,7 @@ class BootstrapTests(SynchronousTestCase):
         self.until(lambda: c.configuration.voter_ids == set("abc"))
         assert c.cluster_id != lost_cluster
 
+    @pytest.mark.medium
     def test_node_logs_advice_if_the_founder_is_lost_after_contacting_it(self) -> None:
         """The node has stored the cluster id, but has received no entries."""
         events: list[LogEvent] = []

@@ -164,6 +164,7 @@ class Trickle(io.RawIOBase):
         return len(data[:7])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_terminal", [True, False])
 def test_line_is_written_completely_despite_short_writes(is_terminal: bool) -> None:
     """A terminal gets escapes for the characters that it cannot encode."""

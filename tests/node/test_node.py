@@ -274,6 +274,7 @@ reactor.run()
 """
 
 
+@pytest.mark.medium
 def test_node_serves_key_requests_without_importing_modules_they_do_not_need() -> None:
     """Modules that only other requests need are imported later."""
     done = subprocess.run(
@@ -396,6 +397,7 @@ class TestOnDisk:
         assert all("start with --join to change it" in event for event in said)
         assert not any("changed its addresses" in event for event in events)
 
+    @pytest.mark.medium
     def test_leader_restarted_with_join_updates_its_own_addresses(
         self, settings: Settings, events: list[str]
     ) -> None:

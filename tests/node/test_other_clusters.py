@@ -68,6 +68,7 @@ def test_what_counts_as_another_cluster(
     assert bool(find_other_clusters(ours, {"x:1": theirs})) == is_another
 
 
+@pytest.mark.medium
 def test_second_cluster_is_reported_until_it_is_gone(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from attrs import frozen
 from twisted.internet.protocol import Factory, Protocol
 from twisted.logger import LogLevel
@@ -115,6 +116,7 @@ class EncryptionTests(PeersTestCase):
             "TLS handshake: the client connected without TLS" in line for line in lines
         )
 
+    @pytest.mark.medium
     def test_invalid_certificates_are_refused(self) -> None:
         """It must be valid, from the same authority, and issued to a node."""
         own = Authority()

@@ -57,6 +57,7 @@ def paths(accepted):
     return {entry.partition("@")[0] for entry in accepted}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_clean", [True, False])
 def test_enum_member_is_renamed_in_a_rolling_restart_while_all_members_call(is_clean):
     cluster = VirtualCluster(shop(ORIGINAL))

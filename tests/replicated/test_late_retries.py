@@ -75,6 +75,7 @@ class Callers:
         self.began[name] = self.cluster.now
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(SEED, SEED + 5))
 def test_no_command_runs_twice_in_a_random_history(seed):
     random, callers = Random(seed), Callers()

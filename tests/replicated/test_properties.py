@@ -104,11 +104,13 @@ def default_leaves(version):
     return {leaf for spec in specs for leaf in flatten(version.default(spec)).values()}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(SEED, SEED + 30))
 def test_value_is_reported_or_survives_a_restart_exactly(seed):
     check_storage(seed)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(SEED, SEED + 15))
 def test_edit_never_stops_members_that_were_not_upgraded(seed):
     check_upgrade(seed)

@@ -160,6 +160,7 @@ def test_number_of_values_is_limited_but_text_does_not_count(member, shop):
         assert post(member, "/call/weigh", body)[1]["code"] == "too_large"
 
 
+@pytest.mark.medium
 def test_burst_of_queries_leaves_the_reactor_time_for_other_work():
     turns = []
 
@@ -368,6 +369,7 @@ def test_class_is_not_callable_unless_it_opts_in():
                 assert (status, content["code"]) == (404, "path_not_found")
 
 
+@pytest.mark.medium
 def test_class_without_queries_can_opt_in():
     @dataclass
     class OpenBank(Bank):
@@ -404,6 +406,7 @@ def test_newer_caller_is_told_what_the_member_lacks(member):
     assert count(member) == before
 
 
+@pytest.mark.medium
 def test_older_caller_keeps_working_after_safe_changes():
     with started(NewShop) as member, Remote(Shop, member.address) as shop:
         assert shop.call(Shop.order, Order("tea")) == 1
@@ -425,6 +428,7 @@ def test_call_waits_for_a_member_that_has_not_been_upgraded(members):
         assert shop.read(Shop.letters) == ["a", "b"]
 
 
+@pytest.mark.medium
 def test_call_without_a_leader_fails_without_an_unknown_outcome():
     joining = started(Shop, join=["127.0.0.1:1"])
     shop = Remote(Shop, joining.address, timeout=2)

@@ -69,6 +69,7 @@ def received(hint, value):
     return method.read_result(response["result"], response.get("zones"))
 
 
+@pytest.mark.medium
 def test_result_is_unchanged_or_the_call_fails():
     for number, (outer, inner) in enumerate(product(SUPPORTED + OTHERS, repeat=2)):
         for leaf in LEAVES[number % 3 :: 3]:

@@ -31,6 +31,7 @@ def exactly_once(seeds):
     return simulate(Bank, program, seeds=seeds)
 
 
+@pytest.mark.medium
 def test_same_seed_produces_the_same_history():
     assert exactly_once([1]) == exactly_once([1])
 

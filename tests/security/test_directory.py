@@ -404,6 +404,7 @@ def test_hung_disk_does_not_prevent_the_node_from_stopping(directory: Path) -> N
     assert reactor.getDelayedCalls() == []
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(os.name != "posix", reason="only POSIX can lock a directory")
 def test_concurrent_changes_to_the_users_are_all_kept(tmp_path: Path) -> None:
     directory = tmp_path / "shared"

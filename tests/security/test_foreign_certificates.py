@@ -89,6 +89,7 @@ def certificates(node: Node) -> dict[tuple[Path, ...], str | None]:
     return found
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 def test_only_a_users_current_certificate_counts(
     tmp_path: Path, version: ssl.TLSVersion

@@ -116,6 +116,7 @@ def test_pending_member_waits_briefly_and_prefers_the_latest_recovery() -> None:
     assert (admitted.result, storage.load().cluster_id) == (None, second)
 
 
+@pytest.mark.medium
 @given(st.text() | st.from_regex(r"id(\.[0-9a-f]{1,25}){0,5}", fullmatch=True))
 def test_any_text_from_a_peer_can_be_parsed_as_a_cluster_id(text: str) -> None:
     assert text.startswith(ClusterId.parse(text).original)

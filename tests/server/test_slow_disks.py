@@ -64,6 +64,7 @@ def logged() -> Iterator[Callable[[], str]]:
         yield lambda: "\n".join(map(formatEvent, events))
 
 
+@pytest.mark.medium
 def test_writes_do_not_wait_for_the_leaders_slow_disk(logged) -> None:
     group = cluster()
     slow_down(group, "a", 0.3)

@@ -185,6 +185,7 @@ class LogTests(VoterTestCase):
 class DisabledTests(SynchronousTestCase):
     """Without a policy, as in programs that do not ask for one."""
 
+    @pytest.mark.medium
     def test_voters_are_never_replaced_automatically_without_a_policy(self) -> None:
         """A newcomer gets a vote immediately, and a dead member keeps its vote."""
         group = Group()

@@ -44,6 +44,7 @@ def test_history_does_not_depend_on_the_python_hash_seed(tmp_path: Path) -> None
     assert one == transcript(12, tmp_path / "other", "2")
 
 
+@pytest.mark.medium
 def test_different_seeds_give_different_histories() -> None:
     schedules = [Schedule(seed, seconds=2.0, is_traced=True) for seed in (1, 2)]
     for schedule in schedules:
@@ -51,6 +52,7 @@ def test_different_seeds_give_different_histories() -> None:
     assert schedules[0].transcript.lines != schedules[1].transcript.lines
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("look", [Recording, Steps])
 def test_observing_a_schedule_does_not_change_its_history(
     look: Callable[[Schedule], object],

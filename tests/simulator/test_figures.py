@@ -7,6 +7,7 @@ import pytest
 from tests.simulator.figures import DOCS, FIGURES, PAGE, Figure
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("figure", FIGURES, ids=lambda figure: figure.name)
 def test_figure_matches_the_output_of_its_command(figure: Figure) -> None:
     """It must also tell the story that the page describes."""

@@ -110,6 +110,7 @@ def test_output_does_not_depend_on_the_number_of_workers(tmp_path: Path) -> None
     assert found[0][1].count("seed ") == 5
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(
     multiprocessing.get_start_method() != "fork",
     reason="worker processes inherit the planted bug only if they are forked",
@@ -127,6 +128,7 @@ def test_lowest_failing_seed_is_reported(
     assert said[0].startswith("seed 7, ")
 
 
+@pytest.mark.medium
 def test_minutes_option_runs_schedules_until_the_time_is_up(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -137,6 +139,7 @@ def test_minutes_option_runs_schedules_until_the_time_is_up(
     assert capsys.readouterr().out.startswith("seeds 1 to 3: nothing wrong")
 
 
+@pytest.mark.medium
 def test_progress_is_shown_only_on_a_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -166,6 +169,7 @@ def test_interrupted_run_reports_its_progress(
     assert capsys.readouterr().out.startswith("seeds 1 to 1: nothing wrong")
 
 
+@pytest.mark.medium
 def test_run_without_a_seed_picks_a_random_one_and_reports_it(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

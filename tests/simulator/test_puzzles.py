@@ -27,6 +27,7 @@ def test_each_puzzle_shows_a_violation_without_revealing_the_answer(
     assert "violated" not in str(puzzle["events"])
 
 
+@pytest.mark.medium
 def test_puzzle_command_prints_the_location_of_the_page() -> None:
     """It exits at once, without starting a node."""
     done = run("dev", "--puzzle", "1", "--no-browser")

@@ -8,12 +8,15 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+pytest.importorskip("coverage", reason="pip install '.[dev]'")
+
 from tests.simulator import reach
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 
+@pytest.mark.medium
 def test_each_exclusion_names_existing_code() -> None:
     package = reach.ROOT / "hraftd"
     names = [path.relative_to(package).as_posix() for path in package.rglob("*.py")]
@@ -24,6 +27,7 @@ def test_each_exclusion_names_existing_code() -> None:
             )
 
 
+@pytest.mark.medium
 def test_missed_ranges_span_lines_without_statements() -> None:
     file = reach.FileReach("a.py", [1, 3, 7, 8, 9], {1, 3, 8}, {})
     assert file.missed_ranges() == "1-3 8"

@@ -31,7 +31,9 @@ if TYPE_CHECKING:
 TRIES = 12
 
 
-@pytest.mark.parametrize("number", range(16))
+@pytest.mark.parametrize(
+    "number", [0, 1, *(pytest.param(n, marks=pytest.mark.medium) for n in range(2, 16))]
+)
 def test_cluster_stays_correct_under_random_faults(number: int) -> None:
     """No invariant breaks, clients see a single copy, and the cluster recovers."""
     Schedule(SEED + number, check=must_be_linearizable).run()
@@ -44,6 +46,7 @@ def test_bootstrap_is_retried_if_the_first_entry_was_never_saved() -> None:
     assert schedule.transcript.seen["founded"] == 2
 
 
+@pytest.mark.medium
 def test_lease_reads_are_safe_if_a_paused_candidate_wins_an_old_election() -> None:
     """The lease belongs to the leader of a later term."""
     schedule = Schedule(
@@ -95,6 +98,7 @@ def test_each_requested_fault_or_action_is_observed_in_the_transcript(
     raise AssertionError(f"{what} was not seen")
 
 
+@pytest.mark.medium
 def test_every_kind_of_write_is_batched_under_heavy_client_load() -> None:
     missing = {f"batched {kind}" for kind in ("set", "delete", "transaction", "retry")}
     missing.add("skipped in a batch")
@@ -120,6 +124,7 @@ def test_liveness_check_detects_a_cluster_stuck_on_a_hung_disk(
         Schedule(1, seconds=1.0, servers=3, only=["hung disk"]).run()
 
 
+@pytest.mark.medium
 def test_cluster_recovers_when_all_servers_change_address() -> None:
     """The servers find each other, and the configuration gets their addresses."""
     schedule = Schedule(SEED, servers=3, only=[])

@@ -62,6 +62,7 @@ def disk(tmp_path):
             disk.database.close()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(2))
 def test_log_follows_appends_truncations_checkpoints_and_torn_writes(disk, seed):
     rng, terms = Random(seed), []

@@ -68,6 +68,7 @@ def test_successful_run_reports_faults_and_calls(
     assert re.search(r"^ +[1-9]\d* Succeeded$", said, re.M)
 
 
+@pytest.mark.medium
 @not_on_windows
 def test_long_run_fails_if_a_rare_situation_never_happens(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
@@ -82,6 +83,7 @@ def test_long_run_fails_if_a_rare_situation_never_happens(
     assert command.main([*options, "--only", "none"]) == 0
 
 
+@pytest.mark.medium
 @not_on_windows
 def test_failure_names_the_promise_and_a_command_that_repeats_it(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path

@@ -34,6 +34,7 @@ def test_python_values_are_written_as_tla_literals() -> None:
     assert literal(value) == '[a |-> <<1, TRUE, None>>, b |-> {"s1", "s2"}, c |-> "x"]'
 
 
+@pytest.mark.medium
 def test_recorded_steps_are_named_as_in_the_specification() -> None:
     schedule = Schedule(3, seconds=3.0)
     steps = Steps(schedule)
@@ -44,6 +45,7 @@ def test_recorded_steps_are_named_as_in_the_specification() -> None:
     assert names <= set(defined)
 
 
+@pytest.mark.medium
 def test_exported_module_defines_values_before_using_them() -> None:
     text = run_as_tla(Schedule(3, seconds=1.0))
     assert text.startswith("---- MODULE Traces ----\nEXTENDS Raft\n")

@@ -120,6 +120,7 @@ class TestTransactions:
         database.close()
         assert reload(directory).entries == entries
 
+    @pytest.mark.medium
     def test_the_write_ahead_log_is_bounded(
         self, database: Database, directory: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -135,6 +136,7 @@ class TestTransactions:
         database.close()
         assert len(reload(directory).entries) == 32
 
+    @pytest.mark.medium
     @pytest.mark.parametrize("size", [256 * 1024, 8 * 1024 * 1024])
     def test_write_ahead_log_does_not_grow_with_a_large_snapshot(
         self, database: Database, directory: Path, tmp_path: Path, size: int
@@ -432,6 +434,7 @@ STATES = (
 class TestCrash:
     """A process is killed while a snapshot is being taken, received or deleted."""
 
+    @pytest.mark.medium
     def test_stored_state_is_recovered_after_a_crash_at_any_step(
         self, database: Database, directory: Path, tmp_path: Path
     ) -> None:
@@ -493,6 +496,7 @@ class TestCrash:
 class TestSpace:
     """Data that is no longer needed is deleted incrementally."""
 
+    @pytest.mark.medium
     def test_space_of_old_snapshots_is_reused(
         self, database: Database, directory: Path
     ) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 from contextlib import closing
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -14,6 +15,7 @@ from hraftd.storage import log_table
 from hraftd.storage.tables import Meta, create_tables
 
 
+@pytest.mark.medium
 @settings(deadline=None)
 @given(
     # The size of each entry, grouped by the batches in which they are saved.

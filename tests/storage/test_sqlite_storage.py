@@ -147,6 +147,7 @@ class TestTurn:
         with pytest.raises(RuntimeError, match="not after it has been closed"):
             storage.load()
 
+    @pytest.mark.medium
     def test_directory_in_use_is_refused(
         self, storage: SqliteStorage, turns: Turns
     ) -> None:

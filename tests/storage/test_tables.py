@@ -129,6 +129,7 @@ SECOND = f'"offset" = {OWN[1].offset}'
 THIRD = f'"offset" = {OWN[2].offset}'
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("sql", "what"),
     [

@@ -143,6 +143,7 @@ class TestTornTail:
         assert len({*crash.sizes}) == len(SAVES) + 1
         assert reload(crash.with_wal(crash.wal)) == crash.states[-1]
 
+    @pytest.mark.medium
     def test_wal_truncated_at_any_point_keeps_exactly_its_complete_transactions(
         self, crash: Crash
     ) -> None:

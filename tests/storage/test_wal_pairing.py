@@ -154,6 +154,7 @@ class History:
         return "unnoticed"
 
 
+@pytest.mark.medium
 def test_mixture_has_the_data_of_one_moment_or_is_refused(memory: Path) -> None:  # noqa: F811
     history = History(memory)
     for steps, is_killed in (

@@ -153,7 +153,10 @@ def check_cluster_routes(node: Node) -> None:
 
 @pytest.mark.parametrize(
     "fast_path",
-    [True, pytest.param(False, marks=pytest.mark.slow)],
+    [
+        pytest.param(True, marks=pytest.mark.medium),
+        pytest.param(False, marks=pytest.mark.slow),
+    ],
     ids=["fast path", "without"],
 )
 @pytest.mark.parametrize(

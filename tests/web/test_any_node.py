@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
+import pytest
 from attrs import define, field
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -167,6 +168,7 @@ BRIEF: list[tuple[object, ...]] = [
 
 
 class AnyNodeTests(SynchronousTestCase):
+    @pytest.mark.medium
     def test_key_with_a_ttl_exists_on_all_nodes_until_it_expires(self) -> None:
         cluster = Cluster()
         for number, request in enumerate(BRIEF):
@@ -218,6 +220,7 @@ class AnyNodeTests(SynchronousTestCase):
         assert write(b"3") > 1.0
         assert seen == ["1", "2", "2"]
 
+    @pytest.mark.medium
     def test_follower_relays_a_large_transaction_result_intact(self) -> None:
         cluster = Cluster()
         for key in "abcdefg":

@@ -196,6 +196,7 @@ def test_pathological_body_is_refused_without_blocking_other_requests(
         assert refused.value.status == status, parse
 
 
+@pytest.mark.medium
 @settings(deadline=None)
 @given(
     st.dictionaries(st.text(max_size=5), st.text(max_size=5), min_size=1), st.booleans()

@@ -155,6 +155,7 @@ def test_event_history_is_bounded(cluster: Cluster) -> None:
     assert times == sorted(times)
 
 
+@pytest.mark.medium
 def test_slow_subscriber_skips_status_updates_but_gets_cluster_events(
     cluster: Cluster,
 ) -> None:

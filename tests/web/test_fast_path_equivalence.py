@@ -421,6 +421,7 @@ ALONE = [
 ]
 
 
+@pytest.mark.medium
 def test_fast_path_matches_twisted_web_for_each_sample_request() -> None:
     """Each request that the conversations are built from is sent twice."""
     script = SCRIPTS["applied"]
@@ -488,6 +489,7 @@ def test_fast_path_matches_twisted_web_for_browsers_and_proxies(
             compare(*pair, [Step(request, 2)] * 2)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("insecure_too", [False, True])
 def test_fast_path_matches_twisted_web_for_random_requests_and_users(
     insecure_too: bool,
@@ -517,6 +519,7 @@ SCRIPTS: dict[str, dict[str, object]] = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("script", SCRIPTS.values(), ids=SCRIPTS)
 def test_fast_path_matches_twisted_web_for_every_raft_outcome(
     script: dict[str, object],

@@ -117,6 +117,7 @@ class RecordingHeaders(Headers):
         return super().getAllRawHeaders()
 
 
+@pytest.mark.medium
 def test_serving_a_fast_route_through_twisted_web_reads_only_known_headers() -> None:
     """Klein, the origin checks, the permissions and the audit log are covered too."""
     names: set[bytes] = set()

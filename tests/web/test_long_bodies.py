@@ -142,6 +142,7 @@ class QueueTests(SynchronousTestCase):
 
 
 class RouteTests(SynchronousTestCase):
+    @pytest.mark.medium
     def test_other_requests_are_served_while_a_long_body_is_parsed(self) -> None:
         """They are also served while its entry is being applied."""
         clock = Clock()

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from jsonschema import Draft202012Validator
-from openapi_spec_validator import validate
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -71,10 +70,19 @@ def test_every_route_is_in_the_openapi_document() -> None:
     assert described == routes() | for_etcd | {("GET", "/version"), ("GET", "/health")}
 
 
+def validate(document: object) -> None:
+    validator = pytest.importorskip(
+        "openapi_spec_validator", reason="pip install '.[dev]'"
+    )
+    validator.validate(document)
+
+
+@pytest.mark.medium
 def test_document_is_valid_openapi() -> None:
     validate(json.loads(json.dumps(DESCRIPTION)))
 
 
+@pytest.mark.medium
 def test_validator_rejects_an_invalid_document() -> None:
     broken = json.loads(json.dumps(DESCRIPTION))
     del broken["info"]["title"]
@@ -121,6 +129,7 @@ class ServedTests(SynchronousTestCase):
         assert answer.headers["Content-Type"] == "application/json"
         assert answer.json == json.loads(json.dumps(DESCRIPTION))
 
+    @pytest.mark.medium
     def test_undocumented_methods_and_parameters_are_refused(self) -> None:
         """
         An undocumented method gets a 405 that lists the allowed methods. An

@@ -341,6 +341,7 @@ def test_page_event_stream_is_closed_when_its_user_is_removed() -> None:
     assert page.transport.disconnecting
 
 
+@pytest.mark.medium
 def test_rechecking_access_rights_of_many_watches_does_not_block_the_node() -> None:
     nodes = SecureNodes(app="read:app/")
     watches = [nodes.connect()[0] for _ in range(600)]
@@ -488,6 +489,7 @@ def test_denial_is_logged_with_user_and_address_but_no_password(
     ]
 
 
+@pytest.mark.medium
 def test_flood_of_wrong_passwords_does_not_fill_the_log_or_the_header_cache() -> None:
     """They cause only a few log lines, and the fast path does not cache them."""
     nodes = SecureNodes(app="write:app/")

@@ -99,6 +99,7 @@ def seconds(cluster: Cluster, count: float) -> None:
     cluster.network.settle(*[0.025] * round(40 * count))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("fast_path", [True, False])
 @pytest.mark.parametrize("way", WAYS)
 def test_every_route_refuses_unless_it_may_be_stale(
@@ -178,6 +179,7 @@ def test_node_still_knows_when_the_others_stop_responding(
     assert "use level=none" in cluster.ask("c", "GET", "/backup").json["error"]
 
 
+@pytest.mark.medium
 def test_node_serves_again_once_it_has_rejoined() -> None:
     cluster = remove_c(new_cluster(), removed_while_cut_off)
     cluster.group.heal()

@@ -149,6 +149,7 @@ def test_invalid_bump_changes_nothing(backup: bytes, bump: str) -> None:
     assert cluster.found("key") == {404}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
 def test_indexes_only_rise_through_restores_and_replacements(seed: int) -> None:
     """The key gets a higher index each time, and every write returns that index."""

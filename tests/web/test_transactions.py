@@ -237,6 +237,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.medium
 @given(st.dictionaries(st.sampled_from(["if", "then", "else"]), JSON))
 @settings(max_examples=300, deadline=None)
 def test_random_json_is_either_parsed_or_refused(document: object) -> None:

@@ -33,6 +33,7 @@ def waiters(client: Client, key: str) -> list[str]:
     return [other for other in keys if key in other and other != key]
 
 
+@pytest.mark.medium
 def test_lock_passes_the_fencing_token_to_the_command_and_returns_its_exit_status(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
@@ -46,6 +47,7 @@ def test_lock_passes_the_fencing_token_to_the_command_and_returns_its_exit_statu
     assert (client.get(key), job.running()) == (None, [])
 
 
+@pytest.mark.medium
 def test_run_sets_environment_variables_from_keys(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:

@@ -66,6 +66,7 @@ def test_the_hraftd_shell_refuses_to_run_programs(line: str) -> None:
         _Shell(Screen(), []).run(line.split())
 
 
+@pytest.mark.medium
 def test_other_commands_do_not_import_the_supervisor() -> None:
     code = (
         "import sys, hraftd.cli.process, hraftd.cli.dispatch\n"

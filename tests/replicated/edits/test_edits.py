@@ -39,7 +39,7 @@ RARE = {
 @pytest.mark.parametrize(
     ("seeds", "expected"),
     [
-        pytest.param(range(40, 60), COMMON, id="small"),
+        pytest.param(range(40, 60), COMMON, id="small", marks=pytest.mark.medium),
         pytest.param(range(30, 275), COMMON | RARE, id="large", marks=pytest.mark.slow),
     ],
 )

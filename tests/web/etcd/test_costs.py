@@ -6,6 +6,8 @@ import json
 import subprocess
 import sys
 
+import pytest
+
 from tests.processes import ROOT
 from tests.web import http_figures
 from tests.web.etcd import WithNode, b64, kv
@@ -61,6 +63,7 @@ print(imported() > 1)
 """
 
 
+@pytest.mark.medium
 def test_etcd_modules_are_not_imported_until_the_first_etcd_request() -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM],

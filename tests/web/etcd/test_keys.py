@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from twisted.internet.defer import fail
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -216,6 +217,7 @@ class ClusterTests(SynchronousTestCase):
         body = json.dumps(fields).encode()
         return self.cluster.start(name, "POST", f"/v3/{method}", body)
 
+    @pytest.mark.medium
     def test_no_node_is_starved_when_all_nodes_write_to_the_same_key(self) -> None:
         began = self.cluster.group.clock.seconds()
         answers = {name: [] for name in "abc"}
@@ -234,6 +236,7 @@ class ClusterTests(SynchronousTestCase):
         [a] = self.cluster.wait(reading).json["kvs"]
         assert a["version"] == str(len(found))
 
+    @pytest.mark.medium
     def test_no_write_is_lost_while_leadership_moves(self) -> None:
         """Each value is overwritten exactly once."""
         group, pending = self.cluster.group, {}

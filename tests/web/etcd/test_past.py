@@ -6,6 +6,8 @@ from base64 import b64decode
 from collections import Counter
 from random import Random
 
+import pytest
+
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.etcd import view
 from hraftd.kv.history import History
@@ -50,6 +52,7 @@ class PastTestCase(WithNode):
 
 
 class ReadTests(PastTestCase):
+    @pytest.mark.medium
     def test_random_reads_are_right_and_are_refused_only_for_a_reason(self):
         rng, seen = Random(1), Counter()
         keys, states = {}, {}

@@ -95,6 +95,7 @@ class ResumingTests(WithNode):
         ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(30))
 def test_no_change_is_skipped_whatever_has_been_forgotten(seed: int) -> None:
     """Keys change and snapshots are loaded at random, even during the search."""

@@ -6,6 +6,7 @@ import re
 from collections import Counter, defaultdict
 from random import Random
 
+import pytest
 from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
@@ -276,6 +277,7 @@ class Conversation:
             assert arrived == (sent[: len(arrived)] if key[1] in self.broken else sent)
 
 
+@pytest.mark.medium
 def test_client_and_server_agree_about_generated_conversations():
     for number in range(20):
         conversation = Conversation(Random(f"{SEED} {number}"), [0, 1, 50, FRAME_BYTES])
@@ -440,6 +442,7 @@ def settings_in(it: Frame) -> list[int]:
     return [int.from_bytes(it.payload[at:][:2]) for at in range(0, len(it.payload), 6)]
 
 
+@pytest.mark.medium
 def test_mutated_input_means_the_same_as_to_an_h2_server():
     rng, outcomes = Random(SEED), Counter()
     for _ in range(40):

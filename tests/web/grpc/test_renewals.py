@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 from hraftd.gateway.expiry import Expiry
 from hraftd.gateway.renewals import LATE_SECONDS, MAX_GRANT_DELAY
 from hraftd.security.users import basic_authorization
@@ -51,6 +53,7 @@ class RenewalTests(WithClient):
         assert self.node.requests.applied_index - index <= 4
         self.assert_released()
 
+    @pytest.mark.medium
     def test_renewals_match_a_model_despite_concurrent_changes_and_outages(self):
         """The node plans each transaction before it applies the changes ahead of it."""
         rng, client, ttls = Random(0), self.client, {}

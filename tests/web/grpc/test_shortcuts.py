@@ -190,6 +190,7 @@ class Run:
         )
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("case", CASES)
 def test_shortcuts_give_the_same_responses_metrics_and_audit_lines(case, monkeypatch):
     answered = []
