@@ -26,9 +26,10 @@ RELEASED = {
     "0.4.0": "7a99749",
     "0.5.0": "df311aaa",
     "0.6.0": "2495b424",
+    "0.7.0": "9e002ea2",
 }
 
-#: The release to which a cluster of this version can be rolled back.
+#: The newest release.
 *_, PREVIOUS = RELEASED
 
 #: The releases that predate wire version 4, which added batches, changes of a TTL,
@@ -42,8 +43,16 @@ BEFORE_0_5 = *BEFORE_WIRE_4, "0.4.0"
 #: The releases without client certificates, gRPC, time zones and bumps of a restore.
 BEFORE_0_6 = *BEFORE_0_5, "0.5.0"
 
-#: The newest release of each wire version, for tests that depend on nothing else.
-EACH_WIRE_VERSION = *BEFORE_WIRE_4, PREVIOUS
+#: The releases without ``Hraftd-Since``, etcd's lock and election services, the record
+#: of etcd's deletions and the pairing of the write-ahead log.
+BEFORE_0_7 = *BEFORE_0_6, "0.6.0"
+
+#: The releases to which the manual promises a rollback.
+ROLLBACK_TARGETS = "0.6.0", PREVIOUS
+
+#: A release of each wire version, for tests that depend on nothing else. Version 4 is
+#: represented by each release that a cluster can be rolled back to.
+EACH_WIRE_VERSION = *BEFORE_WIRE_4, *ROLLBACK_TARGETS
 
 #: Runs the command that follows with the hraftd package next to this script. ``twistd``
 #: would otherwise use the installed plugin.
@@ -118,6 +127,11 @@ def speaks_wire_4(released: Path) -> bool:
 def is_before_0_6(released: Path) -> bool:
     """Return whether the program from :func:`released` lacks the features of 0.6.0."""
     return released.parent.name in BEFORE_0_6
+
+
+def is_before_0_7(released: Path) -> bool:
+    """Return whether the program from :func:`released` lacks the features of 0.7.0."""
+    return released.parent.name in BEFORE_0_7
 
 
 def upgrade(node: Node, more_options: Sequence[str] = ()) -> None:

@@ -147,7 +147,8 @@ def test_recovered_node_does_not_wait_for_the_expected_voters(
     ("released", "old_ids"),
     [
         *(("0.2.0", "bc"), ("0.3.0", "a"), ("0.4.0", "bc")),
-        *(("0.5.0", "a"), (PREVIOUS, "a"), (PREVIOUS, "bc")),
+        *(("0.5.0", "a"), ("0.6.0", "a"), ("0.6.0", "bc")),
+        *((PREVIOUS, "a"), (PREVIOUS, "bc")),
     ],
     indirect=["released"],
 )

@@ -12,7 +12,7 @@ import pytest
 from hraftd.client.blocking import Client
 from hraftd.node.recovery import stopped_node
 from tests.cli import real
-from tests.integration.releases import PREVIOUS
+from tests.integration.releases import ROLLBACK_TARGETS
 from tests.nodes import leader_among, write
 from tests.ports import free_port
 from tests.processes import until
@@ -275,8 +275,10 @@ def test_former_members_cannot_interfere_with_the_recovered_cluster(
     former_members_cannot_interfere(processes, tmp_path, ())
 
 
-# The oldest release, the last whose recoveries kept the cluster's id, and the newest.
-@pytest.mark.parametrize("released", ["0.1.0", "0.4.0", PREVIOUS], indirect=True)
+# The oldest release, the last whose recoveries kept the cluster's id, and recent ones.
+@pytest.mark.parametrize(
+    "released", ["0.1.0", "0.4.0", *ROLLBACK_TARGETS], indirect=True
+)
 def test_former_members_that_run_a_released_version_cannot_interfere_either(
     processes: Processes, tmp_path: Path, released: Path
 ) -> None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
 import ssl
 import sys
 from contextlib import closing
-from http.client import HTTPSConnection
+from http.client import HTTPConnection, HTTPSConnection
 from io import BytesIO
 from typing import TYPE_CHECKING, Any
 
@@ -16,9 +17,15 @@ from hraftd.client.blocking import Client
 from hraftd.client.transactions import Absent, Set
 from hraftd.etcd.layout import PAUSED
 from hraftd.security.directory import add_certificate
-from tests.etcd_json import call, prefix
+from tests.etcd_json import call, decoded, encoded, prefix
 from tests.integration.programs import Etcdctl, background, needs
-from tests.integration.releases import PREVIOUS, is_before_0_6, transfer_leadership_to
+from tests.integration.releases import (
+    PREVIOUS,
+    ROLLBACK_TARGETS,
+    is_before_0_6,
+    is_before_0_7,
+    transfer_leadership_to,
+)
 from tests.integration.secure import run, status_of
 from tests.integration.test_recovery import members_file, recover
 from tests.nodes import leader_among, until_caught_up, write
@@ -39,7 +46,7 @@ if TYPE_CHECKING:
 
 #: A cluster that avoids the features of 0.6.0 still writes only what 0.5.0 can read,
 #: since members of that release may be part of it.
-EARLIER = "0.5.0", PREVIOUS
+EARLIER = "0.5.0", *ROLLBACK_TARGETS
 
 #: Enough records for this version to encode their container in several parts.
 RECORDS = 3000
@@ -122,13 +129,33 @@ class Cluster:
             for member in self.members:
                 assert self._status_with_certificate(member, "/key?prefix=app/") == 200
                 assert self._status_with_certificate(member, "/key") == 403
+        if leader.environment != self._old or not is_before_0_7(self._released):
+            self._use_features_of_0_7(leader, stage, lease)
 
-    def _status_with_certificate(self, member: RemoteMember, path: str) -> int:
+    def _use_features_of_0_7(
+        self, leader: RemoteMember, stage: str, lease: int
+    ) -> None:
+        """Take an etcd lock, win an election, and write with ``Hraftd-Since``."""
+        for service in ("lock/lock", "election/campaign"):
+            name = encoded(f"leased/{stage}/{service}", "key")
+            seen = call(leader, service, {"name": name, "lease": lease})["header"]
+        path, unreached = f"/key/app/{stage}/since", 10 * BUMP
+        for since, status in (unreached, 409), (seen["revision"], 200):
+            headers = {"Idempotency-Key": stage, "Hraftd-Since": str(since)}
+            assert self._status_with_certificate(leader, path, "PUT", headers) == status
+
+    def _status_with_certificate(
+        self,
+        member: RemoteMember,
+        path: str,
+        method: str = "GET",
+        headers: dict[str, str] | None = None,
+    ) -> int:
         context = ssl.create_default_context(cafile=self._secure / "ca.pem")
         context.load_cert_chain(*self._certificate)
         connection = HTTPSConnection(member.http, timeout=DEADLINE, context=context)
         with closing(connection):
-            connection.request("GET", path)
+            connection.request(method, path, headers=headers or {})
             return connection.getresponse().status
 
 
@@ -216,7 +243,7 @@ def test_rollback_in_place_keeps_everything(
         assert "Traceback" not in member.log
 
 
-@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
+@pytest.mark.parametrize("released", ROLLBACK_TARGETS, indirect=True)
 def test_previous_release_starts_from_a_recovery_by_this_version(
     processes: Processes, released: Path, tmp_path: Path
 ) -> None:
@@ -242,6 +269,34 @@ def test_previous_release_starts_from_a_recovery_by_this_version(
         node.learns("later", "2")
         assert node.get("kept") == "1"
         assert "Traceback" not in node.log
+
+
+@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
+def test_previous_release_verifies_the_files_and_resumes_an_etcd_watch(
+    processes: Processes, released: Path
+) -> None:
+    """Only the snapshot's record of deletions shows that the watch missed nothing."""
+    node = processes.start("node0", options=["--snapshot-trailing", "1"])
+    until_voters([node])
+    start = call(node, "kv/put", {"key": "gone"})["header"]["revision"]
+    call(node, "kv/deleterange", {"key": "gone"})
+    write([node], later="1")
+    take_snapshots([node])
+    node.kill()
+    node.prefix = sys.executable, str(released)
+    node.start()
+    write([node], later="2")
+    assert "cannot verify" not in node.log
+
+    call(node, "kv/put", {"key": "watched/new"})
+    watch = {"create_request": prefix("watched/") | {"start_revision": start}}
+    with closing(HTTPConnection(node.http, timeout=DEADLINE)) as connection:
+        connection.request("POST", "/v3/watch", json.dumps(encoded(watch)))
+        lines = connection.getresponse()
+        results = (decoded(json.loads(line))["result"] for line in lines)
+        first = next(each for each in results if "events" in each or "canceled" in each)
+    assert "canceled" not in first
+    assert [event["kv"]["key"] for event in first["events"]] == ["watched/new"]
 
 
 @needs("etcdctl", "etcd")

@@ -22,8 +22,8 @@ from tests.faults.run import judge
 from tests.integration.releases import (
     BEFORE_WIRE_4,
     EACH_WIRE_VERSION,
-    PREVIOUS,
     RELEASED,
+    ROLLBACK_TARGETS,
     SINCE_WIRE_4,
     is_before_0_6,
     speaks_wire_4,
@@ -264,7 +264,9 @@ def test_outdated_nodes_are_refused_once_the_log_contains_a_batch(
     until(lambda: returning.ask("GET", "/key/count/0").status == 200, "it catches up")
 
 
-@pytest.mark.parametrize("released", [SINCE_WIRE_4[0], PREVIOUS], indirect=True)
+@pytest.mark.parametrize(
+    "released", [SINCE_WIRE_4[0], *ROLLBACK_TARGETS], indirect=True
+)
 def test_released_nodes_can_join_and_return_once_the_log_contains_a_batch(
     processes: Processes, released: Path
 ) -> None:

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.cli.real import run_line
-from tests.integration.releases import PREVIOUS, released  # noqa: F401
+from tests.integration.releases import ROLLBACK_TARGETS, released  # noqa: F401
 from tests.processes import ROOT, environment
 from tests.replicated import generated_members
 from tests.seeds import SEED
@@ -15,7 +15,7 @@ from tests.seeds import SEED
 
 @pytest.mark.slow
 # Data without time zones is still written so that members of 0.5.0 can read it.
-@pytest.mark.parametrize("released", ["0.5.0", PREVIOUS], indirect=True)
+@pytest.mark.parametrize("released", ["0.5.0", *ROLLBACK_TARGETS], indirect=True)
 def test_object_survives_an_upgrade_and_a_rollback(released, tmp_path):  # noqa: F811
     """Each version loads the other's checkpoint, and replays the calls after it."""
     seeds = [str(seed) for seed in range(SEED, SEED + 10)]
