@@ -8,8 +8,8 @@ Also pass any names that the documents mention only in prose::
 
 To find those names, start from the previous release's ``offered.json``, and check the
 table of former names in ``docs/upgrading.rst``. Also run ``make_formats.py``,
-``make_clusters.py`` and ``make_zones.py``, and write a ``program.py`` that uses what
-the version's manual added.
+``make_clusters.py``, ``make_zones.py`` and ``make_course.py``, and write a
+``program.py`` that uses what the version's manual added.
 
 A single node is run as a user would run it, and written to over HTTP. The other members
 never run, so they are written straight into its log by that version's own code.
@@ -18,7 +18,8 @@ never run, so they are written straight into its log by that version's own code.
 
 ``killed/``
     The data directory of a killed process. Its snapshot has members of every kind, and
-    a part of a backup that is being restored.
+    a part of a backup that is being restored. From 0.7.0 on, its database is paired
+    with its write-ahead log.
 ``stopped/``
     The same directory later, when node0 is the only member and was stopped.
 ``first.backup``

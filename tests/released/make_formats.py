@@ -13,7 +13,8 @@ the only member of its cluster. The archive holds:
     then the commands B, Q, W and F.
 ``snapshot/``, ``snapshot.backup``
     The same directory later. The effects of those commands are in a snapshot of format
-    4, which is also the backup, and the log after it has more of them.
+    4, which is also the backup, and the log after it has more of them. From 0.7.0 on,
+    the snapshot also records the deletions of etcd keys.
 ``recovered/``, ``recovered.backup``
     The same directory after a second voter was lost and ``hraftd recover`` was run,
     which raises its indexes and, from 0.5.0 on, changes its id. Its log has those

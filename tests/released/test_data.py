@@ -27,7 +27,9 @@ from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.messages import Entry, HardState, NoOp
 from hraftd.storage.database import Database
+from hraftd.storage.wal_pairing import MixedFiles, verify_pair
 from tests.disks import reload
+from tests.integration.releases import BEFORE_0_7
 from tests.nodes import Node
 from tests.processes import DEADLINE, until
 
@@ -104,6 +106,23 @@ def test_released_data_directory_can_be_read_and_appended_to(
     assert after.entries == (*before.entries, Entry(index, 9, NoOp()))
     assert evolve(after.hard_state, votes_from=0) == HardState(9, "node0")
     assert (after.snapshot, after.pieces) == (before.snapshot, before.pieces)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_0_7],
+    ids=lambda archive: archive.parent.name,
+    indirect=True,
+)
+def test_released_database_is_paired_with_its_write_ahead_log(data: Path) -> None:
+    killed, stopped = (data / end / "hraftd.sqlite3" for end in ("killed", "stopped"))
+    wal, absent = (Path(f"{database}-wal") for database in (killed, stopped))
+    assert verify_pair(killed, wal)
+    assert verify_pair(stopped, absent)
+    with pytest.raises(MixedFiles, match="missing"):
+        verify_pair(killed, absent)
+    with pytest.raises(MixedFiles, match="another moment"):
+        verify_pair(stopped, wal)
 
 
 def test_voters_learners_and_nonvoters_are_read_from_the_log_and_the_snapshot(

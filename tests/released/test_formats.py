@@ -19,12 +19,14 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import pytest
 
+from hraftd.etcd.layout import KEYS, span_of
 from hraftd.gateway.backup_file import BackupReader
 from hraftd.kv.codec import decode_command
 from hraftd.kv.store import KeyValueStore
 from hraftd.replicated import Member
 from tests.disks import reload
 from tests.etcd_json import call
+from tests.integration.releases import BEFORE_0_7
 from tests.nodes import Node
 from tests.processes import DEADLINE, environment, until
 from tests.released.inventory import Inventory
@@ -215,6 +217,25 @@ def test_replaying_gives_the_original_keys_indexes_and_ttls(
         assert listing(store) == [[k["key"], k["value"], k["index"]] for k in keys]
         ttls = {each["key"]: store.ttl(each["key"]) for each in keys}
         assert ttls == pytest.approx(ttls_of(keys), abs=TTL_TOLERANCE)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_0_7],
+    ids=lambda archive: archive.parent.name,
+    indirect=True,
+)
+def test_deletions_of_etcd_keys_are_read_from_a_snapshot(data: Path) -> None:
+    """A record in an unknown format would be skipped without an error."""
+    chunks = chunks_of(data / "snapshot")
+    assert b"\0etcd deletions 1\n" in b"".join(chunks)
+    store = load(chunks)
+    span, before = span_of(b"first/", b"first0"), store.get("first/kept").index
+    assert store.history.deletions.is_complete(span, before)
+    deleted = {key for key, _ in store.history.deletions.since(span, before)}
+    assert deleted == {
+        f"{KEYS}first/{name}" for name in ("expired", "orphan", "revoked", "gone/1")
+    }
 
 
 @pytest.fixture
