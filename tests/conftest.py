@@ -62,7 +62,8 @@ _ALWAYS = {"integration/test_walkthrough.py"}
 #: The slow tests in these folders run only before a release, with ``.ci/run --all``. So
 #: do those that run a release older than the previous one.
 _EXHAUSTIVE = {
-    *("benchmarks", "faults", "integration", "mutants", "page", "specification"),
+    *("benchmarks", "faults", "integration", "mutants", "page", "simulator"),
+    "specification",
 }
 
 #: In one of those folders, but run for every change: crashes, upgrades and rollbacks.

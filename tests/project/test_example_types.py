@@ -132,7 +132,8 @@ def example_modules() -> dict[str, str]:
 @pytest.mark.skipif(sys.platform == "win32", reason="types are the same everywhere")
 def test_every_example_passes_mypy(tmp_path: Path) -> None:
     """A mistake that is planted for each client shows that mypy checks the bodies."""
-    pytest.importorskip("pydantic_settings", reason='pip install ".[slow]"')
+    for package in "fastapi", "pydantic_settings":
+        pytest.importorskip(package, reason='pip install ".[slow]"')
     modules = example_modules()
     mistake = "async def wrong(client):\n    print((await client.value('a')).split())"
     for client, typed in variants(mistake):
