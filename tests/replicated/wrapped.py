@@ -94,9 +94,13 @@ def random_object(seed):
 
 
 def load_all(folder):
-    # This runs under earlier releases, so these are their module paths.
-    from hraftd.replicated.batches import decode_header  # noqa: I001
-    from hraftd.replicated.checkpoints import Part, from_chunks
+    try:
+        from hraftd.replicated.checkpoints.codec import Part, from_chunks
+        from hraftd.replicated.runtime.batches import decode_header
+    except ImportError:
+        # The module paths of releases before 0.7.0.
+        from hraftd.replicated.batches import decode_header  # noqa: I001
+        from hraftd.replicated.checkpoints import Part, from_chunks
     from hraftd.replicated.classes import Application
 
     for path in Path(folder).iterdir():
