@@ -11,6 +11,7 @@ from itertools import product
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import msgspec
 import pytest
 
 from hraftd.replicated import command
@@ -66,10 +67,12 @@ def received(hint, value):
     if not outcome.startswith(RESULT):
         raise TypeError(outcome)
     response = json.loads(b'{"result": %b}' % outcome[1:])
-    return method.read_result(response["result"], response.get("zones"))
+    return method.read_result(
+        response["result"], response.get("zones"), is_lossy="lossy" in response
+    )
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_result_is_unchanged_or_the_call_fails():
     for number, (outer, inner) in enumerate(product(SUPPORTED + OTHERS, repeat=2)):
         for leaf in LEAVES[number % 3 :: 3]:
@@ -78,6 +81,61 @@ def test_result_is_unchanged_or_the_call_fails():
                 assert repr(received(hint, value)) == repr(value), hint
             except TypeError:
                 assert outer in OTHERS or inner in OTHERS, hint
+
+
+class Named(typing.Protocol):
+    name: str
+
+
+def fields(make):
+    def wrap(hint, value):
+        cls = make("Record", [("field", hint), ("price", Decimal)])
+        return cls, cls(field=value, price=Decimal(1))
+
+    return wrap
+
+
+def typed_dict(name, pairs):
+    return typing.TypedDict(name, dict(pairs))
+
+
+#: Annotations that do not say what JSON stands for, with values that they allow.
+OPEN = [
+    *product([abc.Hashable, typing.TypeVar("Key", bound=abc.Hashable)], LEAVES),
+    *product([abc.Sized], ["a", b"a", ["a"], ("a",), [Decimal(1)], {"a": 1}, {1: 1}]),
+    *product(
+        [dict[abc.Hashable, int], dict[int | str, int], abc.Iterable[int | str]],
+        [{}, {"a": 1}, {"1": 1}, {1: 1}],
+    ),
+    *product([abc.Iterable[str | bytes], abc.Iterable[Named]], [[], ["a"], [b"a"]]),
+    *product([abc.Iterable[int]], [[True], b"a"]),
+    (abc.Iterable, "text"),
+    (dict[str | None, int], {"a": 1}),
+    (dict[int | str, int] | None, None),
+]
+WRAPPERS = [
+    *SUPPORTED,
+    *map(fields, [typing.NamedTuple, msgspec.defstruct, typed_dict]),
+    lambda hint, value: (tuple[int, hint], (1, value)),
+]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("wrap", WRAPPERS)
+def test_result_is_refused_only_if_json_would_change_it(wrap):
+    for hint, part in OPEN:
+        is_kept = repr(json.loads(json.dumps(part, default=str))) == repr(part)
+        outer, value = wrap(hint, part)
+        if is_kept:
+            assert repr(received(outer, value)) == repr(value), outer
+        else:
+            with pytest.raises(TypeError, match="has run"):
+                received(outer, value)
+
+
+def test_items_that_do_not_match_their_class_are_refused():
+    with pytest.raises(TypeError, match="does not match"):
+        received(abc.Iterable[Decimal], ["many"])
 
 
 def test_text_is_an_iterable_of_text():

@@ -147,7 +147,8 @@ class _BaseRemote(Generic[_State]):
             raise InvalidResponse("the response has no result")
         try:
             content = reply.content
-            return method.read_result(content["result"], content.get("zones")), None
+            zones, is_lossy = content.get("zones"), content.get("lossy") is True
+            return method.read_result(content["result"], zones, is_lossy=is_lossy), None
         except TypeError as error:
             return None, error
 

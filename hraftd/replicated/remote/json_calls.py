@@ -27,7 +27,8 @@ from hraftd.replicated.remote.json_zones import (
     tree_writer,
     with_zones,
 )
-from hraftd.replicated.remote.outcomes import check_keys, convert_abstract, result_type
+from hraftd.replicated.remote.outcomes import result_type
+from hraftd.replicated.remote.result_types import convert_abstract
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
@@ -104,12 +105,21 @@ class RemoteMethod:
         )
         return attach_tree(body, tree) if tree else body
 
-    def read_result(self, result: object, zones: object = None) -> Any:
+    def read_result(
+        self, result: object, zones: object = None, *, is_lossy: bool = False
+    ) -> Any:
         """
         Convert a parsed result; raise :exc:`TypeError` if it has another type.
 
         :param zones: its parsed zone tree, if it has one.
+        :param is_lossy: whether the member has found that it would arrive changed.
         """
+        if is_lossy:
+            raise TypeError(
+                f"{self._where} has run, but its result would arrive changed, because "
+                "the return annotation does not say what its JSON stands for; use a "
+                "concrete type"
+            )
         try:
             value = self._result_decoder.decode(json.encode(result))
             return value if zones is None else with_zones(value, zones)
@@ -126,8 +136,7 @@ class RemoteMethod:
     @cached_property
     def _result_decoder(self) -> json.Decoder[Any]:
         try:
-            check_keys(hint := result_type(self.command))
-            return json.Decoder(hint, dec_hook=convert_abstract)
+            return json.Decoder(result_type(self.command), dec_hook=convert_abstract)
         except TypeError as error:
             raise TypeError(f"{self._where} cannot return its type: {error}") from None
 

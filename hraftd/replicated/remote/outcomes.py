@@ -2,8 +2,9 @@
 The JSON form of what a remote call has returned or raised.
 
 An encoded outcome is one byte that tells which of the two it is, followed by JSON.
-A result may be followed by the response's next field, which is its zone tree
-(:mod:`hraftd.replicated.remote.json_zones`). Release 0.5.0 passes that on unchanged.
+A result may be followed by the response's next fields: its zone tree
+(:mod:`hraftd.replicated.remote.json_zones`), and whether it is lossy
+(:mod:`hraftd.replicated.remote.result_types`). Release 0.5.0 passes them on unchanged.
 """
 
 from __future__ import annotations
@@ -12,12 +13,12 @@ from collections import abc
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, get_args, get_origin, get_type_hints
 
-from msgspec import inspect as types
-from msgspec import json, structs
+from msgspec import json
 
 from hraftd.replicated.encoding.values import encoder_for, explain
 from hraftd.replicated.exceptions import encode_exception
 from hraftd.replicated.remote.json_zones import tree_writer
+from hraftd.replicated.remote.result_types import is_lossy
 from hraftd.replicated.upgrades.schemas import TypeDescription
 
 if TYPE_CHECKING:
@@ -37,6 +38,7 @@ _VIEWS = abc.KeysView, abc.ValuesView, abc.ItemsView, abc.Iterator, abc.Generato
 _MOMENTS = frozenset({"datetime", "time"})
 
 
+@lru_cache(1024)
 def result_type(command: Command) -> Any:
     """Return the type that a method's result has once it has been sent."""
     hint = get_type_hints(command.method, include_extras=True).get("return", Any)
@@ -44,45 +46,6 @@ def result_type(command: Command) -> Any:
     if origin is abc.ItemsView:
         return list[tuple[arguments]]  # type: ignore[valid-type]
     return list[arguments[0]] if origin in _VIEWS else hint  # type: ignore[valid-type]
-
-
-def check_keys(hint: Any) -> None:
-    """Raise :exc:`TypeError` if a type has keys whose type JSON would hide."""
-    parts: list[Any] = [types.type_info(hint)]
-    seen = set()
-    for part in parts:
-        if isinstance(part, types.DictType):
-            options = getattr(part.key_type, "types", ())
-            if any(isinstance(option, types.StrType) for option in options):
-                raise TypeError("JSON cannot tell text from the other types of a key")
-        if isinstance(part, tuple):
-            parts += part
-        elif isinstance(part, types.Type | types.Field) and id(part) not in seen:
-            seen.add(id(part))
-            parts += structs.astuple(part)
-
-
-def convert_abstract(hint: Any, value: object) -> object:
-    """
-    Convert a part of a result whose type msgspec would only check with ``isinstance``.
-
-    :raises TypeError: if the type does not say what the JSON value stands for.
-    """
-    if hint is object or not isinstance(value, (str, list, dict)):
-        return value
-    if isinstance(value, str) and get_args(hint) == (str,):
-        return value
-    return _concrete_decoder(hint, isinstance(value, dict)).decode(json.encode(value))
-
-
-@lru_cache(1024)
-def _concrete_decoder(hint: Any, is_dict: bool) -> json.Decoder[Any]:
-    if (get_origin(hint) or hint) not in (abc.Iterable, abc.Reversible, abc.Container):
-        raise TypeError(f"JSON cannot be converted to {hint}; use a concrete type")
-    [item] = get_args(hint) or [Any]
-    concrete = dict[item, Any] if is_dict else list[item]  # type: ignore[valid-type]
-    check_keys(concrete)
-    return json.Decoder(concrete, dec_hook=convert_abstract)
 
 
 @lru_cache(1024)
@@ -118,6 +81,8 @@ def encode_outcome(
             write, write_tree = _encoders_of(application, command)
             encoded = write(result)
             if len(encoded) <= MAX_RESULT_BYTES:
+                if is_lossy(result_type(command), result, encoded):
+                    encoded += b', "lossy": true'
                 if write_tree and (tree := write_tree(result)):
                     encoded += b', "zones": ' + tree
                 return RESULT + encoded
