@@ -41,6 +41,7 @@ from types import (
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import UUID
 
+from hraftd.replicated.code.guards import unguarded
 from hraftd.replicated.code.reflection import (
     attributes_of,
     binding_of,
@@ -220,7 +221,7 @@ class _Search:
         """Yield what a class and its bases define, except for those of libraries."""
         for base in cls.__mro__:
             if not self.is_library(base.__module__):
-                yield from vars(base).items()
+                yield from ((name, unguarded(it)) for name, it in vars(base).items())
 
     def _defined_members(self) -> Iterator[str]:
         """
@@ -271,6 +272,7 @@ class _Description:
 
     def of(self, value: Any) -> str:
         """Return the text for a value; empty if nothing is known about it."""
+        value = unguarded(value)
         # Unlike ``isinstance``, this runs no code of a lazy proxy.
         cls = type(value)
         if issubclass(cls, Enum):

@@ -15,6 +15,7 @@ from hraftd.common.parsing import quote_briefly
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.pending import Pending
 from hraftd.raft.errors import NotLeader
+from hraftd.replicated.code.guards import read_only
 from hraftd.replicated.remote.outcomes import RESULT, encode_outcome
 from hraftd.replicated.remote.remote_calls import KeyReused, tag_of
 from hraftd.security.fairness import TimeSlicer
@@ -198,8 +199,10 @@ class MemberCallee:
 
     def _run(self, method: RemoteMethod, invocation: Invocation) -> bytes:
         command, state = method.command, self._service.current_state()
-        outcome = command.run(state, command.decode(invocation.arguments))
-        return encode_outcome(self._service.replica.application, command, outcome)
+        # Encoding the outcome runs the query's iterator, if it has returned one.
+        with read_only(state):
+            outcome = command.run(state, command.decode(invocation.arguments))
+            return encode_outcome(self._service.replica.application, command, outcome)
 
     async def _in_turn(self, work: Callable[[], _T]) -> _T:
         """

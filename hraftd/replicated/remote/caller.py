@@ -31,6 +31,7 @@ from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.responses import InvalidResponse, read
 from hraftd.kv.commands import MAX_IDEMPOTENCY_KEY_LENGTH, is_idempotency_key
 from hraftd.replicated.classes import Application
+from hraftd.replicated.code.guards import unguarded
 from hraftd.replicated.exceptions import Raised, rebuild_exception
 from hraftd.replicated.remote.queries import RemoteInterface
 
@@ -97,7 +98,7 @@ class _BaseRemote(Generic[_State]):
         self, methods: Mapping[str, RemoteMethod], function: object, kind: str
     ) -> RemoteMethod:
         found = methods.get(getattr(function, "__name__", ""))
-        if found is None or found.command.method is not function:
+        if found is None or found.command.method is not unguarded(function):
             name = getattr(function, "__qualname__", repr(function))
             raise TypeError(
                 f"{name} is not a {kind} of {self._cls.__name__}; mark it with "

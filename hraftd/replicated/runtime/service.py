@@ -24,6 +24,7 @@ from hraftd.errors import SnapshotImpossible, Stopped
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.replicated.checkpoints.comparisons import Comparisons
 from hraftd.replicated.classes import detached
+from hraftd.replicated.code.guards import guard_commands, read_only
 from hraftd.replicated.remote.attempts import CallAttempts
 from hraftd.replicated.remote.suspensions import SuspensionDetector
 from hraftd.replicated.runtime.batches import REMOTE_CALLS
@@ -98,6 +99,7 @@ class ReplicatedService(Service, Generic[_State]):
         self.closed: str | None = None
         self._server = server
         self._requests = requests
+        guard_commands(application.cls, application.commands)
         self._clock = clock
         self._timeout = timeout
         self._on_failure = on_failure
@@ -266,8 +268,13 @@ class ReplicatedService(Service, Generic[_State]):
 
     def peek(self, query: Callable[[_State], _T]) -> _T:
         """Run a query on the object and return a copy of the result. Thread-safe."""
-        result: _T = self._lock.read(lambda: detached(query(self.current_state())))
-        return result
+
+        def run() -> _T:
+            with read_only(state := self.current_state()):
+                result: _T = detached(query(state))
+            return result
+
+        return self._lock.read(run)
 
     def current_state(self) -> _State:
         """
