@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from abc import abstractmethod
+from collections import deque
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
 from inspect import isawaitable
@@ -45,6 +46,9 @@ _FORKED = (
 
 #: Seconds for which a forked process waits for fresh keys before it uses its parent's.
 _RELOAD_SECONDS = 1.0
+
+#: How many changes a mirror remembers, in order to recognize its client's last write.
+_RECENT_CHANGES = 256
 
 _log = Logger()
 
@@ -122,6 +126,10 @@ class Mirror(Mirrored):
         self._current_until = -inf
         #: The id of the cluster that they come from, if its nodes report one.
         self._cluster: str | None = None
+        #: The session's tick after which a node last named that cluster as its own.
+        self._confirmed = 0
+        #: The index of each recent change in that cluster, and the tick of its arrival.
+        self._arrivals: deque[tuple[int, int]] = deque(maxlen=_RECENT_CHANGES)
         #: The calls of :meth:`wait_for`, each with its index.
         self._waiting: dict[Deferred[None], int] = {}
 
@@ -142,7 +150,8 @@ class Mirror(Mirrored):
         Wait until the mirror has every change up to an index, such as a write's.
 
         An index does not name its cluster, so this also asks a node whether the cluster
-        has been replaced.
+        has been replaced, unless the index is that of the client's last write, and the
+        mirror has seen that write or has checked its cluster since.
 
         Do not wait for this in ``on_change``: the mirror is not updated until that
         callback has finished.
@@ -174,8 +183,9 @@ class Mirror(Mirrored):
         self._watch.expect(index)
         while True:
             if self._has_reached(index):
-                if (known := self._cluster) is None:
+                if (known := self._cluster) is None or self._is_own_index(index):
                     return
+                asked = self._watch._session.tick()
                 try:
                     current = await self._watch.check_cluster(timeout)
                 finally:
@@ -183,11 +193,21 @@ class Mirror(Mirrored):
                 if self._cluster != known:
                     continue
                 if current in (known, None):
+                    self._confirmed = max(self._confirmed, asked)
                     return
             update: Deferred[None] = Deferred(self._waiting.__delitem__)
             self._waiting[update] = index
             await update
             self._check_not_ended()
+
+    def _is_own_index(self, index: int) -> bool:
+        """Return whether an index is known to be one of the mirror's own cluster."""
+        write = self._watch._session.last_write
+        if write is None or write.index != index:
+            return index == 0
+        return write.ended < self._confirmed or any(
+            seen == index and write.began < tick for seen, tick in self._arrivals
+        )
 
     def _has_reached(self, index: int) -> bool:
         return self._index is not None and self._index >= index
@@ -261,6 +281,7 @@ class Mirror(Mirrored):
                 raise RuntimeError(_FORKED)
 
     async def _load(self) -> None:
+        asked = self._watch._session.tick()
         arrived = self._watch.arrived()
         if self._inherited is not None:
             arrived.addTimeout(_RELOAD_SECONDS, self._watch._session.reactor)
@@ -275,6 +296,7 @@ class Mirror(Mirrored):
             self._values = self._inherited
         else:
             self._update()
+            self._confirmed = asked
 
     async def follow(self, notify: Callable[[OnChange], Awaitable[object]]) -> None:
         """
@@ -330,9 +352,12 @@ class Mirror(Mirrored):
     def _update(self) -> bool:
         """Apply all changes that have arrived; return whether any value changed."""
         before = values = self._values
+        tick = self._watch._session.tick()
         while (event := self._watch.take()) is not None:
             if values is before:
                 values = before.copy()
+            if not self._has_reached(event.index):
+                self._arrivals.append((event.index, tick))
             if event.kind == "resync":
                 values.clear()
             elif event.value is None:
@@ -341,7 +366,9 @@ class Mirror(Mirrored):
                 values[event.key] = event.value
         self._values = values
         self._index, self._current_until = self._watch.index, self._watch.current_until
-        self._cluster = self._watch.cluster
+        if self._cluster != self._watch.cluster:
+            self._cluster, self._confirmed = self._watch.cluster, 0
+            self._arrivals.clear()
         self._wake_waiters()
         return values is not before and values != before
 

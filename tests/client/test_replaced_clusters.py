@@ -9,7 +9,8 @@ import pytest
 
 from hraftd.cli.config_files.consistent_read import read_prefix
 from hraftd.client.errors import Compacted
-from tests.client import HEAD, A, FakeResponse, ReceivedRequest, World, chunk
+from tests.client import HEAD, A, FakeResponse, ReceivedRequest, World, chunk, done
+from tests.client.test_locks import RealWorld
 from tests.client.test_watching import event
 
 OLD = {"a": "old", "b": "old"}
@@ -37,6 +38,8 @@ class ReplacedNode:
             if not self.status_is_allowed:
                 return FakeResponse(403, b"Forbidden")
             return FakeResponse(200, {"cluster": cluster})
+        if request.method == "PUT":
+            return done(index)
         if target.path == "/key":
             after = dict(parse_qsl(target.query)).get("after", "")
             key, *rest = (key for key in values if key > after)
@@ -88,6 +91,35 @@ def test_wait_is_not_satisfied_by_an_index_of_the_old_cluster(
     node.requests = 0
     waiting = mirror.wait_for(new_index).addCallback(lambda _: dict(mirror))
     assert node.world.result_of(waiting) == NEW
+
+
+@pytest.mark.parametrize("new_index", NEW_INDEXES)
+def test_own_write_to_a_new_cluster_is_not_taken_for_an_old_one(new_index: int) -> None:
+    node = ReplacedNode(1000, new_index)
+    node.ends_old_stream, world = False, node.world
+    mirror = world.result_of(world.client.mirror().start())
+    for expected in OLD, NEW:
+        writing = world.client.set("a", expected["a"]).addCallback(mirror.wait_for)
+        assert world.result_of(writing.addCallback(lambda _: dict(mirror))) == expected
+        node.requests = 0
+
+
+@pytest.mark.parametrize("evidence", ["started later", "saw the change", "has asked"])
+def test_wait_for_the_last_write_needs_no_node(evidence: str) -> None:
+    world = RealWorld()
+    mirror = world.client.mirror("p/")
+    if evidence != "started later":
+        world.result_of(mirror.start())
+    key = "elsewhere" if evidence == "has asked" else "p/key"
+    index = world.result_of(world.client.set(key, "1"))
+    world.result_of(mirror.start())
+    if evidence == "has asked":
+        world.result_of(mirror.wait_for(index))
+    else:
+        world.until(lambda: key in mirror)
+    world.close_gate()
+    for reached in index, 0:
+        world.result_of(mirror.wait_for(reached), seconds=0)
 
 
 def test_listing_works_behind_a_proxy_that_forbids_the_status() -> None:

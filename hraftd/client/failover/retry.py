@@ -36,6 +36,7 @@ but its :class:`~hraftd.client.transport.waiters.Waiter`.
 from __future__ import annotations
 
 from functools import partial
+from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary
@@ -165,6 +166,15 @@ class Call(Generic[_T]):
     late_retry: Callable[[float], Request] | None = None
 
 
+@frozen
+class Write:
+    """A successful write, and the ticks of its session at which it began and ended."""
+
+    index: int
+    began: int
+    ended: int
+
+
 @define
 class AskInstead(Exception):
     """Raised to ask the same node again, usually by a read with a different request."""
@@ -218,6 +228,7 @@ class RetryingRequest(Generic[_T]):
         self._exchange = call.exchange or session.connections.exchange
         self._waiter = waiter
         self._is_retry = False
+        self._began = session.tick()
         self._deadline = session.seconds() + session.timeout_of(call.timeout)
         #: When the outcome became unknown; ``None`` if it has not.
         self._unknown_since: float | None = None
@@ -472,7 +483,10 @@ class RetryingRequest(Generic[_T]):
         ):
             result = self._read_reply(reply)
             if self._since is not None and (index := index_after_write(reply)):
-                self._session.last_index = index
+                session = self._session
+                session.last_index = index
+                if not self._is_renewal:
+                    session.last_write = Write(index, self._began, session.tick())
             # A node that is cut off from its cluster still opens streams.
             if self._request.kind is not RequestKind.STREAM:
                 endpoints.record_success(address)
@@ -611,6 +625,8 @@ class Session:
     :ivar timeout: the default timeout for a request, in seconds.
     :ivar waiter: the waiter for requests that are made in the reactor's thread.
     :ivar last_index: an index that the cluster has applied, from a recent response.
+    :ivar last_write: the program's most recent write, not counting renewals.
+    :ivar tick: a thread-safe function that returns a higher number at each call.
     :ivar watches: the watches to close along with the client.
     """
 
@@ -651,6 +667,8 @@ class Session:
         self.watches: WeakKeyDictionary[Any, None] = WeakKeyDictionary()
         self.is_closed = False
         self.last_index = 0
+        self.last_write: Write | None = None
+        self.tick = count(1).__next__
         self._reactor_runs = False
 
     def close(self) -> Deferred[None]:
