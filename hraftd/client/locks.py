@@ -28,6 +28,7 @@ from logging import getLogger
 from math import inf
 from types import coroutine
 from typing import TYPE_CHECKING, Any, TypeVar, cast
+from weakref import WeakSet
 
 from twisted.internet.defer import (
     CancelledError,
@@ -50,6 +51,7 @@ from hraftd.client.errors import (
 )
 from hraftd.client.locking.keepalive import await_at_shutdown, release_keys, shield
 from hraftd.client.locking.lock_queue import QueueEntry
+from hraftd.client.locking.tasks import current_task
 from hraftd.client.messages.validation import (
     checked_timeout,
     in_path,
@@ -84,6 +86,10 @@ RENEWALS_PER_TTL = 3
 _TOO_LATE = "it was not renewed in time, and may have expired"
 
 
+class _Reentered(NotAcquired, RuntimeError):
+    """A lock with a limited wait was entered by the thread or task that holds it."""
+
+
 def parse_holder(value: str) -> str:
     """Extract the holder's name from the value of a lock's key."""
     return value.partition(" ")[2]
@@ -102,8 +108,8 @@ class Lock:
     can be reused after it is released.
 
     Closing the client stops the renewals, so a lock that is never released then
-    expires. A request for a lock inside that same lock waits like any other, and its
-    ``NotAcquired`` error says that this client is the holder.
+    expires. Inside the lock, a request for it through another object waits like any
+    other, and its ``NotAcquired`` error says that this client is the holder.
 
     :ivar name: the key that represents the lock.
     :ivar token: the fencing token, which increases with each new holder. ``None``
@@ -154,6 +160,12 @@ class Lock:
         self._turn = DeferredLock()
         #: Whether the lock was acquired and not yet released, even if it was lost.
         self._needs_release = False
+        #: The thread or task that has acquired it, and those of its guarded work. The
+        #: references are weak, because collecting an abandoned task releases its lock.
+        self._owners: WeakSet[object] = WeakSet()
+        #: Whether the owner is in a ``with`` block. If not, it may count on another
+        #: thread or task to release the lock.
+        self._is_in_block = False
         #: Called after each renewal. ``hraftd lock`` uses this and ``_seconds_left``.
         self._on_renewal: Callable[[], object] = lambda: None
 
@@ -168,8 +180,10 @@ class Lock:
             cancellation, the lock may stay unavailable to everyone until its TTL runs
             out.
         :raises LockLost: if this object has lost the lock and has not been released.
+        :raises RuntimeError: if the calling task already holds this object. If the lock
+            has a ``wait``, the error is also a ``NotAcquired``.
         """
-        await self._enter(self._wait)
+        await self._enter_block(current_task())
         return self
 
     def acquire(
@@ -195,7 +209,9 @@ class Lock:
             failure.trap(NotAcquired)
             return False
 
-        entering = Deferred.fromCoroutine(self._enter(self._wait_of(blocking, timeout)))
+        # The caller need not wait for the Deferred, so it may already hold the lock.
+        wait = self._wait_of(blocking, timeout)
+        entering = Deferred.fromCoroutine(self._enter(wait, current_task()))
         return entering.addCallbacks(lambda _: True, refused)
 
     def release(self) -> Deferred[None]:
@@ -227,7 +243,26 @@ class Lock:
             return self._wait
         return inf if timeout == -1 else _checked_wait(timeout)
 
-    async def _enter(self, wait: float) -> None:
+    async def _enter_block(self, caller: object) -> None:
+        """Acquire the lock for the ``with`` block of a thread or task."""
+        self._refuse_owner(caller, self._wait)
+        await self._enter(self._wait, caller, is_block=True)
+
+    async def _enter_waiting(self, wait: float, caller: object) -> None:
+        """Acquire the lock for a thread or task that waits in ``acquire``."""
+        if self._is_in_block and wait == inf:
+            self._refuse_owner(caller, wait)
+        await self._enter(wait, caller)
+
+    def _refuse_owner(self, caller: object, wait: float) -> None:
+        """Raise ``RuntimeError`` if a thread or task would wait for itself."""
+        if caller in self._owners and self.is_held:
+            raise (RuntimeError if wait == inf else _Reentered)(
+                f"this Lock object for {self.name!r} is already in use by the calling "
+                "thread or task, and is not reentrant (this client is the holder)"
+            )
+
+    async def _enter(self, wait: float, caller: object, is_block: bool = False) -> None:
         """Acquire the lock within ``wait`` seconds, or raise ``NotAcquired``."""
         deadline = self._seconds() + wait
         is_shared = self._turn.locked
@@ -242,7 +277,8 @@ class Lock:
         except BaseException:
             self._turn.release()
             raise
-        self._needs_release = True
+        self._needs_release, self._is_in_block = True, is_block
+        self._owners.add(caller)
         self._held_values.add(self._value)
         if self._was_lost:
             self._was_lost = False
@@ -291,6 +327,8 @@ class Lock:
             its own.
         """
         lost = self._loss()
+        # The release may be deferred, and the owner may ask again before it.
+        self._owners.clear()
         await self._client._session.leave(kind, self._release)
         if lost is not None and error is None:
             raise lost
@@ -305,6 +343,7 @@ class Lock:
         if not self._needs_release:
             return shield(self._removing)
         self._needs_release = False
+        self._owners.clear()
         self._stop_renewing()
         if self._reason is None:
             if self._loss() is None:
@@ -379,6 +418,8 @@ class Lock:
             elif isinstance(work, Deferred):
                 work.addErrback(lambda _: None).cancel()
             return fail(loss)
+        if isinstance(work, Coroutine):
+            work = self._as_owner(work)
         running: Deferred[_T] = ensureDeferred(work)  # type: ignore[arg-type]
         losses: list[LockLost] = []
 
@@ -388,6 +429,11 @@ class Lock:
 
         lost = self._on_loss(losses, running.cancel)
         return running.addBoth(done)
+
+    async def _as_owner(self, work: Awaitable[_T]) -> _T:
+        """Await guarded work, which cannot outlast the holder's turn."""
+        self._owners.add(current_task())
+        return await work
 
     def _on_loss(
         self, losses: list[LockLost], cancel: Callable[[], object]

@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 
 from hraftd.client import Closed, LockLost, NotAcquired, aio, blocking
 from tests.client.test_locks import RealWorld
@@ -106,3 +106,60 @@ def test_error_says_when_this_client_is_the_holder() -> None:
         with pytest.raises(NotAcquired) as busy:
             world.result_of(client.lock("job", 60, wait=0).__aenter__())
         assert str(busy.value) == f"the lock 'job' is held by another program{end}"
+
+
+def test_thread_cannot_wait_for_its_own_block(address: str) -> None:
+    with blocking.Client(address) as client:
+        lock = client.lock("nested thread", 60)
+        with lock:
+            for enter in lock.__enter__, lock.acquire:
+                with pytest.raises(RuntimeError, match="not reentrant"):
+                    enter()
+            assert not lock.acquire(blocking=False)
+            assert lock.is_held
+        assert lock.acquire()
+        with pytest.raises(RuntimeError, match="not reentrant"), lock:
+            pass
+        lock.release()
+
+
+def test_task_cannot_wait_for_its_own_block_but_its_child_can(address: str) -> None:
+    async def enter(lock: aio.Lock) -> None:
+        async with lock:
+            pass
+
+    async def main() -> None:
+        async with aio.Client(address) as client, asyncio.timeout(10):
+            async with client.lock("nested task", 60) as lock:
+                child = asyncio.create_task(enter(lock))
+                with pytest.raises(RuntimeError, match="not reentrant"):
+                    await enter(lock)
+                with pytest.raises(RuntimeError, match="not reentrant"):
+                    await lock.acquire()
+            await child
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("wait", [None, 30])
+def test_coroutine_cannot_wait_for_its_own_block_but_its_child_can(
+    wait: float | None,
+) -> None:
+    world = RealWorld()
+    lock = world.client.lock("job", 60, wait=wait)
+
+    async def enter() -> None:
+        async with lock:
+            pass
+
+    async def main() -> None:
+        async with lock:
+            child = Deferred.fromCoroutine(enter())
+            for nested in enter, lambda: lock.guard(enter()):
+                with pytest.raises(RuntimeError, match="not reentrant") as refused:
+                    await nested()
+                assert isinstance(refused.value, NotAcquired) == (wait is not None)
+        await child
+        await enter()
+
+    world.result_of(main(), seconds=5)

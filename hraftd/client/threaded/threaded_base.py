@@ -342,11 +342,19 @@ class BaseKeptKey:
         self._background = background
         self._kept = kept
 
+    def _enter_block(self, caller: object) -> Awaitable[object]:
+        """Begin the block of a thread or task. Runs in the reactor's thread."""
+        entering: Awaitable[object] = self._kept.__aenter__()
+        return entering
+
 
 class BaseLock(BaseKeptKey):
     """The base class for blocking and asyncio locks."""
 
     _kept: Lock
+
+    def _enter_block(self, caller: object) -> Awaitable[object]:
+        return self._kept._enter_block(caller)
 
     @property
     def name(self) -> str:
