@@ -22,7 +22,12 @@ from hraftd.client.failover.retry import Session
 from hraftd.client.keys import KeyIterators
 from hraftd.client.locking.call_kinds import Kind, is_asyncio_future
 from hraftd.client.locks import Lock
-from hraftd.client.methods import RequestMethod, copy_signature, result_type
+from hraftd.client.methods import (
+    RequestMethod,
+    checks_positional_arguments,
+    copy_signature,
+    result_type,
+)
 from hraftd.client.presence import Presence
 from hraftd.client.transport.auth import choose_access
 from hraftd.client.transport.connections import Connections
@@ -88,6 +93,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
     # Twisted runs a generator as a coroutine that yields Deferreds.
     _awaited_kinds = (*ExclusiveCoroutines._awaited_kinds, Kind.GENERATOR)
 
+    @checks_positional_arguments
     def __init__(
         self,
         endpoints: Iterable[str] | str = ("localhost:11000",),

@@ -57,6 +57,11 @@ class Endpoints:
         schemes = []
         given = []
         for address in addresses:
+            if not isinstance(address, str):
+                raise TypeError(
+                    "an address must be a string such as 'localhost:11000', not "
+                    f"{type(address).__name__}"
+                )
             schemes.append(split_https(address)[0])
             given.append(read_address(address))
         self.https = any(schemes)

@@ -23,7 +23,7 @@ from hraftd.client.cluster import ClusterMethods
 from hraftd.client.errors import Closed, HraftdError
 from hraftd.client.failover.endpoints import Endpoints
 from hraftd.client.keys import KeyMethods
-from hraftd.client.methods import copy_signature
+from hraftd.client.methods import checks_positional_arguments, copy_signature
 from hraftd.client.mirrors import Mirrored
 from hraftd.client.threaded.background import background, closed_error, collect_garbage
 from hraftd.client.transport.auth import choose_access
@@ -63,6 +63,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
 
     _waiter_class: ClassVar[type[CallerWaiter]]
 
+    @checks_positional_arguments
     def __init__(
         self,
         endpoints: Iterable[str] | str = ("localhost:11000",),
