@@ -41,6 +41,7 @@ class Listener(Service):
         description: str,
         factory: IProtocolFactory,
         *,
+        option: str,
         before_stop: Callable[[], object] = lambda: None,
         after_stop: Callable[[], object] = lambda: None,
     ) -> None:
@@ -49,6 +50,7 @@ class Listener(Service):
 
         :param description: an endpoint string, see
             :func:`~twisted.internet.endpoints.serverFromString`.
+        :param option: the name under which the user has set the endpoint.
         :param before_stop: called before the port is closed. If it returns a Deferred,
             the port stays open until the Deferred fires.
         :param after_stop: like ``before_stop``, but called after the port is closed.
@@ -56,6 +58,7 @@ class Listener(Service):
         self._reactor = reactor
         self._description = description
         self._factory = factory
+        self._option = option
         self._before_stop = before_stop
         self._after_stop = after_stop
         self._port: IListeningPort | None = None
@@ -78,7 +81,8 @@ class Listener(Service):
         endpoint.listen(self._factory).addCallbacks(listening, failures.append)
         for failure in failures:
             raise CannotStart(
-                f"cannot listen: {failure.getErrorMessage()}"
+                f"cannot listen: {failure.getErrorMessage()} "
+                f"To use another address, set {self._option}"
             ) from failure.value
 
     @inlineCallbacks

@@ -310,16 +310,24 @@ def test_missing_dependency_is_a_fatal_error_at_startup(
     assert "no klein" in sentence
 
 
-def test_node_cannot_start_if_its_port_is_in_use(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize(
+    ("busy", "application", "option"),
+    [(12000, None, "--raddr"), (11000, None, "--haddr"), (11000, "Bank", "haddr=")],
+)
+def test_node_names_the_option_of_a_port_that_is_in_use(
+    monkeypatch: pytest.MonkeyPatch, busy: int, application: str | None, option: str
 ) -> None:
+    listen = Reactor.listenTCP
 
     def refuse(reactor: Reactor, port: int, *_: object, **more: str) -> IListeningPort:
+        if port != busy:
+            return listen(reactor, port, *_, **more)
         raise CannotListenError(more["interface"], port, OSError(98, "in use"))
 
     monkeypatch.setattr(Reactor, "listenTCP", refuse)
-    with pytest.raises(CannotStart, match=r"^cannot listen: .*127\.0\.0\.1:12000"):
-        Node(SETTINGS, Reactor(), fail).startService()
+    message = rf"^cannot listen: .*127\.0\.0\.1:{busy}.*, set {option}$"
+    with pytest.raises(CannotStart, match=message):
+        Node(evolve(SETTINGS, application=application), Reactor(), fail).startService()
 
 
 @pytest.mark.parametrize(
