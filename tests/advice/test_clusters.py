@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import count
+from math import ceil, log2
 from typing import TYPE_CHECKING
 
 import pytest
+
+from hraftd.node.joining.joiner import SHORTEST_PAUSE
+from hraftd.node.joining.survey import NotJoined, Survey
 
 if TYPE_CHECKING:
     from tests.advice.hosts import Host, Hosts
@@ -63,6 +68,45 @@ def expecting_three(hosts: Hosts) -> list[Host]:
     for node in nodes:
         node.join = nodes
     return nodes
+
+
+@pytest.mark.parametrize(
+    ("slip", "reason"),
+    [
+        (("--haddr", "{ip}:11001"), "connection refused"),
+        (("--nonvoter",), "it runs without --expect"),
+        (("--id", "a"), "it also has the id a"),
+    ],
+)
+def test_correct_the_options_of_an_expected_node(
+    hosts: Hosts, slip: tuple[str, ...], reason: str
+) -> None:
+    a, b = nodes = [hosts.new(each, options=("--expect", "2")) for each in "ab"]
+    a.join = b.join = nodes
+    slip = tuple(word.format(ip=b.ip) for word in slip)
+    b.options = slip if "--nonvoter" in slip else (*b.options, *slip)
+    b.start()
+    a.start().logs(f"cannot join through {b.http} yet, will keep trying: {reason}")
+    a.reports(f"{b.http} is missing ({reason}")
+    b.options = a.options
+    hosts.write(b.empty().start(), kept="1")
+    hosts.until_healthy(a, b)
+
+
+def test_reason_that_keeps_changing_is_logged_ever_more_rarely(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    attempts = count()
+
+    async def status_of(*_: object) -> None:
+        raise NotJoined(f"failure {next(attempts)}")
+
+    monkeypatch.setattr(Survey, "status_of", status_of)
+    node = hosts.new("a", hosts.new("b"), options=("--expect", "2")).start()
+    seconds = 60
+    hosts.world.run_until(hosts.world.now + seconds)
+    lines = [line for line in node.log if "cannot join" in line]
+    assert 1 < len(lines) <= 1 + ceil(log2(seconds / SHORTEST_PAUSE))
 
 
 @pytest.mark.parametrize("is_lost", [False, True])

@@ -164,6 +164,24 @@ def test_use_secure_to_require_a_password(hosts: Hosts) -> None:
     until_no_weakness(hosts, a, b.start())
 
 
+@pytest.mark.parametrize("remedy", ["insecure", "secure"])
+def test_secure_node_that_joins_a_plain_cluster(hosts: Hosts, remedy: str) -> None:
+    [a] = hosts.cluster("a")
+    secure = hosts.directory / "secure"
+    make_directory(secure)
+    b = hosts.new("b", a, options=("--secure", str(secure))).start()
+    if remedy == "insecure":
+        b.logs("replace --secure with --insecure on this node")
+        b.options = ("--insecure",)
+        b.start()
+    else:
+        b.logs("start the other nodes with --secure too")
+        a.options = b.options
+        a.start()
+        hosts.log_in(secure)
+    hosts.until_healthy(a, b)
+
+
 def test_finish_the_change_to_secure_mode(hosts: Hosts) -> None:
     a, b = hosts.cluster("ab")
     secure = hosts.directory / "secure"

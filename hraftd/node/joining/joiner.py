@@ -42,6 +42,7 @@ from hraftd.node.joining.attempts import (
     is_on_another_machine,
 )
 from hraftd.node.joining.survey import NotJoined, Survey, resolve_targets
+from hraftd.peers.hello import application_mismatch
 from hraftd.raft.configuration import MembershipConflict, Suffrage
 from hraftd.raft.errors import ChangeInProgress, NotLeader, TransferInProgress
 from hraftd.server.bootstrap import GRACE_SECONDS, Bootstrap, advice, node_of
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
     from twisted.web.iweb import IAgent
 
+    from hraftd.node.joining.survey import NodeStatus
     from hraftd.raft.configuration import Configuration, Server
     from hraftd.server.raft_server import RaftServer
 
@@ -223,6 +225,8 @@ class Joiner(Service):
         self._joining: Deferred[None] = succeed(None)
         #: The last warning about each target, to avoid logging it twice in a row.
         self._warned: dict[str, str] = {}
+        #: When missing peers may next be logged, and the pause that will follow.
+        self._quiet_until, self._quiet_seconds = reactor.seconds(), SHORTEST_PAUSE
 
     def startService(self) -> None:
         """
@@ -390,7 +394,7 @@ class Joiner(Service):
         )
         while self.running and self._server.cluster_id is None:
             targets = await self._look_up(self._targets)
-            statuses = await self._survey.statuses_of(targets)
+            statuses, missing = await self._survey.poll(targets)
             promises: dict[str, str] = {}
             silent: list[str] = []
             for target in targets:
@@ -407,6 +411,8 @@ class Joiner(Service):
                     and promises.get(status.id) != self._server.founder
                 ):
                     promises[status.id] = status.founder
+            missing |= self._unusable(statuses)
+            self._warn_of_missing(missing)
             is_held = bootstrap.holds_back(promises, silent, self._reactor.seconds())
             if not is_held and await bootstrap.consider(promises):
                 self._log.info(
@@ -417,11 +423,43 @@ class Joiner(Service):
                     expected=self._expect,
                 )
                 return True
-            self._server.join_status = waiting.describe(
+            what = waiting.describe(
                 self._server.founder or "", promises, silent if is_held else ()
             )
+            why = (f"{target} is missing ({text})" for target, text in missing.items())
+            self._server.join_status = "; ".join([what, *why])
             await self._sleep(self._rng.uniform(SHORTEST_PAUSE, 3 * SHORTEST_PAUSE))
         return False
+
+    def _unusable(self, statuses: Mapping[str, NodeStatus]) -> dict[str, str]:
+        """Return why targets that respond do not count towards the expected nodes."""
+        # This node cannot tell its own response from that of a node with the same id,
+        # so it suspects a duplicate only if there are enough addresses but too few ids.
+        ids = {self._me.id, *(status.id for status in statuses.values())}
+        has_duplicate = len(ids) < self._expect <= len(statuses) + 1
+        reasons = {}
+        for target, status in statuses.items():
+            if status.application != self._application:
+                reasons[target] = application_mismatch(
+                    ("it", status.application), ("this node", self._application)
+                )
+            elif status.founder is None:
+                reasons[target] = "it runs without --expect, or with --nonvoter"
+            elif status.id == self._me.id and has_duplicate:
+                reasons[target] = (
+                    f"it also has the id {status.id}; unless that address is this "
+                    "node's own, give each node a different --id"
+                )
+        return reasons
+
+    def _warn_of_missing(self, reasons: Mapping[str, str]) -> None:
+        """Log new reasons, with exponential backoff in case they keep changing."""
+        now = self._reactor.seconds()
+        if now >= self._quiet_until and reasons.items() - self._warned.items():
+            self._quiet_until = now + self._quiet_seconds
+            self._quiet_seconds *= 2
+            for target, reason in reasons.items():
+                self._warn(target, reason)
 
     def _backoff(self, rounds: int) -> float:
         longest = min(LONGEST_PAUSE, SHORTEST_PAUSE * 2.0 ** min(rounds, 16))

@@ -35,6 +35,11 @@ _WRONG_PASSWORD = (
     "that file from a member's --secure directory"
 )
 
+_NOT_SECURE = (
+    "the server does not speak TLS, but this node is secure; replace --secure with "
+    "--insecure on this node, or start the other nodes with --secure too"
+)
+
 
 class NotJoined(Exception):
     """
@@ -111,7 +116,8 @@ class Survey:
         try:
             return await self._connections.ask(address, request, timeout)
         except (NotSent, ResponseLost) as error:
-            raise NotJoined(str(error)) from error
+            reason = _NOT_SECURE if error.is_unencrypted else str(error)
+            raise NotJoined(reason) from error
 
     async def status_of(self, target: str) -> NodeStatus:
         """
@@ -129,15 +135,23 @@ class Survey:
 
     async def statuses_of(self, targets: Sequence[str]) -> dict[str, NodeStatus]:
         """Query all targets at once, and return the statuses of those that respond."""
+        statuses, _ = await self.poll(targets)
+        return statuses
+
+    async def poll(
+        self, targets: Sequence[str]
+    ) -> tuple[dict[str, NodeStatus], dict[str, str]]:
+        """Query all targets at once; return the statuses, and why any are missing."""
         queries = [Deferred.fromCoroutine(self.status_of(one)) for one in targets]
         answers: list[Any] = await DeferredList(queries, consumeErrors=True)
-        statuses = {}
+        statuses, failures = {}, {}
         for target, (succeeded, status) in zip(targets, answers, strict=True):
             if succeeded:
                 statuses[target] = status
             else:
                 status.trap(NotJoined)
-        return statuses
+                failures[target] = status.value.reason
+        return statuses, failures
 
 
 async def resolve_targets(reactor: Any, targets: Sequence[str]) -> tuple[str, ...]:
