@@ -32,7 +32,11 @@ class Host(Protocol):
         """
 
     def set_timer(self, seconds: float) -> None:
-        """Call ``on_timer`` once, after this time. This replaces the previous timer."""
+        """
+        Call ``on_timer`` once, after this time. This replaces the previous timer.
+
+        The marker supports 0.01 to 10 seconds.
+        """
 
     def save(self, state: Saved) -> None:
         """Write to the disk, which is all that survives a crash."""

@@ -14,9 +14,18 @@ from typing import Any
 from unittest.mock import patch
 
 _NO_WAITING = "a server must not wait or start threads; call host.set_timer, and return"
+_DEBUGGING = "To use a debugger, call breakpoint() in your code, and add --debug."
 
 #: Seconds after which a method counts as stuck.
 _STUCK_SECONDS = 3
+_STUCK = f"""The marker waits only {_STUCK_SECONDS} s for a call. Is this loop endless?
+{_DEBUGGING}
+"""
+
+_ASYNC = """defines {} with async def, but the host has no event loop and awaits
+    nothing. Use a plain def, and host.set_timer to act later."""
+_CLOCK = """imports {}, but the marker's time is simulated, and real clocks do not
+    follow it. If your server decides anything by a clock, use host.set_timer."""
 
 
 def say(text: str) -> None:
@@ -39,16 +48,16 @@ class Program:
         #: The turn that a server is in, if any.
         self.running: object = None
         sys.path.append(str(self.path.parent))
-        # Dataclasses look up their module.
-        sys.modules.setdefault("student", ModuleType("student"))
 
-    def start(self, *arguments: object) -> Any:
+    def start(self, me: str, *arguments: object) -> Any:
         """Return a new server. Like a process, it has its own copy of the module."""
-        names: dict[str, Any] = {"__name__": "student", "__file__": str(self.path)}
-        exec(self._code, names)
-        if "Server" not in names:
+        # Dataclasses, pickle and typing look for a class's globals in sys.modules.
+        module = ModuleType(f"student_{me}")
+        module.__file__, sys.modules[module.__name__] = str(self.path), module
+        exec(self._code, vars(module))
+        if not hasattr(module, "Server"):
             raise NameError(f"the class in {self.path.name} must be named Server")
-        return names["Server"](*arguments)
+        return module.Server(me, *arguments)
 
     def empty_methods(self, step: int) -> Iterator[str]:
         """Yield the methods that have a task in this step, but no code."""
@@ -57,6 +66,27 @@ class Program:
                 is_empty = {*map(ast.unparse, node.body[1:])} <= {"pass", "..."}
                 if is_empty and f"Step {step}:" in (ast.get_docstring(node) or ""):
                     yield node.name
+
+    def hints(self) -> Iterator[str]:
+        """
+        Yield a hint for the first use of each feature that the marker cannot simulate.
+
+        Such a use is not a mistake in itself: a server may print the time, for example.
+        """
+        found: dict[str, str] = {}
+        for node in ast.walk(self._tree):
+            match node:
+                case ast.AsyncFunctionDef(name=name):
+                    hint = _ASYNC
+                case ast.alias(name=name) | ast.ImportFrom(module=str(name)) if (
+                    name in ("time", "datetime")
+                ):
+                    hint = _CLOCK
+                case _:
+                    continue
+            place = f"{self.path.name}, line {node.lineno},"
+            found.setdefault(hint, f"{place} {hint.format(name)}")
+        yield from found.values()
 
     def explain(self, error: BaseException) -> str:
         """Describe an exception, after the student's lines that led to it."""
@@ -90,19 +120,26 @@ class Program:
                 turn = self.running
                 if seconds == _STUCK_SECONDS:
                     lines = self.own_lines(extract_stack(sys._current_frames()[marker]))
-                    terminal.write(f"stuck.\n\n{lines}This call or loop never ends.\n")
+                    terminal.write(f"stuck.\n\n{lines}{_STUCK}")
                     terminal.flush()
                     os._exit(1)
 
         def refuse(*_: object) -> None:
             raise RuntimeError(_NO_WAITING)
 
+        def refuse_input(*_: object) -> None:
+            raise RuntimeError(f"a server must not wait for input. {_DEBUGGING}")
+
+        def skip(*_: object, **__: object) -> None:
+            pass
+
         Thread(target=watch, daemon=True).start()
         try:
             with (
-                patch("sys.breakpointhook", lambda: None),
+                patch("sys.breakpointhook", skip),
+                patch("pdb.Pdb.set_trace", skip),
                 patch("time.sleep", refuse),
-                patch("builtins.input", refuse),
+                patch("builtins.input", refuse_input),
                 patch("threading.Thread.start", refuse),
             ):
                 yield

@@ -3,15 +3,19 @@
 from collections import deque
 from collections.abc import Callable
 
-from hraftd.course.cluster import Cluster
+from hraftd.course.cluster import MAX_TIMER, Cluster
 from hraftd.course.rules import Broken
 from hraftd.course.turns import Event, Message
 
 #: Seconds that a message takes.
 _LATENCY = 0.002
 
-#: A wait fails after this many of the longest timeouts, or after this many turns.
-_TIMEOUTS, _TURNS = 40, 5000
+#: A wait fails after this many of the longest timeouts, however many turns that takes.
+_TIMEOUTS = 40
+
+#: Messages are multiplying if there are more than repairs and timers can account for,
+#: and if they also pile up in the network.
+_REPAIR_MESSAGES, _MESSAGES_PER_TIMER, _BACKLOG = 5000, 20, 20
 
 
 class Calm:
@@ -28,6 +32,7 @@ class Calm:
         #: The leader of the highest term, if there is one, and since when it has led.
         self._leader = ""
         self._now = self._since = 0.0
+        self._message_budget = _REPAIR_MESSAGES
 
     def play(self) -> None:
         cluster, commits = self._cluster, self._judge.commits
@@ -45,19 +50,23 @@ class Calm:
     def _wait(
         self, done: Callable[[], bool], why: Callable[[], tuple[str, ...]]
     ) -> None:
-        end = self._now + _TIMEOUTS * self._timeout
+        started = self._now
         while not done():
             name = min(self._due, key=self._due.__getitem__)
             if self._network and self._network[0][0] <= self._due[name]:
                 self._now, message = self._network.popleft()
+                self._message_budget -= 1
                 self._play(message.arrival())
             else:
                 self._now = self._due[name]
+                self._message_budget += _MESSAGES_PER_TIMER
                 self._play(Event("timer", name))
-            is_flood = len(self._cluster.turns) > self._start + _TURNS
-            if is_flood or self._now > end:
+            is_flood = self._message_budget < 0 and len(self._network) > _BACKLOG
+            # The timers of a server that counts ticks do not reveal its timeout.
+            timeout = MAX_TIMER if self._judge.counts_ticks else self._timeout
+            if is_flood or self._now > started + _TIMEOUTS * timeout:
                 flood = "messages keep causing more messages", "on_append_response"
-                what, *methods = flood if is_flood and self._now < 2 else why()
+                what, *methods = flood if is_flood else why()
                 what = f"After {self._now:.1f} s without faults, {what}."
                 raise Broken("progress", what, *methods)
 

@@ -1,6 +1,8 @@
 """The marker passes correct solutions, and leads from a mistake to its method."""
 
+import gc
 import sys
+from itertools import chain, repeat
 
 import pytest
 
@@ -75,3 +77,114 @@ def test_story_has_the_students_output_and_is_the_one_in_the_manual(marker_of):
     run = marker_of(edited(source, "on_timer", "if ", 'if print("<b>") or '), 1).mark()
     assert tell(run).count("| <b>") == story.count("timer fires")
     assert "| &lt;b&gt;" in draw(run)
+
+
+#: The marker's seventh history is the first that ends without faults.
+UNTIL_FIRST_CALM = 7
+
+DATACLASS = """
+from __future__ import annotations
+import pickle, typing
+from dataclasses import KW_ONLY, InitVar, dataclass
+
+@dataclass
+class Progress:
+    BATCH: typing.ClassVar[int] = 8
+    last: InitVar[int]
+    _: KW_ONLY
+    previous: Progress | None = None
+"""
+
+#: Makes the model solution count ticks of 0.01 s, instead of setting long timers.
+TICKS = """
+class Server(Server):
+    def reset_election_timer(self):
+        self.ticks = self.host.random.uniform(*ELECTION_TIMEOUT) * 100
+        self.host.set_timer(0.01)
+
+    def on_timer(self):
+        self.ticks -= 1
+        if self.role == "leader" or self.ticks <= 0:
+            super().on_timer()
+        else:
+            self.host.set_timer(0.01)
+"""
+
+
+def with_timing(heartbeat, election_timeout):
+    timing = f"HEARTBEAT, ELECTION_TIMEOUT = {heartbeat}, {election_timeout}\n"
+    return SOLUTION.read_text("utf-8") + timing
+
+
+def words_of(run):
+    return " ".join(tell(run).split())
+
+
+def test_each_server_has_a_module_that_python_can_look_up(marker_of):
+    uses = "pickle.dumps(Progress(1)), typing.get_type_hints(Progress)\n        if "
+    source = edited(SOLUTION.read_text("utf-8"), "on_timer", "if ", uses)
+    assert marker_of(DATACLASS + source, 1).mark(1) is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("timeout", "style"), [((5, 10), ""), ((15, 20), TICKS)], ids=["timers", "ticks"]
+)
+@pytest.mark.parametrize("heartbeat", [0.01, 1])
+def test_correct_solution_passes_with_any_timing(marker_of, heartbeat, timeout, style):
+    source = with_timing(heartbeat, timeout) + style
+    assert marker_of(source, 6).mark(3 * UNTIL_FIRST_CALM) is None
+
+
+@pytest.mark.slow
+def test_messages_that_multiply_are_a_mistake(marker_of):
+    record = "self.count_replicas()"
+    source = SOLUTION.read_text("utf-8")
+    source = edited(source, "on_append_response", record, "self.broadcast()")
+    run = marker_of(source, 1).mark()
+    assert "messages keep causing more messages" in run.broken.what
+
+
+def test_timer_out_of_range_is_called_a_limit_of_the_marker(marker_of):
+    words = words_of(marker_of(with_timing(1, (20, 40)), 1).mark())
+    assert "Use timers of 0.01 to 10 seconds" in words
+    assert words.endswith("a limit of the marker, and not a rule of Raft.")
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("method", ["on_timer", "on_request_vote", "save"])
+def test_async_def_is_named_as_a_cause(marker_of, method):
+    source = SOLUTION.read_text("utf-8")
+    source = source.replace(f"def {method}(", f"async def {method}(")
+    words = words_of(marker_of(source, 1).mark())
+    assert f"defines {method} with async def" in words
+    # A traceback may hold a coroutine, which must not warn during another test.
+    gc.collect()
+
+
+@pytest.mark.parametrize(
+    ("statement", "clock"),
+    [
+        ("import time as clock", "clock.time_ns()"),
+        ("from datetime import datetime", "datetime.now().timestamp() * 1e9"),
+    ],
+)
+def test_real_clock_is_named_as_a_cause_but_may_be_printed(marker_of, statement, clock):
+    source = f"{statement}\n{SOLUTION.read_text('utf-8')}"
+    prints = edited(source, "on_timer", "if ", f"if print({clock}) or ")
+    assert marker_of(prints, 1).mark(1) is None
+    waits = edited(source, "on_timer", "if ", f"if {clock} < 1e30: return\n        if ")
+    assert "raft.py, line 1, imports" in words_of(marker_of(waits, 1).mark())
+
+
+@pytest.mark.slow
+def test_server_that_polls_a_real_clock_does_not_pass(marker_of, monkeypatch):
+    polls = TICKS.replace("self.ticks -= 1", "self.ticks -= time.process_time()")
+    # This clock first advances during the calm, and never in the same way again.
+    readings = chain(repeat(0, 10_000), repeat(1, 1000), repeat(0))
+    monkeypatch.setattr("time.process_time", readings.__next__)
+    source = f"import time\n{SOLUTION.read_text('utf-8')}{polls}"
+    run = marker_of(source, 1).mark(UNTIL_FIRST_CALM)
+    assert run.broken.rule == "repeat"
+    assert "imports time" in words_of(run)
+    assert len(tell(run).splitlines()) < 50
