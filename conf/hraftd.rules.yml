@@ -186,6 +186,27 @@ groups:
         annotations:
           summary: "A fault in hraftd at {{ $labels.instance }}; its log has a traceback"
 
+      - alert: HraftdQuotaNearlyFull
+        expr: hraftd_data_bytes / hraftd_quota_bytes >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota"
+
+      - alert: HraftdQuotaFull
+        expr: hraftd_quota_full > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The quota of {{ $labels.instance }} is full; new keys are refused"
+          description: Delete keys, or restart the nodes with a larger --quota.
+
+      - alert: HraftdDiskFull
+        expr: hraftd_disk_full > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full"
+          description: Enlarge the disk, or delete keys and take a snapshot.
+
       - alert: HraftdFilesRunOut
         expr: process_open_fds{job="hraftd"} / process_max_fds{job="hraftd"} > 0.8
         for: 5m

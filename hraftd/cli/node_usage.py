@@ -59,6 +59,7 @@ class NodeUsage(usage.Options):
         ["snapshot-trailing", None, None, "Log entries kept after a snapshot [10240]"],
         ["dead-after", None, "60s", "Downtime before a voter can be replaced"],
         ["forget-after", None, "1d", "Downtime before a replaced voter is removed"],
+        ["quota", None, None, "Memory for keys and values, or off [set by memory]"],
         ["max-key-bytes", None, None, "Maximum size of a key [1024]"],
         ["max-value-bytes", None, None, "Maximum size of a value [1048576]"],
         ["audit-log", None, None, "File that records every write and denied request"],

@@ -1,5 +1,5 @@
 """
-Parses user-supplied values: durations, booleans, integers and read levels.
+Parses user-supplied values: durations, sizes, booleans, integers and read levels.
 
 Options, queries, commands, files and clients all use these parsers, so that ``30s``
 means the same everywhere. Addresses are parsed in :mod:`hraftd.common.addresses`.
@@ -58,6 +58,8 @@ _UNITS = {
     "d": Decimal(86_400),
 }
 
+_SIZE = re.compile(rf"({_NUMBER}) ?(?:([kmgt])(i?))?b?", re.IGNORECASE | re.ASCII)
+
 _YES = frozenset({"1", "true", "yes", "on"})
 _NO = frozenset({"0", "false", "no", "off"})
 
@@ -81,6 +83,29 @@ def parse_duration(text: str) -> Decimal:
             "500ms, 30s or 10m"
         )
     return Decimal(parsed[1]) * _UNITS[parsed[2]]
+
+
+def parse_size(text: str) -> int:
+    """
+    Return a size in bytes: 2000 for ``2kB`` or ``2k``, 2048 for ``2KiB`` or ``2Ki``.
+
+    :raises ValueError: if the text is not a size.
+    """
+    if (parsed := _SIZE.fullmatch(text.strip())) is None:
+        raise ValueError(
+            f"{quote_briefly(text)} is not a valid size; expected a value such as "
+            "200MB or 2GiB"
+        )
+    power = " kmgt".index((parsed[2] or " ").lower())
+    return int(Decimal(parsed[1]) * (1024 if parsed[3] else 1000) ** power)
+
+
+def format_size(size: float) -> str:
+    """Format a number of bytes for people, as in ``216.0 MB``."""
+    for unit, factor in ("GB", 1e9), ("MB", 1e6), ("kB", 1e3):
+        if size >= factor:
+            return f"{size / factor:.1f} {unit}"
+    return f"{size:.0f} bytes"
 
 
 def parse_boolean(text: str) -> bool:

@@ -34,6 +34,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.errors import Overloaded
 from hraftd.etcd.layout import LEASES
 from hraftd.etcd.leases import has_leases
 from hraftd.gateway.backup_file import BackupHeader, frame
@@ -41,6 +42,7 @@ from hraftd.gateway.client_requests import snapshot_refusal
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import Consistency, ReadLevel, is_former_member
 from hraftd.kv.commands import ETCD_VERSION, BackupChunk, RequireVersion
+from hraftd.kv.growth import least_data_bytes
 from hraftd.kv.indexes import (
     BumpTooLarge,
     continue_index,
@@ -179,6 +181,19 @@ class RestoreUpload:
         #: The index of the latest chunk's entry, as clients see it.
         self._uploaded_at = 0
 
+    def check_fits(self, header: BackupHeader, first_chunk: bytes) -> None:
+        """
+        Refuse a backup that is clearly too large for the quota, before it is sent.
+
+        :raises Refusal: if the backup does not fit.
+        """
+        requests = self._backups.requests
+        requests.check_write(self._on_follower)
+        try:
+            requests.quota.check_restore(least_data_bytes(header.size, first_chunk))
+        except Overloaded as error:
+            raise requests.refusal(error) from None
+
     async def continue_after(self, index: int) -> None:
         """
         Choose the index from which the cluster continues after the restore.
@@ -284,6 +299,9 @@ class RestoreUpload:
                 applied = await requests.write(command, self._on_follower)
             except Refusal as refusal:
                 if self._number == 0 and not refusal.is_unknown:
+                    raise
+                is_too_large = refusal.code is ErrorCode.QUOTA_EXCEEDED
+                if is_too_large and not may_have_happened:
                     raise
                 may_have_happened |= refusal.is_unknown
             else:

@@ -76,12 +76,13 @@ class Clock(Enum):
     ALWAYS = auto()
 
 
-class FullDisk(Enum):
-    """What a leader whose disk is full does with a part."""
+class WhenFull(Enum):
+    """What a leader does with a part when its quota or its disk is full."""
 
     #: The part adds no data of its own.
     ALLOW = auto()
-    REFUSE = auto()
+    #: It depends on :mod:`hraftd.kv.growth`, where a part is an insert by default.
+    MEASURE = auto()
 
 
 # Looking up a member of an enumeration is slow.
@@ -110,7 +111,7 @@ class Declaration(msgspec.Struct, Generic[_Part], frozen=True):
     #: The oldest wire version whose servers can apply it.
     version: int
     clock: Clock
-    full_disk: FullDisk
+    when_full: WhenFull
     #: Returns its keys. Required for everything that can be part of a batch.
     keys: Callable[[_Part], Keys] | None = None
     #: Returns the parts that it contains directly.
@@ -173,75 +174,77 @@ def _in_etcd_txn(txn: etcd.Txn) -> Sequence[Part]:
 _ROWS: tuple[Declaration[Any], ...] = (
     # Operations, oldest first, because the OpenAPI document lists them in this order.
     # Set and Delete are commands as well.
-    Declaration(Set, 1, Clock.WITH_TTL, FullDisk.REFUSE, _changes_pairs),
+    Declaration(Set, 1, Clock.WITH_TTL, WhenFull.MEASURE, _changes_pairs),
     Declaration(
         Delete,
         1,
         Clock.NEVER,
-        FullDisk.ALLOW,
+        WhenFull.ALLOW,
         _changes_key,
         syntax=Syntax("delete", bool, "deleted"),
     ),
     Declaration(
-        Get, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key, syntax=Syntax("get", Versioned)
+        Get, 1, Clock.NEVER, WhenFull.ALLOW, _reads_key, syntax=Syntax("get", Versioned)
     ),
-    Declaration(SetKeepingTTL, TTL_VERSION, Clock.NEVER, FullDisk.REFUSE, _changes_key),
+    Declaration(
+        SetKeepingTTL, TTL_VERSION, Clock.NEVER, WhenFull.MEASURE, _changes_key
+    ),
     Declaration(
         Expire,
         TTL_VERSION,
         Clock.WITH_TTL,
-        FullDisk.REFUSE,
+        WhenFull.MEASURE,
         _changes_key,
         syntax=Syntax("expire", bool, "exists"),
     ),
     # Conditions.
-    Declaration(Exists, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
-    Declaration(Absent, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
-    Declaration(HasValue, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
-    Declaration(ChangedAt, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
-    Declaration(NotChangedAt, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
+    Declaration(Exists, 1, Clock.NEVER, WhenFull.ALLOW, _reads_key),
+    Declaration(Absent, 1, Clock.NEVER, WhenFull.ALLOW, _reads_key),
+    Declaration(HasValue, 1, Clock.NEVER, WhenFull.ALLOW, _reads_key),
+    Declaration(ChangedAt, 1, Clock.NEVER, WhenFull.ALLOW, _reads_key),
+    Declaration(NotChangedAt, 1, Clock.NEVER, WhenFull.ALLOW, _reads_key),
     # Commands without parts. A backup's deadlines are rebased onto the clock.
-    Declaration(DeletePrefix, 4, Clock.NEVER, FullDisk.ALLOW, letter="F"),
-    Declaration(BackupChunk, 1, Clock.ALWAYS, FullDisk.REFUSE, letter="R"),
-    Declaration(RequireVersion, 4, Clock.NEVER, FullDisk.REFUSE, letter="U"),
-    Declaration(JournalEntry, 4, Clock.NEVER, FullDisk.REFUSE, letter="M"),
+    Declaration(DeletePrefix, 4, Clock.NEVER, WhenFull.ALLOW, letter="F"),
+    Declaration(BackupChunk, 1, Clock.ALWAYS, WhenFull.MEASURE, letter="R"),
+    Declaration(RequireVersion, 4, Clock.NEVER, WhenFull.MEASURE, letter="U"),
+    Declaration(JournalEntry, 4, Clock.NEVER, WhenFull.MEASURE, letter="M"),
     # Commands with parts.
     Declaration(
         Transaction,
         1,
         Clock.NEVER,
-        FullDisk.ALLOW,
+        WhenFull.ALLOW,
         _keys_in_transaction,
         parts=_in_transaction,
     ),
     Declaration(
-        Batch, BATCH_VERSION, Clock.NEVER, FullDisk.ALLOW, parts=_in_batch, letter="B"
+        Batch, BATCH_VERSION, Clock.NEVER, WhenFull.ALLOW, parts=_in_batch, letter="B"
     ),
     Declaration(
-        Idempotent, 1, Clock.NEVER, FullDisk.ALLOW, parts=_in_envelope, letter="O"
+        Idempotent, 1, Clock.NEVER, WhenFull.ALLOW, parts=_in_envelope, letter="O"
     ),
     Declaration(
-        Timestamped, 1, Clock.ALWAYS, FullDisk.ALLOW, parts=_in_envelope, letter="C"
+        Timestamped, 1, Clock.ALWAYS, WhenFull.ALLOW, parts=_in_envelope, letter="C"
     ),
     # Any etcd request may involve leases, which depend on the clock.
     Declaration(
         EtcdCommand,
         ETCD_VERSION,
         Clock.ALWAYS,
-        FullDisk.ALLOW,
+        WhenFull.ALLOW,
         parts=_in_etcd_command,
         letter="Q",
     ),
     # The parts of an etcd command, which are identified by field names.
-    Declaration(etcd.Put, 4, Clock.ALWAYS, FullDisk.REFUSE),
-    Declaration(etcd.Range, 4, Clock.ALWAYS, FullDisk.ALLOW),
-    Declaration(etcd.DeleteRange, 4, Clock.ALWAYS, FullDisk.ALLOW),
-    Declaration(etcd.Compare, 4, Clock.ALWAYS, FullDisk.ALLOW),
-    Declaration(etcd.Txn, 4, Clock.ALWAYS, FullDisk.ALLOW, parts=_in_etcd_txn),
-    Declaration(etcd.Grant, 4, Clock.ALWAYS, FullDisk.REFUSE),
-    Declaration(etcd.KeepAlive, 4, Clock.ALWAYS, FullDisk.REFUSE),
-    Declaration(etcd.Revoke, 4, Clock.ALWAYS, FullDisk.ALLOW),
-    Declaration(etcd.Sweep, 4, Clock.ALWAYS, FullDisk.ALLOW),
+    Declaration(etcd.Put, 4, Clock.ALWAYS, WhenFull.MEASURE),
+    Declaration(etcd.Range, 4, Clock.ALWAYS, WhenFull.ALLOW),
+    Declaration(etcd.DeleteRange, 4, Clock.ALWAYS, WhenFull.ALLOW),
+    Declaration(etcd.Compare, 4, Clock.ALWAYS, WhenFull.ALLOW),
+    Declaration(etcd.Txn, 4, Clock.ALWAYS, WhenFull.ALLOW, parts=_in_etcd_txn),
+    Declaration(etcd.Grant, 4, Clock.ALWAYS, WhenFull.MEASURE),
+    Declaration(etcd.KeepAlive, 4, Clock.ALWAYS, WhenFull.MEASURE),
+    Declaration(etcd.Revoke, 4, Clock.ALWAYS, WhenFull.ALLOW),
+    Declaration(etcd.Sweep, 4, Clock.ALWAYS, WhenFull.ALLOW),
 )
 
 #: The declaration of each class that can appear in the log.
@@ -311,15 +314,6 @@ def needs_time(command: Part) -> bool:
             elif kind not in _TIMELESS and needs_time(part):
                 return True
     return False
-
-
-def adds_data(command: Part) -> bool:
-    """Whether a command or any of its parts is refused when the disk is full."""
-    declaration = DECLARATIONS[type(command)]
-    if declaration.full_disk is FullDisk.REFUSE:
-        return True
-    parts = declaration.parts
-    return parts is not None and any(map(adds_data, parts(command)))
 
 
 def keys_of(write: Write | Operation) -> Keys:

@@ -14,7 +14,6 @@ from twisted.logger import Logger
 
 from hraftd.common.periodic import Periodic
 from hraftd.interfaces import StorageError
-from hraftd.kv.codec import allowed_when_full
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -41,8 +40,8 @@ _TRANSFER_TIMEOUT = 1.0
 #: The warning shown in the log and in the status.
 DISK_FULL = (
     "the disk is full and the node is using its reserved space; enlarge the disk, or "
-    "delete keys and take a snapshot. While this node is the leader, keys can only "
-    "be deleted"
+    "delete keys and take a snapshot. While this node is the leader, writes that add "
+    "data are refused"
 )
 
 _NO_RESERVE = (
@@ -62,7 +61,6 @@ def disk_space_monitor(
         # The disk was full when the node stopped. Do not let anything fill it again
         # before the first check has finished.
         server.free_disk_bytes, was_full = 0, None
-    server.allowed_when_full = allowed_when_full
 
     def checked(free_bytes: int | None) -> None:
         nonlocal was_full, next_hand_over, problem

@@ -63,3 +63,5 @@ class Settings:
     timing: Timing = field(factory=Timing)
     #: The name of the class that a member of :mod:`hraftd.replicated` replicates.
     application: str | None = None
+    #: The limit on the data in bytes, which may be infinite; ``None`` for the default.
+    quota: float | None = None

@@ -40,6 +40,7 @@ class ErrorCode(Enum):
     RESTORE_CONFLICT = "restore_conflict", 409
     CALL_FORGOTTEN = "call_forgotten", 409
     ATTEMPT_TOO_OLD = "attempt_too_old", 409
+    QUOTA_EXCEEDED = "quota_exceeded", 409
     COMPACTED = "compacted", 410
     UNKNOWN_INDEX = "unknown_index", 410
     PRECONDITION_FAILED = "precondition_failed", 412

@@ -163,6 +163,7 @@ ERROR_MAPPINGS: dict[type[Exception], ErrorMapping] = {
 #: releases know no others. So only the message tells them apart. Each phrase occurs in
 #: the messages of every release that has the cause.
 _OVERLOAD_CAUSES = {
+    "a larger --quota": ErrorCode.QUOTA_EXCEEDED,
     "too many ": ErrorCode.OVERLOADED,
     ", is full": ErrorCode.DISK_FULL,
     "requires every member to support": ErrorCode.MEMBER_OUTDATED,

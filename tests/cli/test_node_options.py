@@ -438,3 +438,11 @@ class TestEnvironment:
         assert formatEvent(event).startswith(
             f"the environment variable {name} is ignored"
         )
+
+
+def test_quota_is_a_size_or_off() -> None:
+    assert settings_of().quota is None
+    assert settings_of("--quota", "2GiB").quota == 2 << 30
+    assert settings_of("--quota", "off").quota == float("inf")
+    assert "--quota: 'much' is not a valid size" in refusal_of("--quota", "much")
+    assert "add a unit" in refusal_of("--quota", "200")

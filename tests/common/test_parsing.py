@@ -6,7 +6,12 @@ from decimal import Decimal
 
 import pytest
 
-from hraftd.common.parsing import parse_boolean, parse_duration, parse_whole_number
+from hraftd.common.parsing import (
+    parse_boolean,
+    parse_duration,
+    parse_size,
+    parse_whole_number,
+)
 
 
 @pytest.mark.parametrize(
@@ -103,3 +108,20 @@ def test_integer_may_be_written_with_a_decimal_point_or_an_exponent(
 def test_negative_fractional_or_malformed_integer_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="is not a whole number"):
         parse_whole_number(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "size"),
+    [
+        *(("512", 512), ("2kB", 2000), ("200MB", 200 * 10**6), ("200 mb", 200 * 10**6)),
+        *(("1.5GiB", 3 << 29), ("512Mi", 512 << 20), ("2G", 2 * 10**9)),
+    ],
+)
+def test_sizes_take_decimal_and_binary_units(text: str, size: int) -> None:
+    assert parse_size(text) == size
+
+
+@pytest.mark.parametrize("text", ["", "MB", "-1MB", "1,5GB", "1iB", "50%", "1 2"])
+def test_invalid_size_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match="not a valid size"):
+        parse_size(text)

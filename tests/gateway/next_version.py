@@ -18,7 +18,6 @@ from hraftd.etcd.requests import Ping
 from hraftd.gateway.limits import Limits
 from hraftd.interfaces import ClientRequest
 from hraftd.kv.codec import (
-    allowed_when_full,
     decode_command,
     encode_command,
     encode_in_steps,
@@ -44,7 +43,7 @@ from hraftd.web.parsing.transactions import format_result, transaction
 from hraftd.web.responses import Refusal
 from tests.gateway.test_batching import put
 from tests.gateway.test_version_gate import GatedCluster
-from tests.kv.stores import restored
+from tests.kv.stores import restored, stores_nothing
 
 
 def append(key: str, ttl: int | None = None) -> Transaction:
@@ -115,7 +114,7 @@ def describe(command: Any) -> dict[str, Any]:
         "in steps": steps is not None,
         "keys": len(store),
         "needs time": needs_time(command),
-        "allowed when full": allowed_when_full(encoded),
+        "allowed when full": stores_nothing(encoded),
     }
 
 

@@ -110,14 +110,14 @@ class IsEmpty(msgspec.Struct, frozen=True, array_like=True, tag="e"):
         "kv/declarations.py",
         "_ROWS: tuple[Declaration[Any], ...] = (",
         f"""
-    Declaration(FutureAppend, {NEXT}, Clock.WITH_TTL, FullDisk.REFUSE, _changes_key),
+    Declaration(FutureAppend, {NEXT}, Clock.WITH_TTL, WhenFull.MEASURE, _changes_key),
     Declaration(
-        Count, {NEXT}, Clock.NEVER, FullDisk.ALLOW, _reads_key,
+        Count, {NEXT}, Clock.NEVER, WhenFull.ALLOW, _reads_key,
         syntax=Syntax("count", int, "times"),
     ),
-    Declaration(IsEmpty, {NEXT}, Clock.NEVER, FullDisk.ALLOW, _reads_key),
-    Declaration(etcd.Ping, {NEXT}, Clock.ALWAYS, FullDisk.ALLOW),
-    Declaration(Pause, {NEXT}, Clock.NEVER, FullDisk.REFUSE, letter="p"),
+    Declaration(IsEmpty, {NEXT}, Clock.NEVER, WhenFull.ALLOW, _reads_key),
+    Declaration(etcd.Ping, {NEXT}, Clock.ALWAYS, WhenFull.ALLOW),
+    Declaration(Pause, {NEXT}, Clock.NEVER, WhenFull.MEASURE, letter="p"),
 """,
     ),
 ]

@@ -18,6 +18,7 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+from hraftd.kv.growth import Purpose, growth_of
 from hraftd.kv.store import KeyValueStore
 
 if TYPE_CHECKING:
@@ -91,3 +92,8 @@ COMMANDS = st.one_of(
     ONCE,
     st.builds(Timestamped, st.integers(0, 60), st.none() | WRITES | ONCE),
 )
+
+
+def stores_nothing(command: bytes) -> bool:
+    """Return whether an encoded command is accepted however full the disk is."""
+    return growth_of(KeyValueStore(), command).purpose is Purpose.DELETE

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 
 from hraftd.etcd import requests as etcd
 from hraftd.etcd.commands import EtcdCommand
-from hraftd.kv.codec import allowed_when_full, encode_command, headers, version_of
+from hraftd.kv.codec import encode_command, headers, version_of
 from hraftd.kv.commands import (
     NEWEST_VERSION,
     BackupChunk,
@@ -40,7 +40,7 @@ from hraftd.kv.declarations import (
 )
 from hraftd.kv.records import record_of
 from hraftd.kv.state import run
-from tests.kv.stores import WRITES
+from tests.kv.stores import WRITES, stores_nothing
 
 #: The wire version and the fields of each class that a release writes to the log. Add
 #: the classes of a new wire version; never change a line.
@@ -234,9 +234,9 @@ def test_version_and_full_disk_rule_follow_from_the_parts(
 ) -> None:
     encoded = encode_command(command)
     assert required_version(command) == version_of(encoded) == version
-    assert allowed_when_full(encoded) == is_allowed
+    assert stores_nothing(encoded) == is_allowed
 
 
 @pytest.mark.parametrize("encoded", [b"?", b"V\xffT\x90"])
 def test_unknown_command_is_not_allowed_when_the_disk_is_full(encoded: bytes) -> None:
-    assert not allowed_when_full(encoded)
+    assert not stores_nothing(encoded)

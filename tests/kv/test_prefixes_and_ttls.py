@@ -11,7 +11,6 @@ import pytest
 from hraftd.common.steps import run_to_completion
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec import (
-    allowed_when_full,
     decode_command,
     encode_command,
     version_of,
@@ -27,7 +26,7 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.store import KeyValueStore
-from tests.kv.stores import restored
+from tests.kv.stores import restored, stores_nothing
 
 NONE, ONE = b"\0\0\0\0", b"\0\0\0\1"
 
@@ -68,8 +67,8 @@ def test_old_transaction_format_rejects_newer_operations() -> None:
 
 
 def test_prefix_deletion_is_allowed_when_the_disk_is_full() -> None:
-    assert allowed_when_full(encode_command(Idempotent("token", DeletePrefix("a"))))
-    assert not allowed_when_full(encode_command(only(SetKeepingTTL("a", "b"))))
+    assert stores_nothing(encode_command(Idempotent("token", DeletePrefix("a"))))
+    assert not stores_nothing(encode_command(only(SetKeepingTTL("a", "b"))))
 
 
 def test_changing_a_ttl_does_not_notify_watchers() -> None:

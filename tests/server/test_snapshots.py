@@ -145,7 +145,7 @@ class EntryThresholdTests(SingleServerTestCase):
         self,
     ) -> None:
         """The snapshot is taken only if it fits, and keeps no trailing entries."""
-        self.a.free_disk_bytes = 100
+        self.a.free_disk_bytes, self.a.allowed_when_full = 100, lambda _: True
         self.write(20)
         self.group.ticks(5)
         assert self.disk.compacted == []

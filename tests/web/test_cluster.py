@@ -88,6 +88,8 @@ class StatusTests(ScriptedServerTestCase):
                 },
             ],
             "keys": 0,
+            "data_bytes": 0,
+            "quota_bytes": None,
             "tokens": 0,
             "users": None,
             "weaknesses": [],

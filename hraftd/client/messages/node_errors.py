@@ -40,7 +40,7 @@ CODES = frozenset(
         *("unsupported_media_type", "not_leader", "idempotency_key_reused", "stale"),
         *("login_throttled", "internal_error", "no_leader", "not_member", "stopping"),
         *("overloaded", "disk_full", "disk_stalled", "member_unavailable", "not_ready"),
-        *("member_outdated", "leadership_lost", "outcome_unknown"),
+        *("member_outdated", "leadership_lost", "outcome_unknown", "quota_exceeded"),
         *("method_not_found", "application_error", "call_forgotten", "attempt_too_old"),
     )
 )

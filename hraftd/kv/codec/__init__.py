@@ -79,14 +79,11 @@ their first bytes. They build on :mod:`.sets`, :mod:`.transactions`,
 :mod:`.messagepack` and :mod:`.fields`.
 """
 
-from hraftd.kv.codec.decoder import (
-    allowed_when_full,
-    decode_command,
-    decode_long,
-)
+from hraftd.kv.codec.decoder import decode_command, decode_long
 from hraftd.kv.codec.encoder import encode_command, encode_in_steps
 from hraftd.kv.codec.headers import (
     STAMP_BYTES,
+    count_pairs,
     kind_of,
     may_have_parts,
     needs_stamp,
@@ -99,7 +96,7 @@ from hraftd.kv.codec.sets import decode_pairs
 
 __all__ = [
     "STAMP_BYTES",
-    "allowed_when_full",
+    "count_pairs",
     "decode_command",
     "decode_etcd",
     "decode_long",

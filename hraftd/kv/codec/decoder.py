@@ -24,7 +24,6 @@ from hraftd.kv.codec.headers import (
     TRANSACTION,
     TTL_TRANSACTION,
     VERSIONED,
-    kind_of,
     read_envelope,
     read_requirement,
 )
@@ -41,7 +40,7 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.declarations import DECLARATIONS, FullDisk, adds_data, letter_of
+from hraftd.kv.declarations import letter_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -100,19 +99,6 @@ def decode_long(
             "contains"
         )
     return transaction
-
-
-def allowed_when_full(command: bytes) -> bool:
-    """Whether a leader whose disk is full accepts an encoded command."""
-    kind = kind_of(command)
-    # The letter often suffices, which saves decoding a large command.
-    if kind is None or DECLARATIONS[kind].full_disk is FullDisk.REFUSE:
-        return False
-    try:
-        return not adds_data(decode_command(command))
-    except CodecError:
-        # A newer server may have forwarded it.
-        return False
 
 
 def _read_command(data: bytes) -> tuple[Command, int]:

@@ -129,15 +129,19 @@ def may_have_parts(command: bytes, count: int) -> bool:
     """
     if len(command) < 1 + TWO.size + 2 * (count - 1):
         return False
+    return kind_of(command) is Transaction or count_pairs(command) >= count
+
+
+def count_pairs(command: bytes) -> int:
+    """Return how many keys a :class:`Set` has without decoding it; 0 for any other."""
     if command[:1] == SET_IN_LINES:
-        start = 1 + TWO.size
-        (length,) = COUNT.unpack_from(command, 1)
-        return command.count(b"\n", start, start + length) >= count - 1
+        start, length = 1 + TWO.size, int.from_bytes(command[1 : 1 + COUNT.size], "big")
+        return command.count(b"\n", start, start + length) + 1
     letter, position = _find_letter(command)
     if letter not in (SET, SET_EXPIRING):
-        return kind_of(command) is Transaction
+        return 0
     position += 1 if letter == SET else 1 + MILLISECONDS.size
-    return bool(COUNT.unpack_from(command, position)[0] >= count)
+    return int.from_bytes(command[position : position + COUNT.size], "big")
 
 
 def _is_stamped(command: bytes) -> bool:

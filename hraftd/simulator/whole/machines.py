@@ -374,6 +374,7 @@ class RunningNode:
             new_store=self._new_store,
             new_instance=lambda: repr(self.reactor.seconds()),
             measures_process=False,
+            memory_bytes=lambda: 1 << 30,
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
         self.has_failed_sync = False

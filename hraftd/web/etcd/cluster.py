@@ -33,6 +33,7 @@ class ClusterService:
     def __init__(self, backend: Backend, parts: SiteContext) -> None:
         self._backend = backend
         self._server = parts.server
+        self._quota = parts.requests.quota
         self._id = wire.numeric_id(parts.server.server_id)
         self._readiness = Readiness(
             parts.server, parts.requests, parts.clock, parts.hosted
@@ -46,17 +47,20 @@ class ClusterService:
     async def _alarms(self, request: AnyRequest, fields: wire.Alarm) -> Answer:
         if fields.action == "ACTIVATE":
             raise wire.etcd_refusal(501, "hraftd does not support activating an alarm")
-        if not self._is_disk_full:
-            return self._backend.respond({})
-        if fields.action == "DEACTIVATE":
-            raise wire.etcd_refusal(412, "the alarm ends when the disk has room again")
-        alarm = omit_defaults(memberID=self._id, alarm="NOSPACE")
-        alarms = [] if fields.alarm == "CORRUPT" else [alarm]
+        active = [it for it in self._active_alarms() if fields.alarm in ("NONE", it)]
+        if active and fields.action == "DEACTIVATE":
+            raise wire.etcd_refusal(412, self._active_alarms()[active[0]])
+        alarms = [omit_defaults(memberID=self._id, alarm=name) for name in active]
         return self._backend.respond(omit_defaults(alarms=alarms))
 
-    @property
-    def _is_disk_full(self) -> bool:
-        return self._server.free_disk_bytes is not None
+    def _active_alarms(self) -> dict[str, str]:
+        """Return this node's alarms, each with the reason why it cannot be disarmed."""
+        alarms = {}
+        if self._server.free_disk_bytes is not None:
+            alarms["NOSPACE"] = "the alarm ends when the disk has room again"
+        elif self._quota.is_full:
+            alarms["NOSPACE"] = "the alarm ends when the quota has room again"
+        return alarms
 
     @property
     def is_alive(self) -> bool:
@@ -64,11 +68,14 @@ class ClusterService:
         return not (self._server.has_failed or self._server.is_stalled)
 
     async def health(self, request: AnyRequest) -> bytes:
-        """Respond like ``/readyz``, or like ``/healthz`` if ``serializable`` is set."""
+        """
+        Respond like ``/readyz``, but also fail during an alarm that is not excluded.
+
+        If ``serializable`` is set, respond like ``/healthz`` instead.
+        """
         if request.method not in (b"GET", b"HEAD"):
             request.setHeader(b"Allow", b"GET, HEAD")
             raise Refusal(ErrorCode.METHOD_NOT_ALLOWED, "use GET or HEAD for /health")
-        # "exclude" names an alarm to disregard, and hraftd has none.
         parameters = query(request, ("serializable", "exclude"))
         is_local = "serializable" in parameters and is_set(parameters, "serializable")
         try:
@@ -78,6 +85,10 @@ class ClusterService:
                 await self._readiness.until_ready()
         except Refusal as refusal:
             return answer(request, 503, {"health": "false", "reason": str(refusal)})
+        for alarm in () if is_local else self._active_alarms():
+            if alarm != parameters.get("exclude"):
+                content = {"health": "false", "reason": f"ALARM {alarm}"}
+                return answer(request, 503, content)
         return json_answer(request, 200, b'{"health":"true"}')
 
     async def _members(self, request: AnyRequest, fields: wire.MemberList) -> Answer:
@@ -101,8 +112,7 @@ class ClusterService:
         errors = []
         if status.leader is None:
             errors.append("etcdserver: no leader")
-        if self._is_disk_full:
-            errors.append(f"memberID:{self._id} alarm:NOSPACE ")
+        errors += [f"memberID:{self._id} alarm:{it} " for it in self._active_alarms()]
         pages = self._backend.store.least_snapshot_size() // _PAGE_BYTES + 1
         response = omit_defaults(
             version=VERSION,

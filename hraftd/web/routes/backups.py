@@ -222,8 +222,10 @@ class Upload:
         while not (self._has_ended or self._damage) or self._chunks:
             if self._damage is None and self._chunks:
                 if not is_begun:
-                    assert self._reader.header is not None
-                    await self._restoring.continue_after(self._reader.header.index)
+                    header = self._reader.header
+                    assert header is not None
+                    self._restoring.check_fits(header, self._chunks[0])
+                    await self._restoring.continue_after(header.index)
                     is_begun = True
                 await self._restoring.put(self._chunks.popleft())
                 self._request.channel.restart_timeout(len(self._chunks) <= MAX_WAITING)

@@ -12,7 +12,7 @@ from hraftd.common.steps import PAUSE_SECONDS
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.etcd import view
 from hraftd.gateway.version_gate import VersionGate
-from hraftd.kv.codec import allowed_when_full, encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import unavailable, unknown
@@ -151,10 +151,7 @@ class KeyTests(WithNode):
 
     def test_deletes_are_accepted_when_the_disk_is_nearly_full(self) -> None:
         self.response_to("kv/put", **kv("a"))
-        self.node.server.free_disk_bytes, self.node.server.allowed_when_full = (
-            10_000,
-            allowed_when_full,
-        )
+        self.node.server.free_disk_bytes = 10_000
         assert self.response_to("kv/deleterange", key=A) == {"deleted": "1"}
         putting = self.begin("kv/put", **kv("a"))
         self.browser.network.settle(*[0.1] * 60)

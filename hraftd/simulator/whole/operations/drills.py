@@ -91,7 +91,7 @@ class Drills:
             await self._until_done(lambda: user.client.set(_KEY, "before"))
             await self._fill(members)
             user.count(Situation.ALL_DISKS_FULL)
-            body = b'{"%b": "during"}' % _KEY.encode()
+            body = b'{"%b/new": "during"}' % _KEY.encode()
             write = Request(RequestKind.WRITE, "POST", "/key", body=body)
             if await request_once(user, write.forwarded()) is not None:
                 self._fail("a key was set, although all disks are full")

@@ -78,6 +78,7 @@ class WrongStarts:
             new_storage=SimulatedStorage,
             new_instance=lambda: repr(reactor.seconds()),
             measures_process=False,
+            memory_bytes=lambda: 1 << 30,
         )
         return Node(settings, reactor, self._fail, system), reactor
 

@@ -1,0 +1,127 @@
+"""
+Chooses a node's quota, and warns as the data approaches it.
+
+:mod:`hraftd.gateway.quota` enforces the quota. A default quota must not stop a cluster
+that grew beyond it with a release that had none. So a node enforces its default only
+once it has caught up and found the data within it. An empty file in the data directory
+records that moment for later starts.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from math import inf
+from typing import TYPE_CHECKING
+
+from twisted.logger import Logger
+
+from hraftd.common.parsing import format_size
+from hraftd.common.paths import exists
+from hraftd.common.periodic import Periodic
+from hraftd.gateway.quota import MARGIN, RAISE_IT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.kv.store import KeyValueStore
+    from hraftd.node.settings import Settings
+    from hraftd.server.raft_server import RaftServer
+
+_log = Logger()
+
+_MARK = "hraftd.sqlite3-quota"
+
+#: The memory that a node needs for everything but its keys, such as its history.
+_BASE_BYTES = 200 << 20
+#: While it restores a backup, a node holds its old data and up to three copies of the
+#: new data.
+_COPIES = 4
+_LEAST_DEFAULT_BYTES = 16 << 20
+
+#: The fraction of the quota at which a node starts to warn.
+_WARN_AT = 0.8
+
+#: Seconds between checks, and between repetitions of a warning in the log.
+_POLL_SECONDS = 1.0
+_REPEAT_SECONDS = 600.0
+
+
+def default_quota(memory_bytes: int) -> int:
+    """Return the quota at which a node with this much memory can restore a backup."""
+    return max((memory_bytes - _BASE_BYTES) // _COPIES, _LEAST_DEFAULT_BYTES)
+
+
+class QuotaMonitor(Periodic):
+    """Says which quota is in force, and logs a warning if the data comes close."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        memory_bytes: int,
+        server: RaftServer,
+        store: KeyValueStore,
+        clock: IReactorTime,
+        is_full: Callable[[], bool],
+    ) -> None:
+        super().__init__(clock, _POLL_SECONDS, self._poll)
+        self._server, self._store, self._is_full = server, store, is_full
+        self._quota = settings.quota or default_quota(memory_bytes)
+        is_default = settings.quota is None
+        #: The file that is still to be created.
+        self._mark = is_default and settings.data_dir and settings.data_dir / _MARK
+        with suppress(OSError):
+            if self._mark and exists(self._mark):
+                self._mark, is_default = None, False
+        self._is_enforced = not is_default
+        # A new node may be joining a full cluster, which is also using its margin.
+        self._tolerance = 1 if server.cluster_id else 1 + 2 * MARGIN
+        #: When a warning is logged next, by whether the quota is full.
+        self._next_warning = {False: -inf, True: -inf}
+        self._has_warned = False
+
+    def limit(self) -> float:
+        """Return the quota in bytes, or infinity if none is enforced."""
+        if not self._is_enforced and self._server.has_caught_up:
+            self._is_enforced = self._store.data_bytes <= self._quota * self._tolerance
+        return self._quota if self._is_enforced else inf
+
+    def warnings(self) -> list[str]:
+        """Return the warning for the log and the status, if there is one."""
+        size, limit = self._store.data_bytes, self.limit()
+        if size < self._quota * _WARN_AT:
+            return []
+        usage = f"the data takes {format_size(size)} of {format_size(self._quota)}"
+        if self._is_full():
+            return [
+                f"the quota is full: {usage}. While this node is the leader, writes "
+                f"that add data are refused; delete keys, or {RAISE_IT}"
+            ]
+        if limit < inf:
+            return [
+                f"the quota is {size / limit:.0%} full: {usage}. Before writes are "
+                f"refused, delete keys, or {RAISE_IT}"
+            ]
+        if not self._server.has_caught_up:
+            return []
+        return [
+            "the default quota is not enforced, because it was exceeded before this "
+            f"node had one: {usage}. The node may run out of memory, and then be "
+            "unable to start; delete keys, give it more memory, or set --quota"
+        ]
+
+    def _poll(self) -> None:
+        warnings, now, is_full = self.warnings(), self._clock.seconds(), self._is_full()
+        if warnings and now >= self._next_warning[is_full]:
+            self._next_warning[is_full] = now + _REPEAT_SECONDS
+            self._has_warned = True
+            _log.warn("{warning}", warning=warnings[0])
+        elif self._has_warned and not warnings:
+            self._has_warned = False
+            _log.info("the data is well within the quota again")
+        if self._mark and self._is_enforced:
+            # On a full disk, a later attempt may succeed.
+            with suppress(OSError):
+                self._mark.touch(0o600)
+                self._mark = None

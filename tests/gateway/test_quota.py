@@ -1,0 +1,136 @@
+"""What a leader accepts when its quota or its disk is full."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from hraftd.gateway.client_requests import Gateway
+from hraftd.gateway.quota import MARGIN
+from hraftd.interfaces import Applied
+from hraftd.kv.commands import BackupChunk, Delete, Set, Transaction
+from hraftd.kv.conditions import Absent
+from hraftd.kv.store import KeyValueStore
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import Refusal
+from tests.gateway.test_batching import Cluster, put
+from tests.servers import set_command
+
+QUOTA = 100_000
+VALUE = "v" * 3000
+HOUR = 3_600_000
+
+
+def lock(name: str) -> Transaction:
+    return Transaction((Absent(name),), (put(name, "holder", HOUR),))
+
+
+class QuotaTests(Cluster):
+    quota = QUOTA
+
+    def serve(self, name: str) -> Gateway:
+        running = self.group.machines[name].running
+        return Gateway(
+            running.server, running.store, running.clock, quota_bytes=lambda: self.quota
+        )
+
+    @property
+    def size(self) -> int:
+        return self.group.stores["a"].data_bytes
+
+    def outcome(self, write, at="a"):
+        self.submit(write, at=at)
+        [outcome] = self.finish()
+        return outcome
+
+    def accepts(self, write, at="a") -> bool:
+        return isinstance(self.outcome(write, at), Applied)
+
+    def count_accepted(self, write_for) -> int:
+        return next(n for n in range(1000) if not self.accepts(write_for(n)))
+
+    def fill(self) -> None:
+        self.count_accepted(lambda n: put(f"large{n}", VALUE))
+        self.count_accepted(lambda n: put(f"small{n}"))
+
+    def test_inserts_are_refused_at_the_quota_until_keys_are_deleted(self) -> None:
+        self.fill()
+        assert 0.99 * QUOTA < self.size <= QUOTA
+        assert self.requests["a"].quota.is_full
+        for at in "ab":
+            refusal = self.outcome(put("new"), at)
+            assert (refusal.status, refusal.code) == (409, ErrorCode.QUOTA_EXCEEDED)
+            assert "the leader, a, is full" in refusal.message
+            assert "of 100.0 kB" in refusal.message
+            assert self.accepts(put("large0", VALUE.upper()), at)
+        for number in range(2):
+            assert self.accepts(Delete(f"large{number}"))
+        assert not self.requests["a"].quota.is_full
+        assert self.accepts(put("new", VALUE))
+
+    def test_writes_in_flight_count(self) -> None:
+        for number in range(100):
+            self.submit(put(f"{number}", VALUE), size=len(VALUE), at="ab"[number % 2])
+        self.finish()
+        assert QUOTA - 2 * len(VALUE) < self.size <= QUOTA
+
+    def test_locks_use_a_bounded_margin_and_are_renewed_beyond_it(self) -> None:
+        self.fill()
+        assert self.count_accepted(lambda n: lock(f"lock{n}")) > 10
+        assert self.size <= QUOTA * (1 + MARGIN)
+        assert self.accepts(put("lock0", "holder", HOUR))
+
+    def test_locks_work_after_the_quota_was_lowered_below_the_data(self) -> None:
+        self.fill()
+        self.quota, before = QUOTA // 2, self.size
+        assert not self.accepts(put("new"))
+        assert self.count_accepted(lambda n: lock(f"lock{n}")) > 1
+        assert self.size <= before + self.quota * MARGIN
+
+    def check_write_at_the_election_after_a_restart(self, entries: int) -> None:
+        value, proposals = "v" * (QUOTA // entries - 200), []
+        self.count_accepted(lambda n: put(f"{n}", value))
+        for name in "abc":
+            self.group.kill(name)
+
+        def propose_if_elected(server) -> None:
+            if server.leads and not proposals:
+                assert server.last_applied < entries
+                proposals.append(server.propose(set_command("new", value)))
+
+        for name in "abc":
+            server = self.group.start(name)
+            server.on_change(partial(propose_if_elected, server))
+            self.serve(name)
+        self.group.until(lambda: bool(proposals))
+        self.group.ticks(10)
+        assert "is full" in self.failureResultOf(proposals[0]).getErrorMessage()
+
+    def test_new_leader_counts_the_entries_that_it_has_not_applied(self) -> None:
+        self.check_write_at_the_election_after_a_restart(entries=30)
+
+    def test_new_leader_applies_a_long_log_before_it_checks_a_write(self) -> None:
+        self.check_write_at_the_election_after_a_restart(entries=90)
+
+    def test_leader_stops_a_restore_that_outgrows_its_quota(self) -> None:
+        source = KeyValueStore()
+        source.apply(1, set_command("large", "v" * 2 * QUOTA))
+        for number, chunk in enumerate([*source.snapshot(), b""]):
+            done = self.requests["a"].write(BackupChunk("name", number, chunk))
+            self.group.ticks(2)
+        refusal = self.failureResultOf(done, Refusal).value
+        assert refusal.code is ErrorCode.QUOTA_EXCEEDED
+        assert self.size == 0
+
+    def test_full_disk_keeps_half_of_its_room_for_deletes(self) -> None:
+        room = self.quota = 100_000
+        assert self.accepts(Set((("old", VALUE), ("held", "v")), HOUR))
+        self.a.free_disk_bytes = room
+        assert self.outcome(put("new")).code is ErrorCode.DISK_FULL
+        overwrites = self.count_accepted(lambda _: put("old", VALUE))
+        assert 0 < overwrites * len(VALUE) <= room / 8
+        assert self.accepts(lock("lock"))
+        assert self.count_accepted(lambda _: put("held", "v", HOUR)) > 100
+        assert self.a.free_disk_bytes >= room / 2
+        assert self.accepts(Delete("old"))
+        self.group.settled(self.a.take_snapshot())
+        assert self.accepts(put("held", "v", HOUR))

@@ -1,0 +1,102 @@
+"""A node's default quota, and what it reports as the data approaches its quota."""
+
+from __future__ import annotations
+
+from math import inf
+from types import SimpleNamespace
+
+import pytest
+from attrs import evolve
+from twisted.internet.task import Clock
+
+from hraftd.node.memory import memory_bytes
+from hraftd.node.quota_monitor import QuotaMonitor, default_quota
+from tests.node.test_node import SETTINGS, events  # noqa: F401
+
+GIB = 1 << 30
+DEFAULT = 206 << 20
+
+
+def start(directory, size, *, quota=None, is_new=False):
+    """Return a monitor, and the store and the clock that it watches."""
+    server = SimpleNamespace(cluster_id=None if is_new else "c", has_caught_up=False)
+    store, clock = SimpleNamespace(data_bytes=0), Clock()
+    settings = evolve(SETTINGS, data_dir=directory, quota=quota)
+    monitor = QuotaMonitor(
+        settings, GIB, server, store, clock, lambda: store.data_bytes >= monitor.limit()
+    )
+    monitor.startService()
+    # The data appears only as the node applies its log.
+    clock.advance(1)
+    store.data_bytes, server.has_caught_up = size, True
+    clock.advance(1)
+    return monitor, store, clock
+
+
+def test_default_follows_from_the_memory() -> None:
+    assert default_quota(GIB) == DEFAULT
+    assert default_quota(128 << 20) == 16 << 20
+
+
+def test_default_holds_across_restarts_once_the_data_was_within_it(tmp_path) -> None:
+    assert start(tmp_path, DEFAULT)[0].limit() == DEFAULT
+    assert start(tmp_path, 2 * DEFAULT)[0].limit() == DEFAULT
+
+
+def test_data_from_before_the_default_only_causes_a_warning(tmp_path, events) -> None:  # noqa: F811
+    for _ in range(2):
+        monitor, store, _ = start(tmp_path, DEFAULT + 1)
+        assert monitor.limit() == inf
+        assert "not enforced" in monitor.warnings()[0] == events.pop()
+    store.data_bytes = DEFAULT
+    assert monitor.limit() == DEFAULT
+
+
+def test_new_member_of_a_full_cluster_enforces_its_default(tmp_path) -> None:
+    assert start(tmp_path, int(1.05 * DEFAULT), is_new=True)[0].limit() == DEFAULT
+    assert start(None, 2 * DEFAULT, is_new=True)[0].limit() == inf
+
+
+def test_quota_that_the_user_sets_always_holds(tmp_path) -> None:
+    assert start(tmp_path, 2 * DEFAULT, quota=DEFAULT)[0].limit() == DEFAULT
+    monitor, *_ = start(tmp_path, 2 * DEFAULT, quota=inf)
+    assert (monitor.limit(), monitor.warnings()) == (inf, [])
+
+
+def test_log_warns_at_80_percent_and_when_full_without_flooding(events) -> None:  # noqa: F811
+    _, store, clock = start(None, 799, quota=1000)
+    assert events == []
+    for store.data_bytes in [800, 1000, 0] * 20:
+        clock.advance(1)
+    nearly, full, over = events
+    assert nearly.startswith(
+        "the quota is 80% full: the data takes 800 bytes of 1.0 kB"
+    )
+    assert full.startswith("the quota is full")
+    assert "within the quota again" in over
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"proc/self/cgroup": "0::/\n", "sys/fs/cgroup/memory.max": "1000\n"},
+        {"sys/fs/cgroup/memory.max": "1000\n"},
+        {
+            "proc/self/cgroup": "0::/a.slice/b.service\n",
+            "sys/fs/cgroup/a.slice/memory.max": "1000\n",
+            "sys/fs/cgroup/a.slice/b.service/memory.max": "max\n",
+            "sys/fs/cgroup/other/memory.max": "5\n",
+        },
+        {
+            "proc/self/cgroup": "5:cpu:/x\n4:memory:/docker/1\n0::/\n",
+            "sys/fs/cgroup/memory/memory.limit_in_bytes": "1000\n",
+        },
+    ],
+    ids=["container", "no proc", "parent", "version 1"],
+)
+def test_memory_is_the_lowest_limit_of_the_cgroup(tmp_path, files) -> None:
+    assert 100 << 20 < memory_bytes(tmp_path) < 1 << 50
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert memory_bytes(tmp_path) == 1000
