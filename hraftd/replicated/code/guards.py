@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import wraps
-from types import FunctionType
+from functools import update_wrapper
+from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterator
 
 #: The ids of the objects that the running queries read. Their copies may be changed.
 _being_read: ContextVar[tuple[int, ...]] = ContextVar("being_read", default=())
@@ -30,29 +30,39 @@ def read_only(state: object) -> Iterator[None]:
         _being_read.reset(token)
 
 
-def guard_commands(cls: type, names: Iterable[str]) -> None:
-    """Wrap the named methods in the classes that define them, unless that is done."""
-    for name in names:
-        base = next(base for base in cls.__mro__ if name in vars(base))
-        method = vars(base)[name]
-        if type(method) is FunctionType and unguarded(method) is method:
-            setattr(base, name, _guarded(method))
+def guard_commands(cls: type, is_command: Callable[[object], bool]) -> None:
+    """Wrap each command of a class once, including those that only ``super`` finds."""
+    for base in cls.__mro__:
+        for name, value in vars(base).copy().items():
+            if type(value) is FunctionType and is_command(value):
+                setattr(base, name, _Guard(value))
 
 
-def _guarded(method: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(method)
-    def guard(*args: Any, **kwargs: Any) -> Any:
+class _Guard:
+    """
+    A descriptor that stands in for a command, but only while a query is running.
+
+    Other code gets the method itself, which keeps its identity and adds no stack frame.
+    """
+
+    def __init__(self, method: Callable[..., Any]) -> None:
+        update_wrapper(self, method)
+        self.method = method
+
+    def __get__(self, instance: object, owner: type | None = None) -> object:
+        method = self if _being_read.get() else self.method
+        return method if instance is None else MethodType(method, instance)
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         if args and id(args[0]) in _being_read.get():
             raise TypeError(
-                f"the command {method.__qualname__} cannot be called inside a query, "
-                "because it would change only one copy; pass it to call() instead"
+                f"the command {self.method.__qualname__} cannot be called inside a "
+                "query, because it would change only one copy; pass it to call() "
+                "instead"
             )
-        return method(*args, **kwargs)
-
-    return guard
+        return self.method(*args, **kwargs)
 
 
 def unguarded(value: Any) -> Any:
     """Return the method that a guard wraps, or any other value as it is."""
-    is_guard = type(value) is FunctionType and value.__globals__ is globals()
-    return value.__wrapped__ if is_guard else value
+    return value.method if type(value) is _Guard else value

@@ -23,7 +23,7 @@ from hraftd.common.timeouts import with_timeout
 from hraftd.errors import SnapshotImpossible, Stopped
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.replicated.checkpoints.comparisons import Comparisons
-from hraftd.replicated.classes import detached
+from hraftd.replicated.classes import detached, is_command
 from hraftd.replicated.code.guards import guard_commands, read_only
 from hraftd.replicated.remote.attempts import CallAttempts
 from hraftd.replicated.remote.suspensions import SuspensionDetector
@@ -99,7 +99,7 @@ class ReplicatedService(Service, Generic[_State]):
         self.closed: str | None = None
         self._server = server
         self._requests = requests
-        guard_commands(application.cls, application.commands)
+        guard_commands(application.cls, is_command)
         self._clock = clock
         self._timeout = timeout
         self._on_failure = on_failure
