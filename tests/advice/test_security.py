@@ -131,7 +131,7 @@ def test_node_with_a_security_directory_of_its_own(hosts: Hosts, secure: Path) -
     node = hosts.new("b", first, options=("--secure", str(own))).start()
     node.refuses("if the cluster already exists, copy them from another node")
     make_directory(own)
-    node.start().logs("pass the cluster's ca.pem with ca=, HRAFTD_CA or --secure")
+    node.start().logs("--secure and a copy of the cluster's security directory")
     shutil.copytree(secure, own, dirs_exist_ok=True)
     hosts.until_healthy(first, node.start())
 

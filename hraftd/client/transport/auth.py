@@ -62,6 +62,11 @@ def is_disconnect(error: ssl.SSLError) -> bool:
     return isinstance(error, ClosedByServer)
 
 
+def has_unknown_authority(error: ssl.SSLError) -> bool:
+    """Return whether TLS failed because the server's authority is not trusted."""
+    return getattr(error, "verify_code", 0) in _UNKNOWN_AUTHORITY
+
+
 def advice(error: ssl.SSLError) -> str:
     """Explain why a TLS connection to a node failed, and how to fix the problem."""
     from hraftd.security.tls import NotEncrypted, reason_of
@@ -76,16 +81,15 @@ def advice(error: ssl.SSLError) -> str:
             "the server does not speak TLS; use http:// if the cluster runs without "
             "--secure"
         )
-    match getattr(error, "verify_code", 0):
-        case code if code in _UNKNOWN_AUTHORITY:
-            return (
-                "the server's certificate is signed by an untrusted authority; pass "
-                "the cluster's ca.pem with ca=, HRAFTD_CA or --secure"
-            )
-        case code if code in _NAME_MISMATCH:
-            return (
-                "the server's certificate is not valid for this host name; use "
-                "another host name, or add this one to the 'names' file in the "
-                "cluster's security directory"
-            )
+    if has_unknown_authority(error):
+        return (
+            "the server's certificate is signed by an untrusted authority; pass the "
+            "cluster's ca.pem with ca=, HRAFTD_CA or --secure"
+        )
+    if getattr(error, "verify_code", 0) in _NAME_MISMATCH:
+        return (
+            "the server's certificate is not valid for this host name; use another "
+            "host name, or add this one to the 'names' file in the cluster's security "
+            "directory"
+        )
     return f"TLS failed: {reason_of(error)}"

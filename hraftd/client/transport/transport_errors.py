@@ -15,7 +15,7 @@ from twisted.internet import defer
 from twisted.internet import error as twisted_errors
 
 from hraftd.client.responses import InvalidResponse
-from hraftd.client.transport.auth import advice, is_disconnect
+from hraftd.client.transport.auth import advice, has_unknown_authority, is_disconnect
 
 
 class _NoReply(Exception):
@@ -28,6 +28,8 @@ class _NoReply(Exception):
         listening there, or the server does not speak HTTP.
     :ivar is_untrusted: whether TLS failed in a way that a retry will not fix.
     :ivar is_unencrypted: whether TLS failed because the server does not use it.
+    :ivar has_unknown_authority: whether TLS failed because the authority that signed
+        the server's certificate is not trusted.
     """
 
     is_late = False
@@ -35,6 +37,7 @@ class _NoReply(Exception):
     is_not_a_node = False
     is_untrusted = False
     is_unencrypted = False
+    has_unknown_authority = False
 
 
 class NotSent(_NoReply):
@@ -108,6 +111,7 @@ def classify(cause: BaseException, *, is_unsent: bool) -> NotSent | ResponseLost
             from hraftd.security.tls import NotEncrypted
 
             outcome.is_unencrypted = isinstance(cause, NotEncrypted)
+            outcome.has_unknown_authority = has_unknown_authority(cause)
             outcome.is_not_a_node = is_disconnect(cause)
             outcome.is_untrusted = not outcome.is_not_a_node
         case (

@@ -40,6 +40,12 @@ _NOT_SECURE = (
     "--insecure on this node, or start the other nodes with --secure too"
 )
 
+_UNKNOWN_AUTHORITY = (
+    "the server's certificate is signed by an authority that is not in this node's "
+    "ca.pem; start this node with --secure and a copy of the cluster's security "
+    "directory"
+)
+
 
 class NotJoined(Exception):
     """
@@ -116,8 +122,12 @@ class Survey:
         try:
             return await self._connections.ask(address, request, timeout)
         except (NotSent, ResponseLost) as error:
-            reason = _NOT_SECURE if error.is_unencrypted else str(error)
-            raise NotJoined(reason) from error
+            # The errors' own advice is meant for a client.
+            if error.is_unencrypted:
+                raise NotJoined(_NOT_SECURE) from error
+            if error.has_unknown_authority:
+                raise NotJoined(_UNKNOWN_AUTHORITY) from error
+            raise NotJoined(str(error)) from error
 
     async def status_of(self, target: str) -> NodeStatus:
         """
