@@ -133,6 +133,18 @@ def test_result_is_refused_only_if_json_would_change_it(wrap):
                 received(outer, value)
 
 
+@pytest.mark.parametrize(
+    ("hint", "value", "expected"),
+    [
+        (typing.Any, Decimal(1), "1"),
+        (dict, {1: (2,)}, {"1": [2]}),
+        (abc.Iterable[abc.Hashable], ("a",), ["a"]),
+    ],
+)
+def test_documented_conversion_is_accepted_beside_an_open_type(hint, value, expected):
+    assert received(tuple[abc.Hashable, hint], ("a", value)) == ("a", expected)
+
+
 def test_items_that_do_not_match_their_class_are_refused():
     with pytest.raises(TypeError, match="does not match"):
         received(abc.Iterable[Decimal], ["many"])

@@ -5,6 +5,10 @@ Under an annotation such as ``Hashable``, the text ``"1"`` may stand for a strin
 decimal, and as a key of ``dict[int | str, int]``, for a string or a number. The caller
 takes such a part as plain JSON data. Only the member has seen the original, so it marks
 the result as *lossy* if that part was anything else, and the caller then refuses it.
+
+Comparing the whole decoded result with the original would refuse too much. Other parts
+may change as documented: a decimal under ``Any`` becomes text, a tuple under
+``Iterable`` a list, and a subclass its base. Only the annotation tells the two apart.
 """
 
 from __future__ import annotations
