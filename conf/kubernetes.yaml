@@ -108,6 +108,7 @@ spec:
               exec: {command: [sleep, "3"]}
           resources:
             requests: {cpu: 100m, memory: 128Mi}
+            # This gives a quota of 216 MB for keys and values.
             limits: {memory: 1Gi}
           securityContext:
             allowPrivilegeEscalation: false
