@@ -207,6 +207,20 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full"
           description: Enlarge the disk, or delete keys and take a snapshot.
 
+      - alert: HraftdReplicaOutvoted
+        expr: hraftd_outvoted > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The data of {{ $labels.instance }} differs from the majority's"
+          description: Replace the node, as its log and hraftd status describe.
+
+      - alert: HraftdReplicasDisputed
+        expr: hraftd_replicas_disputed > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports that replicas differ, without a majority"
+          description: Nodes may give different answers. hraftd status says what to do.
+
       - alert: HraftdFilesRunOut
         expr: process_open_fds{job="hraftd"} / process_max_fds{job="hraftd"} > 0.8
         for: 5m

@@ -32,11 +32,6 @@ _POLL_SECONDS = 1.0
 #: briefly does not need a reserve.
 _RESERVE_DELAY = 60.0
 
-#: The interval between attempts to transfer leadership to a node that may have free
-#: space, and the timeout of each attempt, in seconds.
-_TRANSFER_INTERVAL = 60.0
-_TRANSFER_TIMEOUT = 1.0
-
 #: The warning shown in the log and in the status.
 DISK_FULL = (
     "the disk is full and the node is using its reserved space; enlarge the disk, or "
@@ -54,7 +49,7 @@ def disk_space_monitor(
     server: RaftServer, storage: SqliteStorage, clock: IReactorTime
 ) -> Periodic:
     """Return a service that restricts writes while the disk is full."""
-    started_at = next_hand_over = clock.seconds()
+    started_at = clock.seconds()
     was_full: bool | None = False
     problem: str | None = None
     if storage.reserve == 0:
@@ -63,7 +58,7 @@ def disk_space_monitor(
         server.free_disk_bytes, was_full = 0, None
 
     def checked(free_bytes: int | None) -> None:
-        nonlocal was_full, next_hand_over, problem
+        nonlocal was_full, problem
         server.free_disk_bytes = free_bytes
         if storage.reserve_problem not in (None, problem):
             _log.warn(_NO_RESERVE, reason=storage.reserve_problem)
@@ -74,9 +69,6 @@ def disk_space_monitor(
                 _log.warn(DISK_FULL)
             else:
                 _log.info("the disk has enough free space again")
-        if was_full and server.leads and clock.seconds() >= next_hand_over:
-            next_hand_over = clock.seconds() + _TRANSFER_INTERVAL
-            server.hand_over(_TRANSFER_TIMEOUT)
 
     def failed(failure: Failure) -> None:
         # A closed or failed storage is reported elsewhere.

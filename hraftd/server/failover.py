@@ -11,19 +11,25 @@ links keeps sending heartbeats, so it has to detect the problem itself:
   unsaved entries pile up in memory. It transfers leadership once the disk has been hung
   for the stall timeout, or sooner if clients are already waiting for the disk.
 - With *links that carry heartbeats but no entries*, it steps down.
+- With *a full disk*, or *a state that differs from the majority's*, it is unfit to
+  lead. Followers report their own unfitness, and it transfers leadership only to a
+  fitter voter. So leadership settles even if several disks are full.
 
-The leader gives up leadership only if the other voters form a majority without it, so
-nothing happens when all disks are equally slow. All of this affects only liveness: a
-leader may step down at any time without harming safety.
+For a slow or hung disk and for bad links, the leader gives up leadership only if the
+other voters form a majority without it, so nothing happens when all disks are equally
+slow. All of this affects only liveness: a leader may step down at any time without
+harming safety.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from attrs import define, field
 from twisted.logger import Logger
 
+from hraftd.raft.messages import Unfitness
 from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:
@@ -33,6 +39,19 @@ if TYPE_CHECKING:
     from hraftd.raft.leader import Leader
     from hraftd.server.status import ServerStats
     from hraftd.server.transfers import Transfers
+
+#: For each kind of unfitness, how the log describes it, and the seconds between
+#: attempts to hand over. Writes wait meanwhile, and a full disk still accepts some.
+_UNFIT = {
+    Unfitness.FULL_DISK: ("its disk is full", 10.0),
+    Unfitness.OUTVOTED: ("its data differs from the majority's", 1.0),
+}
+
+
+def _preference(leader: Leader, server_id: str) -> tuple[int, int, str]:
+    """Rank a successor by its fitness, and then by the length of its log."""
+    progress = leader.progress[server_id]
+    return -progress.unfitness, progress.match_index, server_id
 
 
 @define(eq=False)
@@ -46,18 +65,49 @@ class Failover:
     _counts: ServerStats
     #: The term in which a hand-over has failed.
     _failed_in: int | None = field(default=None, init=False)
+    #: The term of the last attempt to hand over for being unfit, and its tick.
+    _attempted: tuple[int, int] = field(default=(0, 0), init=False)
 
-    def poll(self) -> bool:
+    def poll(self, unfitness: Unfitness) -> bool:
         """
         Transfer leadership or step down if necessary. Call this at every tick.
 
+        :param unfitness: this server's own.
         :return: whether it did either, in which case the driver has work to do.
         """
         core = self._core
         if core.led_term is None or self._transfers.current is not None:
             return False
         leader = core.check_leader()
-        return self._check_disk(leader) or self._check_links(leader)
+        return (
+            self._check_disk(leader)
+            or self._check_links(leader)
+            or self._check_fitness(leader, unfitness)
+        )
+
+    def _check_fitness(self, leader: Leader, unfitness: Unfitness) -> bool:
+        if unfitness is Unfitness.NONE or (successor := leader.successor) is None:
+            return False
+        core, progress = self._core, leader.progress[successor]
+        reason, pause = _UNFIT[unfitness]
+        term, tick = self._attempted
+        if term == core.led_term and (core.now - tick) * TICK < pause:
+            return False
+        # Until a member has accepted entries in this term, its fitness may be unknown.
+        is_current = progress.match_index >= leader.term_start
+        is_fitter = is_current and progress.unfitness < unfitness
+        if not is_fitter or leader.is_behind(successor):
+            return False
+        self._attempted = core.current_term, core.now
+        self._counts.leaderships_given_up += 1
+        self._log.info(
+            "{id} is transferring leadership to {successor}, because {reason}",
+            id=core.server_id,
+            successor=successor,
+            reason=reason,
+        )
+        self._transfers.begin(successor).addErrback(lambda _: None)
+        return True
 
     def _responsive_voters(self, leader: Leader) -> set[str]:
         """Return the ids of the other voters that are responding."""
@@ -85,16 +135,15 @@ class Failover:
                 return False
         if not core.configuration.is_majority(healthy):
             return False
-        if self._failed_in == core.led_term:
+        successor = max(healthy, key=partial(_preference, leader))
+        is_outvoted = leader.progress[successor].unfitness >= Unfitness.OUTVOTED
+        if self._failed_in == core.led_term or is_outvoted:
             self._log.warn(
                 "{id} failed to transfer leadership and is stepping down",
                 id=core.server_id,
             )
             core.step_down()
             return True
-        successor = max(
-            healthy, key=lambda peer: (leader.progress[peer].match_index, peer)
-        )
         self._counts.leaderships_given_up += 1
         self._log.warn(
             "a disk sync on {id} has been stalled for {seconds:.1f} s, so {id} is "

@@ -23,6 +23,7 @@ from hraftd.errors import (
     TransferFailed,
 )
 from hraftd.raft.errors import CannotTransfer, NotLeader, TransferInProgress
+from hraftd.raft.messages import Unfitness
 
 if TYPE_CHECKING:
     from hraftd.raft.consensus import ConsensusModule
@@ -74,8 +75,14 @@ class Transfers:
             )
         if core.configuration.get(server_id) is None:
             raise NoSuchServer(f"the cluster has no member named {server_id}")
-        if server_id in leader.progress and not leader.has_contact(server_id):
-            raise _not_responding(server_id)
+        if (progress := leader.progress.get(server_id)) is not None:
+            if not leader.has_contact(server_id):
+                raise _not_responding(server_id)
+            if progress.unfitness >= Unfitness.OUTVOTED:
+                raise CannotTransfer(
+                    f"cannot transfer leadership to {server_id}: its data differs from "
+                    "the majority's"
+                )
         if self.current is not None:
             # The algorithm has ended the previous transfer, but its outcome is not
             # reported until the next turn.

@@ -55,6 +55,10 @@ def install(
         messages.AppendEntries(3, "n1", 7, 2, ENTRIES, 5),
         messages.AppendEntries(1, "n1", 0, 0, (), 0),
         messages.AppendEntries(1, "n1", MAX_COUNT - 1, 1, (), MAX_COUNT),
+        messages.AppendEntries(1, "n1", 0, 0, (), 0, messages.Comparison(1, 7)),
+        messages.AppendEntries(
+            1, "n1", 0, 0, (), 0, messages.Comparison(2, 7, 0, True)
+        ),
         install(),
         install(b"x" * (8 << 20), offset=1, size=MAX_COUNT, done=False),
         install(b"", members=Configuration()),

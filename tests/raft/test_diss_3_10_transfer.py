@@ -32,6 +32,7 @@ from hraftd.raft.messages import (
     Snapshot,
     TimeoutNow,
     TimeoutNowResponse,
+    Unfitness,
 )
 from hraftd.raft.roles import Candidate, Follower
 from tests.raft.answers import accept, beat, fail, lapse, leading, respond_until_idle
@@ -58,6 +59,24 @@ def following(log: tuple[int, ...] = (1, 2), leader: str = "a") -> ConsensusModu
 
 
 # The leader.
+
+
+@pytest.mark.parametrize(
+    ("of_b", "of_c", "successor"),
+    [
+        (None, None, "c"),
+        (None, Unfitness.FULL_DISK, "b"),
+        (Unfitness.FULL_DISK, Unfitness.OUTVOTED, "b"),
+    ],
+)
+def test_fittest_voter_is_the_successor(
+    of_b: Unfitness | None, of_c: Unfitness | None, successor: str
+) -> None:
+    core = leading()
+    for call, unfitness in zip(beat(core), (of_b, of_c), strict=True):
+        response = AppendEntriesResponse(2, True, unfitness=unfitness)
+        core.response_received(call, response)
+    assert core.check_leader().successor == successor
 
 
 def test_a_transfer_does_not_wait_for_the_leaders_disk() -> None:

@@ -119,7 +119,7 @@ def test_liveness_check_detects_a_cluster_stuck_on_a_hung_disk(
 ) -> None:
     """Both remedies for a leader's bad disk are disabled here."""
     monkeypatch.setattr("hraftd.server.raft_server.MAX_UNSYNCED_BYTES", 0)
-    monkeypatch.setattr("hraftd.server.failover.Failover.poll", lambda _: False)
+    monkeypatch.setattr("hraftd.server.failover.Failover.poll", lambda *_: False)
     with pytest.raises(ScheduleFailed, match=r"no write sent to s. succeeded"):
         Schedule(1, seconds=1.0, servers=3, only=["hung disk"]).run()
 

@@ -20,7 +20,10 @@ def test_every_limit_is_small_in_some_schedules_and_real_in_others() -> None:
     runs = [values_of(choose_limits(rng).tuning(rng)) for _ in range(200)]
     for name, real in values_of(DEFAULT_TUNING).items():
         values = [run[name] for run in runs]
-        assert min(values) < max(values) == real, name
+        if name == "comparison_ms":
+            assert max(values) < real
+        else:
+            assert min(values) < max(values) == real, name
 
 
 def test_nodes_of_a_schedule_differ_only_in_limits_that_are_not_shared() -> None:

@@ -56,6 +56,8 @@ class ClusterService:
     def _active_alarms(self) -> dict[str, str]:
         """Return this node's alarms, each with the reason why it cannot be disarmed."""
         alarms = {}
+        if self._server.comparisons.is_outvoted:
+            alarms["CORRUPT"] = "the alarm ends when the node has been replaced"
         if self._server.free_disk_bytes is not None:
             alarms["NOSPACE"] = "the alarm ends when the disk has room again"
         elif self._quota.is_full:

@@ -1,0 +1,270 @@
+"""
+Compares the members' states in the background, without writing to the log.
+
+Raft guarantees equal logs, but a bug or bad memory can still change one member's state.
+So the leader regularly begins a *round*, by naming its last index in its heartbeats and
+in every request that leads up to the next entry. No follower can apply that next entry
+before it knows of the round. Each member freezes its state at the index, computes a
+*digest* in short steps, and reports it in its responses. The leader then relays the
+digest of the majority, and each member judges itself.
+
+A false alarm is worse than a missed one, so:
+
+- A member abstains unless it is exactly at the round's entry. It may have restarted or
+  installed a snapshot since, or run an earlier release, which ignores the round.
+- A member is *outvoted* only by a majority of the voters, and never by a single member.
+  Any other difference is a *dispute*, which blames nobody.
+- Being outvoted ends with the first round in which the member agrees.
+
+This is not in the paper.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+from twisted.logger import Logger
+
+from hraftd.common.steps import PAUSE_SECONDS
+from hraftd.raft.messages import Comparison
+from hraftd.server.timers import TICK
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+    from hraftd.raft.consensus import ConsensusModule
+
+#: What clients of an outvoted server are told.
+OUTVOTED = "this node's data differs from the majority's; try another node"
+
+#: Rounds are at least this many times as far apart as the leader's scan kept it busy.
+_IDLE_FACTOR = 50
+
+#: If a step of a scan seems to take longer, the process was probably suspended.
+_MAX_STEP_SECONDS = 0.05
+
+#: A digest has to fit into the numbers that servers exchange.
+_MODULUS = 1 << 63
+
+_log = Logger()
+
+
+@define(eq=False)
+class _Round:
+    """What one server knows about a round."""
+
+    #: The leader's term, which is also the term of the round's entry, and the round's
+    #: number in that term.
+    id: tuple[int, int] = (0, 0)
+    #: This server's digest, and the majority's.
+    own: int | None = None
+    agreed: int | None = None
+    #: On the leader, the digest of each member that has reported one.
+    reports: dict[str, int] = field(factory=dict)
+    is_judged: bool = False
+
+    @property
+    def has_differences(self) -> bool:
+        return len(set(self.reports.values())) > 1
+
+
+@define(eq=False)
+class Comparisons:
+    """One server's part in the comparisons. It abstains until :meth:`start`."""
+
+    _core: ConsensusModule
+    _clock: IReactorTime
+    #: The usual number of seconds between two rounds.
+    _interval: float
+    #: Returns the index of the last entry that is applied.
+    _applied: Callable[[], int]
+    #: Called when :attr:`is_outvoted` or :attr:`is_disputed` has changed.
+    _on_change: Callable[[], object]
+
+    #: The index at which to call :meth:`scan_if_reached`.
+    index: int = field(default=0, init=False)
+    #: Whether this server's state differs from the majority's.
+    is_outvoted: bool = field(default=False, init=False)
+    #: Whether the last round found differences, and no majority.
+    is_disputed: bool = field(default=False, init=False)
+    #: How often this server has compared its state with the majority's.
+    completed: int = field(default=0, init=False)
+
+    _checksums: Callable[[], Iterator[int]] | None = field(default=None, init=False)
+    _round: _Round = field(factory=_Round, init=False)
+    _next_step: IDelayedCall | None = field(default=None, init=False)
+    _completed_at: float = field(default=0.0, init=False)
+    #: The next round begins at the later of these times. The first can be brought
+    #: forward; the second limits the cost, and lets the last round finish.
+    _due: float = field(default=-inf, init=False)
+    _not_before: float = field(default=-inf, init=False)
+
+    def start(
+        self, checksums: Callable[[], Iterator[int]], *, is_outvoted: bool = False
+    ) -> None:
+        """
+        Take part from now on.
+
+        :param checksums: freezes the state, and returns numbers whose sum depends only
+            on that state. Each takes at most a few milliseconds to compute.
+        :param is_outvoted: whether the server was outvoted before it restarted.
+        """
+        self._checksums, self.is_outvoted = checksums, is_outvoted
+        self._completed_at = self._clock.seconds()
+
+    def stop(self) -> None:
+        """Abandon any scan, and abstain from now on."""
+        self._checksums = None
+        self._enter(_Round(), 0)
+
+    @property
+    def age(self) -> float:
+        """Seconds since this server last completed a comparison, or else started."""
+        return self._clock.seconds() - self._completed_at
+
+    # The leader.
+
+    def hurry(self) -> None:
+        """Begin the next round soon, because a member may have just started."""
+        self._due = -inf
+
+    def poll(self) -> None:
+        """Begin a round if this server leads and one is due. Call this every tick."""
+        core, now, last = self._core, self._clock.seconds(), self._round
+        if self._checksums is None or core.led_term is None or now < self._not_before:
+            return
+        term, number = last.id
+        if term == core.led_term:
+            if now < self._due or last.own is None:
+                return
+            # Members that have not reported by now abstain.
+            self._set_disputed(last.agreed is None and last.has_differences)
+        self._due = now + self._interval
+        self._enter(_Round((core.led_term, number + 1)), core.log.last_index)
+        self._announce()
+
+    def record(self, server_id: str, term: int, number: int, digest: int) -> None:
+        """Count the digest that a member reports for a round of this leader."""
+        current = self._round
+        is_current = (term, number) == current.id and term == self._core.led_term
+        if not is_current or server_id in current.reports:
+            return
+        current.reports[server_id] = digest
+        if current.has_differences:
+            _log.warn(
+                "the replicas differ at entry {index}; the digests are {digests}",
+                index=self.index,
+                digests=", ".join(
+                    f"{each:x} on {who}" for who, each in current.reports.items()
+                ),
+            )
+        if current.agreed is None and self._has_majority(digest):
+            current.agreed = digest
+            self._set_disputed(False)
+            self._announce()
+        elif current.agreed is None and self._have_all_reported():
+            self._set_disputed(current.has_differences)
+            self._announce()
+        self._judge()
+
+    def _have_all_reported(self) -> bool:
+        return self._core.configuration.by_id.keys() <= self._round.reports.keys()
+
+    def _has_majority(self, digest: int) -> bool:
+        configuration, reports = self._core.configuration, self._round.reports
+        holders = {who for who, each in reports.items() if each == digest}
+        # If a sole voter differs from a nonvoter, either of them may be wrong.
+        has_witness = len(holders) > 1 or len(configuration.servers) == 1
+        return has_witness and configuration.is_majority(holders)
+
+    def _announce(self) -> None:
+        """Put the round into the leader's requests, and give it time to arrive."""
+        _, number = self._round.id
+        self._core.announce_comparison(
+            Comparison(number, self.index, self._round.agreed, self.is_disputed)
+        )
+        self._postpone(self._core.timing.election_timeout * TICK)
+
+    def _postpone(self, seconds: float) -> None:
+        self._not_before = max(self._not_before, self._clock.seconds() + seconds)
+
+    # A follower.
+
+    def follow(self, term: int, comparison: Comparison) -> int | None:
+        """Take part in a leader's round; return this server's digest, if known."""
+        if self._checksums is None or term != self._core.current_term:
+            return None
+        round_id = term, comparison.number
+        if round_id < self._round.id:
+            return None
+        if round_id > self._round.id:
+            self._enter(_Round(round_id), comparison.last_index)
+        # Requests may arrive out of order, but a majority is final.
+        if self._round.agreed is None:
+            self._round.agreed = comparison.agreed
+            self._set_disputed(comparison.is_disputed)
+            self._judge()
+        return self._round.own
+
+    # Every member.
+
+    def _enter(self, new: _Round, index: int) -> None:
+        if self._next_step is not None:
+            self._next_step.cancel()
+        self._round, self.index, self._next_step = new, index, None
+        self.scan_if_reached()
+
+    def scan_if_reached(self) -> None:
+        """Freeze the state and begin to scan it, if it is at the round's entry."""
+        term, _ = self._round.id
+        log = self._core.log
+        if (
+            self._checksums is not None
+            and self._applied() == self.index
+            # Otherwise a snapshot from the leader is about to replace the state.
+            and self.index >= log.snapshot_index
+            # After a recovery, a member may have another entry at the same index.
+            and log.matches(self.index, term)
+        ):
+            self._next_step = self._clock.callLater(
+                PAUSE_SECONDS, self._scan, self._checksums(), 0, 0.0
+            )
+
+    def _scan(self, checksums: Iterator[int], total: int, busy: float) -> None:
+        self._next_step = None
+        began = self._clock.seconds()
+        if (checksum := next(checksums, None)) is not None:
+            spent = min(self._clock.seconds() - began, _MAX_STEP_SECONDS)
+            # Leave at least half of the time to clients.
+            self._next_step = self._clock.callLater(
+                max(spent, PAUSE_SECONDS),
+                self._scan,
+                checksums,
+                total + checksum,
+                busy + spent,
+            )
+            return
+        self._postpone(_IDLE_FACTOR * busy)
+        self._round.own = total % _MODULUS
+        self.record(self._core.server_id, *self._round.id, self._round.own)
+        self._judge()
+
+    def _judge(self) -> None:
+        current = self._round
+        if current.is_judged or current.own is None or current.agreed is None:
+            return
+        current.is_judged = True
+        self.completed += 1
+        self._completed_at = self._clock.seconds()
+        if self.is_outvoted != (current.own != current.agreed):
+            self.is_outvoted = not self.is_outvoted
+            self._on_change()
+
+    def _set_disputed(self, is_disputed: bool) -> None:
+        if is_disputed != self.is_disputed:
+            self.is_disputed = is_disputed
+            self._on_change()

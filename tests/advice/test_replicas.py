@@ -1,0 +1,259 @@
+"""What nodes do and advise when their replicas differ, or their disks are full."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd.kv.records import record_of
+from hraftd.server.comparisons import OUTVOTED
+
+if TYPE_CHECKING:
+    from tests.advice.hosts import Host, Hosts
+
+pytestmark = pytest.mark.medium
+
+ADVICE = "differs from the majority's, so it refuses requests"
+DISPUTE = "no majority of the voters agrees"
+LEVELS = "local", "auto", "weak", "lease", "linearizable", "strong"
+COMPACTING = "--snapshot-trailing", "1"
+
+
+def corrupt(hosts: Hosts, host: Host, value: str = "wrong") -> None:
+    """Change a value at rest, and spare the test the wait for the next round."""
+    store = host.node.requests.store
+    found = hosts.until(lambda: store.get("kept"), "the node has the key")
+    store._contents.records.put_all(["kept"], [record_of(found.index, value)])
+    hurry(hosts)
+
+
+def hurry(hosts: Hosts) -> None:
+    for host in hosts.all:
+        if host.is_running:
+            host.node.server.comparisons.hurry()
+
+
+def wait(hosts: Hosts, seconds: float) -> None:
+    hosts.world.run_until(hosts.world.now + seconds)
+
+
+def warnings_of(host: Host) -> str:
+    return " ".join(host.status()["weaknesses"])
+
+
+def is_refusing(host: Host) -> bool:
+    return host.ask("GET", "/key/kept").get("error") == OUTVOTED
+
+
+@pytest.mark.parametrize("position", [0, 2], ids=["leader", "follower"])
+def test_replace_an_outvoted_node(hosts: Hosts, position: int) -> None:
+    nodes = hosts.cluster()
+    odd, others = nodes[position], nodes[:position] + nodes[position + 1 :]
+    corrupt(hosts, odd)
+    advice = odd.logs(ADVICE)
+    assert advice in warnings_of(odd)
+    hosts.write(others[0], meanwhile="1")
+    assert not odd.node.server.leads
+    assert not any("differ" in warnings_of(each) for each in others)
+
+    steps = r"stop it, run `hraftd remove (\S+) --endpoint (\S+)`, move (\S+) aside, "
+    found = re.search(steps + r"and start it with --join \2$", advice)
+    assert found is not None
+    endpoints = ",".join(each.http for each in others)
+    assert found.groups() == (odd.id, endpoints, str(odd.data_dir))
+    odd.kill()
+    hosts.change(others[0], "DELETE", f"/nodes/{odd.id}")
+    odd.data_dir.rename(hosts.directory / "aside")
+    odd.join = others
+    odd.start()
+    hosts.until_healthy(*nodes)
+    hosts.until(lambda: odd.node.server.comparisons.completed, "it is compared")
+    assert "differ" not in warnings_of(odd)
+
+
+def test_difference_in_an_idle_cluster_is_found_within_a_minute(hosts: Hosts) -> None:
+    leader, _, odd = hosts.cluster()
+    wait(hosts, 3)
+    began = hosts.world.now
+    odd.node.requests.store._contents.ttl_table.deadlines.put_all(["kept"], [bytes(8)])
+    odd.logs(ADVICE)
+    assert hosts.world.now - began < 60
+    assert leader.logs("the replicas differ at entry")
+
+
+def test_outvoted_node_serves_only_reads_at_level_none(hosts: Hosts) -> None:
+    leader, other, odd = hosts.cluster()
+    corrupt(hosts, odd)
+    assert odd.ask("GET", "/key/kept") == {"kept": "wrong"}
+    odd.logs(ADVICE)
+
+    reads = [f"/key/kept?level={level}" for level in LEVELS]
+    for path in (
+        *reads,
+        "/key?prefix=",
+        "/watch",
+        "/watch?after=1",
+        "/backup",
+        "/readyz",
+    ):
+        answer = odd.ask("GET", path)
+        assert (answer["code"], answer["error"]) == ("stale", OUTVOTED), path
+    assert odd.ask("POST", "/key?forward", {"a": "1"})["error"] == OUTVOTED
+    began = hosts.world.now
+    for path, fields in [
+        ("kv/range", {"key": "YQ=="}),
+        ("kv/range", {"key": "YQ==", "serializable": True}),
+        ("kv/put", {"key": "YQ=="}),
+        ("lease/grant", {"TTL": 5}),
+    ]:
+        assert odd.ask("POST", f"/v3/{path}", fields)["message"] == OUTVOTED, path
+    assert hosts.world.now - began < 1
+    assert odd.ask("GET", "/health") == {"health": "false", "reason": OUTVOTED}
+    [alarm] = odd.ask("POST", "/v3/maintenance/alarm", {})["alarms"]
+    assert alarm["alarm"] == "CORRUPT"
+    assert "differs" in leader.ask("POST", "/leader", {"id": odd.id})["error"]
+
+    assert odd.ask("GET", "/key/kept?level=none") == {"kept": "wrong"}
+    assert "error" not in odd.ask("GET", "/healthz")
+    other.kill()
+    hosts.write(leader, still="a majority")
+
+
+def test_watch_ends_when_its_node_is_outvoted(hosts: Hosts) -> None:
+    *_, odd = hosts.cluster()
+    corrupt(hosts, odd)
+    began = hosts.world.now
+    odd.ask("GET", "/watch")
+    assert any(ADVICE in line for line in odd.log)
+    assert hosts.world.now - began < 3
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_restarted_node_stays_outvoted_until_it_agrees(
+    hosts: Hosts, is_stored: bool
+) -> None:
+    *_, odd = hosts.cluster()
+    corrupt(hosts, odd)
+    odd.logs(ADVICE)
+    if is_stored:
+        odd.ask("POST", "/snapshot")
+    assert is_refusing(odd.start())
+    began = hosts.world.now
+    hosts.until(lambda: odd.node.server.comparisons.completed, "it is compared")
+    assert hosts.world.now - began < 5
+    assert is_refusing(odd) is is_stored
+    assert is_refusing(odd.start()) is is_stored
+
+
+def test_mark_of_another_cluster_is_ignored(hosts: Hosts) -> None:
+    *_, node = hosts.cluster()
+    mark = node.data_dir / "hraftd.sqlite3-outvoted"
+    mark.write_text("the id before a recovery")
+    assert not is_refusing(node.start())
+    assert not mark.exists()
+
+
+def test_outvoted_leader_sends_no_snapshot_and_accepts_no_write(hosts: Hosts) -> None:
+    leader, behind, odd = hosts.cluster(options=COMPACTING)
+    corrupt(hosts, odd)
+    odd.logs(ADVICE)
+    behind.kill()
+    for _ in range(3):
+        hosts.write(leader, missed="1")
+    wait(hosts, 0.5)
+    odd.ask("POST", "/snapshot")
+    leader.kill()
+    behind.start()
+    hosts.until(lambda: odd.node.server.leads, "the only complete log wins")
+    assert "error" in behind.ask("POST", "/key?forward", {"a": "1"})
+    assert behind.node.server.counts.snapshots_restored == 0
+    leader.start()
+    hosts.until(lambda: behind.ask("GET", "/key/missed") == {"missed": "1"}, "it has")
+    assert behind.ask("GET", "/key/kept") == {"kept": "1"}
+    assert not odd.node.server.leads
+
+
+@pytest.mark.parametrize("ids", ["ab", "abc"])
+def test_difference_without_a_majority_blames_nobody(hosts: Hosts, ids: str) -> None:
+    nodes = hosts.cluster(ids)
+    for node in nodes[1:]:
+        corrupt(hosts, node, node.id)
+    for node in nodes:
+        node.reports(DISPUTE)
+        node.logs(DISPUTE)
+        assert "error" not in node.ask("GET", "/readyz")
+    hosts.write(nodes[0], kept="1")
+    hurry(hosts)
+    hosts.until(lambda: not any(DISPUTE in warnings_of(it) for it in nodes), "it ends")
+
+
+def test_voter_that_abstains_leaves_a_difference_disputed(hosts: Hosts) -> None:
+    leader, odd, silent = hosts.cluster()
+    silent.node.server.comparisons.stop()
+    corrupt(hosts, odd)
+    leader.logs("the replicas differ at entry")
+    assert DISPUTE not in warnings_of(leader)
+    hurry(hosts)
+    odd.reports(DISPUTE)
+    assert not is_refusing(odd)
+    # As advised, a voter that takes part decides the matter.
+    silent.start()
+    odd.logs(ADVICE)
+    assert DISPUTE not in warnings_of(leader)
+
+
+def test_sole_voter_does_not_outvote_a_nonvoter(hosts: Hosts) -> None:
+    [voter] = hosts.cluster("a")
+    nonvoter = hosts.new("b", voter, options=["--nonvoter"]).start()
+    corrupt(hosts, nonvoter)
+    nonvoter.reports(DISPUTE)
+    assert not is_refusing(nonvoter)
+
+
+def test_nonvoters_are_judged_but_do_not_outvote(hosts: Hosts) -> None:
+    voters = hosts.cluster("ab")
+    others = [hosts.new(it, *voters, options=["--nonvoter"]).start() for it in "cde"]
+    for node in others:
+        corrupt(hosts, node)
+    for node in others:
+        node.logs(ADVICE)
+    assert not any(map(is_refusing, voters))
+
+
+def test_member_that_abstains_leaves_the_others_to_compare(hosts: Hosts) -> None:
+    leader, other, silent = hosts.cluster()
+    silent.node.server.comparisons.stop()
+    before = other.node.server.comparisons.completed
+    corrupt(hosts, silent)
+    hosts.until(lambda: other.node.server.comparisons.completed > before, "a round")
+    assert not any("differ" in line for line in leader.log + silent.log)
+
+
+def fill_disks(*nodes: Host) -> None:
+    for node in nodes:
+        node.node.server.free_disk_bytes = 1 << 20
+
+
+def test_leadership_settles_on_the_only_disk_with_room(hosts: Hosts) -> None:
+    leader, roomy, last = hosts.cluster()
+    fill_disks(last)
+    wait(hosts, 0.5)
+    term = leader.status()["term"]
+    fill_disks(leader)
+    hosts.until(lambda: roomy.node.server.leads, "the node with room leads")
+    fill_disks(roomy)
+    wait(hosts, 12)
+    assert roomy.status()["term"] == term + 1
+
+
+def test_stopping_leader_prefers_a_disk_with_room(hosts: Hosts) -> None:
+    leader, roomy, last = hosts.cluster()
+    fill_disks(last)
+    wait(hosts, 0.5)
+    term = leader.status()["term"]
+    with leader.reactor.program.running():
+        leader.node.server.hand_over(1)
+    hosts.until(lambda: roomy.node.server.leads, "the node with room leads")
+    assert roomy.status()["term"] == term + 1
