@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 import sys
 from contextlib import closing
@@ -23,6 +24,9 @@ if TYPE_CHECKING:
 #: raises the signal again, so that a shell or supervisor sees what ended the process.
 #: Windows has only Ctrl-C.
 TERMINATED = 0 if sys.platform == "win32" else -signal.SIGTERM
+
+#: What a node logs if it finds that replicas differ.
+_ALARM = re.compile("(the replicas differ|differs from the majority's, so).*")
 
 
 @frozen
@@ -184,6 +188,12 @@ class Node(Program):
             return {}
         return content
 
+    def comparisons(self) -> float:
+        """Return how often this run has compared its data with the majority's."""
+        metrics = self.ask("GET", "/metrics").body.decode()
+        [count] = re.findall(r"^hraftd_comparisons_total (.*)", metrics, re.MULTILINE)
+        return float(count)
+
     def answers(self) -> bool:
         return self.is_running and bool(self.status())
 
@@ -256,6 +266,12 @@ class Processes:
         for node in self.nodes:
             node.kill()
 
+    def assert_no_alarm(self) -> None:
+        """Check that no node has ever reported a difference between replicas."""
+        for node in self.nodes:
+            alarm = _ALARM.search(node.log)
+            assert alarm is None, f"{node.id} has logged: {alarm[0]}"
+
     def logs(self) -> Iterator[tuple[str, str]]:
         """Yield the name and the log of each node that was started."""
         for node in self.nodes:
@@ -295,6 +311,11 @@ def until_caught_up(nodes: Sequence[Node], seconds: float = DEADLINE) -> int:
 
     index: int = until(level, "all nodes have applied the same", seconds)
     return index
+
+
+def until_compared(nodes: Sequence[Node]) -> None:
+    """Wait until each of these nodes has completed a comparison since it started."""
+    until(lambda: all(node.comparisons() for node in nodes), "they compare their data")
 
 
 def ask_leader(

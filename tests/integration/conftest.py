@@ -30,6 +30,7 @@ def _processes(directory: Path) -> Iterator[Processes]:
     finally:
         processes.end()
         _running.remove(processes)
+    processes.assert_no_alarm()
 
 
 @pytest.fixture

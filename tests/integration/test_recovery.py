@@ -13,7 +13,7 @@ from hraftd.client.blocking import Client
 from hraftd.node.recovery import stopped_node
 from tests.cli import real
 from tests.integration.releases import ROLLBACK_TARGETS
-from tests.nodes import leader_among, write
+from tests.nodes import leader_among, until_compared, write
 from tests.ports import free_port
 from tests.processes import until
 
@@ -101,6 +101,7 @@ def test_last_survivor_recovers_with_all_acknowledged_writes(
     fresh.learns("key0", "0")
     write([left, fresh], both="1")
     fresh.learns("both", "1")
+    until_compared([left, fresh])
     assert "Traceback" not in left.log + fresh.log
 
 
@@ -179,6 +180,7 @@ def test_cluster_recovers_after_all_addresses_change(
         node.learns("early", "1")
         node.learns("late", "1")
     write(nodes, after="1")
+    until_compared(nodes)
     for node in nodes:
         node.learns("after", "1")
         assert "Traceback" not in node.log

@@ -28,7 +28,7 @@ from tests.integration.releases import (
 )
 from tests.integration.secure import run, status_of
 from tests.integration.test_recovery import members_file, recover
-from tests.nodes import leader_among, until_caught_up, write
+from tests.nodes import leader_among, until_caught_up, until_compared, write
 from tests.processes import DEADLINE, ROOT, until
 from tests.replicated.clusters import until_voters
 from tests.replicated.test_processes import (
@@ -202,6 +202,7 @@ def test_rollback_in_place_keeps_everything(
     until_voters(members)
     cluster.use_everything("old")
     cluster.restart(*members, is_old=False)
+    until_compared(members)
 
     cluster.use_everything("new")
     first.request("shelve", RECORDS)
@@ -213,6 +214,7 @@ def test_rollback_in_place_keeps_everything(
         client.restore(BytesIO(backup.getvalue()).read, bump_index=BUMP)
         visitor = cluster.add("d", is_old=False)
         until_voters(cluster.members)
+        until_compared([visitor])
         cluster.members.remove(visitor)
         visitor.kill()
         client.remove(visitor.id)

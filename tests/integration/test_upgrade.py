@@ -32,7 +32,7 @@ from tests.integration.releases import (
     upgrade,
 )
 from tests.integration.test_starting import first_answers
-from tests.nodes import leader_among, until_caught_up, write
+from tests.nodes import leader_among, until_caught_up, until_compared, write
 from tests.processes import DEADLINE, ROOT, Program, until
 from tests.replicated.clusters import until_voters
 from tests.replicated.test_processes import (
@@ -201,6 +201,8 @@ def test_rolling_upgrade_under_load_loses_no_writes(
             writes.check_wire_4_is_refused(first)
         upgrade(second, VOTES_MOVE)
         clients.wait_for_more(50, 60)
+        transfer_leadership_to(second, nodes)
+        until_compared([first, second])
         transfer_leadership_to(last, nodes)
         writes.write("old-leads-new")
         if speaks_wire_4(released):
@@ -211,6 +213,7 @@ def test_rolling_upgrade_under_load_loses_no_writes(
         upgrade(last, VOTES_MOVE)
         counters.until_batched()
         writes.write("new")
+        until_compared(nodes)
         writes.write_wire_4("old-leads-new", "new")
         newcomer = replace(first, nodes, processes)
         clients.wait_for_more(50, 60)

@@ -26,6 +26,7 @@ from hraftd.client.errors import HraftdError
 from hraftd.common.tuning import SharedTuning
 from hraftd.simulator.failures import command_line, explain
 from hraftd.simulator.whole.checks.availability import SETTLING
+from hraftd.simulator.whole.checks.comparisons import ComparisonProgress, is_alarm
 from hraftd.simulator.whole.checks.idempotency import check_idempotency_table
 from hraftd.simulator.whole.checks.promises import Promise, Verdict
 from hraftd.simulator.whole.checks.states import State
@@ -184,6 +185,8 @@ class WholeSchedule:
         is_ours = event["log_namespace"].startswith("hraftd")
         if level == LogLevel.warn and is_ours:
             self.cluster.warnings.append(formatEvent(event))
+        if is_alarm(event):
+            self._verdict.fail(Promise.COMPARISONS, f"{who}: {formatEvent(event)}")
         if level >= LogLevel.error and failure is not None:
             details = f"{who} logged {formatEvent(event)}\n{failure.getTraceback()}"
             self._verdict.fail(Promise.CLEAN, details)
@@ -350,6 +353,7 @@ class WholeSchedule:
         self._wait(Promise.EXPIRY, self._unexpired_key)
         self._wait(Promise.REPLICAS, self._lagging_replica)
         self._wait(Promise.WATCHES, lambda: self._lagging_reader(inf))
+        self._wait(Promise.COMPARISONS, ComparisonProgress(self.cluster).problem)
 
     def _lagging_reader(self, time: float) -> str | None:
         """Describe a watch or mirror that lacks a change that was made by ``time``."""

@@ -1,0 +1,31 @@
+"""Whole schedules fail if comparing replicas raises an alarm."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+
+from hraftd.kv.store import KeyValueStore
+from hraftd.simulator.failures import ScheduleFailed
+from hraftd.simulator.whole.checks.comparisons import COMPLETED
+from hraftd.simulator.whole.schedule import WholeSchedule
+
+pytestmark = pytest.mark.medium
+
+
+def calm_schedule() -> WholeSchedule:
+    return WholeSchedule(1, seconds=2.0, servers=3, only=[])
+
+
+def test_every_member_compares_several_times() -> None:
+    schedule = calm_schedule()
+    schedule.run()
+    assert schedule.transcript.seen[COMPLETED] >= 2 * len(schedule.cluster.members)
+
+
+def test_digests_that_differ_fail_the_schedule(monkeypatch: pytest.MonkeyPatch) -> None:
+    numbers = count()
+    monkeypatch.setattr(KeyValueStore, "checksums", lambda _: iter([next(numbers)]))
+    with pytest.raises(ScheduleFailed, match="raises no false alarm"):
+        calm_schedule().run()
