@@ -8,10 +8,12 @@ show a progress bar.
 from __future__ import annotations
 
 import os
+import re
 import sys
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from secrets import token_hex
 from typing import TYPE_CHECKING, cast
 
 from hraftd.cli.exit_codes import DONE, FAILED, USAGE, CommandError
@@ -42,6 +44,9 @@ _HEADER_BYTES = len(_BACKUP) + 4
 
 #: The magic number of a gzip file.
 _GZIP = b"\x1f\x8b"
+
+#: A temporary file that has not changed for this many seconds is not being written.
+_ABANDONED_SECONDS = 3600
 
 
 def check_backup(options: Namespace, screen: Screen) -> None:
@@ -179,19 +184,23 @@ async def backup(client: Client, options: Namespace, screen: Screen) -> int:
     """Run ``hraftd backup``: write all keys to a file or the standard output."""
     if options.file == "-":
         with writing():
-            size, keys = await _download(client, options, screen, sys.stdout.buffer)
-        screen.error(f"{_describe(size, keys)} written to standard output")
+            size, beginning = await _download(
+                client, options, screen, sys.stdout.buffer
+            )
+        summary = _describe(size, keys_in(beginning))
+        screen.error(f"{summary} written to standard output")
         return DONE
     path = Path(options.file)
-    if cluster_id := getattr(options, "unconfirmed_cluster", None):
-        _keep_other_clusters_backup(path, cluster_id)
     try:
-        with replacing(path) as file:
-            size, keys = await _download(client, options, screen, file)
+        with replacing(path, f".{token_hex(4)}.part") as file:
+            _delete_abandoned_parts(path, now=os.fstat(file.fileno()).st_mtime)
+            size, beginning = await _download(client, options, screen, file)
+            _keep_other_clusters_backup(path, _cluster_in(beginning))
     except OSError as error:
         raise CommandError(
             FAILED, f"{path}: {error.strerror}; no backup was written"
         ) from error
+    keys = keys_in(beginning)
     if options.json:
         screen.json({"file": options.file, "bytes": size, "keys": keys})
     else:
@@ -199,17 +208,36 @@ async def backup(client: Client, options: Namespace, screen: Screen) -> int:
     return DONE
 
 
-def _keep_other_clusters_backup(path: Path, cluster_id: str) -> None:
-    """Refuse to replace the backup of a cluster that may just be unreachable."""
+def _delete_abandoned_parts(path: Path, now: float) -> None:
+    """Delete the temporary files that killed backups to this path have left."""
+    name = re.compile(re.escape(path.name) + r"(\.[0-9a-f]{8})?\.part")
+    with suppress(OSError):
+        for part in path.parent.glob("*.part"):
+            age = now - part.lstat().st_mtime
+            if name.fullmatch(part.name) and age > _ABANDONED_SECONDS:
+                part.unlink()
+
+
+def _cluster_in(beginning: bytes) -> str | None:
+    """Return the cluster that a backup is from; ``None`` if it has no valid header."""
     reader = BackupReader()
-    with suppress(OSError, BackupDamaged), path.open("rb") as file:
-        reader.feed(file.read(BEGINNING_BYTES))
-    if reader.header is not None and are_unrelated(reader.header.cluster, cluster_id):
+    with suppress(BackupDamaged):
+        reader.feed(beginning)
+    return None if reader.header is None else reader.header.cluster
+
+
+def _keep_other_clusters_backup(path: Path, new: str | None) -> None:
+    """Refuse to replace a backup with the backup of an unrelated cluster."""
+    old = None
+    with suppress(FileNotFoundError), path.open("rb") as file:
+        old = _cluster_in(file.read(BEGINNING_BYTES))
+    if are_unrelated(old, new):
         raise CommandError(
             FAILED,
-            f"{path} is a backup of cluster {reader.header.cluster}, which may be "
-            f"down; to replace it with a backup of cluster {cluster_id}, list only "
-            "that cluster's running nodes in --endpoint",
+            f"{path} is a backup of cluster {old}, but the node is in cluster {new}, "
+            "so no backup was written; if that cluster has replaced the old one, as "
+            "after a restore, move the old backups away and run this command again; "
+            "otherwise the node may have lost its data, so see hraftd status",
         )
 
 
@@ -219,8 +247,8 @@ def _describe(size: int, keys: int | None) -> str:
 
 async def _download(
     client: Client, options: Namespace, screen: Screen, file: BinaryIO
-) -> tuple[int, int | None]:
-    """Write a backup; return its size, and its number of keys if that can be read."""
+) -> tuple[int, bytes]:
+    """Write a backup; return its size, and its first ``BEGINNING_BYTES``."""
     beginning = bytearray()
     with _progress_bar(screen, "backup") as track:
 
@@ -230,7 +258,7 @@ async def _download(
 
         size = await client.backup(write, level=options.level)
     file.flush()
-    return size, keys_in(bytes(beginning))
+    return size, bytes(beginning)
 
 
 async def restore(client: Client, options: Namespace, screen: Screen) -> int:

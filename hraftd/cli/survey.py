@@ -145,8 +145,7 @@ async def endpoints_of_one_cluster(
     """
     Return the endpoints that are known to belong to the cluster, the best first.
 
-    A silent endpoint is left out, because it could come back as anything. If any is
-    left out, ``options.unconfirmed_cluster`` is set to the id of the chosen cluster.
+    A silent endpoint is left out, because it could come back as anything.
 
     :raises CommandError: if the endpoints belong to different clusters.
     :raises HraftdError: if none of them responds.
@@ -177,6 +176,4 @@ async def endpoints_of_one_cluster(
             "wrong one: it has fewer members than there are endpoints that do not "
             f"respond ({', '.join(survey.errors)})"
         )
-    if len(ours) < len(_addresses(options)):
-        options.unconfirmed_cluster = first["cluster"]
     return [scheme + address for address in ours or ranked[:1]]

@@ -7,6 +7,7 @@ fails if it stalls for too long. The client does not inspect a backup's contents
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias
 
@@ -23,6 +24,7 @@ from hraftd.client.responses import NOT_HRAFTD, InvalidResponse, Reply, retry_af
 from hraftd.client.responses import read as read_as
 from hraftd.client.transport.bodies import ResponseBody
 from hraftd.client.transport.connections import NotSent, ResponseLost
+from hraftd.client.transport.waiters import sleep
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -43,6 +45,13 @@ Read: TypeAlias = Callable[[int], Awaitable[bytes] | bytes]
 #: Bytes to read from the program at a time.
 _CHUNK_BYTES = 64 * 1024
 
+#: Nodes send the same code whether they are busy or have no room for a snapshot, so
+#: only the message shows that waiting will help.
+_BUSY = "this node is busy"
+
+#: Seconds before a busy node is asked again.
+_BUSY_PAUSE = 0.5
+
 
 @frozen
 class Restored:
@@ -54,6 +63,43 @@ class Restored:
     #: Why indexes, and therefore fencing tokens, may repeat; meant for the operator.
     #: Nodes before 0.6.0 only log their warnings.
     warnings: tuple[str, ...] = ()
+
+
+async def back_up_with_failover(
+    session: Session,
+    first: str,
+    healthy_nodes: Callable[[], Awaitable[list[str]]] | None,
+    download: Callable[[str], Awaitable[int]],
+    seconds: float,
+) -> int:
+    """
+    Download a backup from the first node that can take a snapshot for it.
+
+    :param healthy_nodes: returns the nodes to try if ``first`` cannot take one.
+    :param seconds: how long to wait for nodes that are busy, as with another backup.
+    :raises Unavailable: if no node can take a snapshot; the message has all reasons.
+    """
+    deadline = session.seconds() + seconds
+    refusals: dict[str, Unavailable] = {}
+    pending = deque([first])
+    while True:
+        address = pending.popleft()
+        try:
+            return await download(address)
+        except Unavailable as error:
+            # After any other error, a part of the backup may have been written.
+            if error.code != "not_ready":
+                raise
+            refusals[address] = last = error
+        if healthy_nodes is not None:
+            pending += [node for node in await healthy_nodes() if node != first]
+            healthy_nodes = None
+        if not pending:
+            pending += [node for node, why in refusals.items() if _BUSY in str(why)]
+            if not pending or session.seconds() >= deadline:
+                reasons = "; ".join(map(str, refusals.values()))
+                raise Unavailable(reasons, last.retry_after, code=last.code)
+            await sleep(session.reactor, _BUSY_PAUSE)
 
 
 async def back_up(

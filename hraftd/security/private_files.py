@@ -14,14 +14,16 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def replacing(path: Path) -> Iterator[BinaryIO]:
+def replacing(path: Path, suffix: str = ".part") -> Iterator[BinaryIO]:
     """
     Open a temporary file that atomically replaces ``path`` when the block ends.
 
     The file is synced to disk before it is renamed. If the block raises, the previous
     file is left in place. Only the current user can read the new file.
+
+    :param suffix: ends the temporary name, and must differ between concurrent writers.
     """
-    part = path.with_name(path.name + ".part")
+    part = path.with_name(path.name + suffix)
     try:
         part.unlink(missing_ok=True)
         part.touch(0o600)

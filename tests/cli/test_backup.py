@@ -10,8 +10,11 @@ import sys
 from typing import TYPE_CHECKING
 
 import pytest
+from twisted.internet.defer import fail
 
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE, USAGE
+from hraftd.errors import SnapshotImpossible
+from hraftd.server.status import Leaderless
 
 from . import Shell, Terminal
 
@@ -140,7 +143,7 @@ def test_interrupted_backup_keeps_the_old_file_and_leaves_no_partial_one(
     file.write_text("yesterday's")
     running = shell.begin(f"backup {file} --force")
     # The command has started to write the file.
-    shell.until(lambda: (tmp_path / "old.part").exists())
+    shell.until(lambda: any(tmp_path.glob("old.*.part")))
     running.outcome.cancel()
     shell.until(lambda: running.outcome.called)
     assert shell.ended(running).status == 130
@@ -254,3 +257,113 @@ def test_backup_to_an_overlong_path_fails_cleanly(tmp_path: Path) -> None:
     ran = Shell().run(f"backup '{tmp_path / ('x' * 300)}'")
     assert ran.status == 1
     assert "cannot write" in ran.err
+
+
+THREE = "localhost:11000,localhost:11001,localhost:11002"
+
+
+def _backup_from(shell: Shell, file: Path, cluster: str) -> bytes:
+    """Write a backup whose header names a cluster; ``{}`` stands for the shell's."""
+    shell.run(f"backup {file}")
+    ours = shell.group.servers["node0"].cluster_id
+    data = file.read_bytes().replace(ours.encode(), cluster.format(ours).encode(), 1)
+    file.write_bytes(data)
+    return data
+
+
+@pytest.mark.parametrize("endpoints", ["localhost:11000", THREE])
+def test_backup_of_another_cluster_is_kept_until_it_is_moved_away(
+    tmp_path: Path, endpoints: str
+) -> None:
+    shell, file = Shell(), tmp_path / "Mon.backup"
+    old = _backup_from(shell, file, "lost")
+    assert shell.run(f"restore {file} --yes").status == 0
+    nightly = f"backup {file} --force --endpoint {endpoints}"
+    refused = shell.run(nightly)
+    assert (refused.status, file.read_bytes()) == (FAILED, old)
+    assert "is a backup of cluster lost" in refused.err
+    assert "as after a restore, move the old backups away" in refused.err
+    assert list(tmp_path.iterdir()) == [file]
+    file.rename(tmp_path / "old")
+    assert shell.run(nightly).status == 0
+
+
+def test_recovery_does_not_make_a_backup_another_clusters(tmp_path: Path) -> None:
+    shell, file = Shell(), tmp_path / "Mon.backup"
+    old = _backup_from(shell, file, "{}.2.5.1000.aa")
+    assert shell.run(f"backup {file} --force").status == 0
+    assert file.read_bytes() != old
+
+
+@pytest.mark.parametrize("endpoints", ["localhost:11000", THREE])
+@pytest.mark.parametrize("names", ["ab", "aa"])
+def test_overlapping_backups_both_succeed(
+    tmp_path: Path, endpoints: str, names: str
+) -> None:
+    """The first is still being read when a write makes the second need a snapshot."""
+    shell, running = Shell(), []
+    disk = shell.group.disk("node0")
+    disk.hold("read")
+    for name in names:
+        shell.run(f"set {len(running)} x")
+        command = f"backup {tmp_path / name} --force --endpoint {endpoints}"
+        running.append(shell.begin(command))
+        shell.until(lambda: disk.waits("read"))
+    shell.run("get 0")
+    disk.release()
+    shell.until(lambda: all(one.outcome.called for one in running))
+    first, second = map(shell.ended, running)
+    assert (first.status, first.err, second.status, second.err) == (0, "", 0, "")
+    assert second.out.startswith("2 keys")
+    assert {path.name for path in tmp_path.iterdir()} == set(names)
+    for name in names:
+        assert shell.run(f"restore {tmp_path / name} --yes").status == 0
+
+
+def test_backup_deletes_only_its_own_abandoned_temporary_files(tmp_path: Path) -> None:
+    abandoned, recent, other = "a.0123abcd.part", "a.abcd0123.part", "a.mine.part"
+    for name in (abandoned, recent, other):
+        (tmp_path / name).touch()
+        if name != recent:
+            os.utime(tmp_path / name, (0, 0))
+    assert Shell().run(f"backup {tmp_path / 'a'}").status == 0
+    assert {path.name for path in tmp_path.iterdir()} == {"a", recent, other}
+
+
+def _refuse_snapshots(shell: Shell, name: str, reason: str) -> None:
+    shell.group.servers[name].read_snapshot = lambda: fail(SnapshotImpossible(reason))
+
+
+def test_backup_goes_on_to_a_node_that_has_room(tmp_path: Path) -> None:
+    shell = Shell()
+    command = f"backup {tmp_path / 'a'} --force --endpoint {THREE}"
+    for name in ("node0", "node1"):
+        _refuse_snapshots(shell, name, f"no room on {name}")
+        assert shell.run(command).status == 0
+    _refuse_snapshots(shell, "node2", "no room on node2")
+    refused = shell.run(command)
+    assert refused.status == UNAVAILABLE
+    assert refused.err.count("no room on") == 3
+
+
+def test_backup_does_not_go_on_to_a_node_whose_data_may_be_old(tmp_path: Path) -> None:
+    shell = Shell()
+    shell.group.cut("node2")
+    shell.group.until(lambda: shell.group.servers["node2"].status().leader is None)
+    shell.group.servers["node2"].leaderless = Leaderless("it is cut off")
+    for name in ("node0", "node1"):
+        _refuse_snapshots(shell, name, "no room")
+    ran = shell.run(f"backup {tmp_path / 'a'} --level none --endpoint {THREE}")
+    assert ran.status == UNAVAILABLE
+
+
+@pytest.mark.medium
+def test_backup_does_not_wait_for_a_busy_node_for_ever(tmp_path: Path) -> None:
+    shell = Shell()
+    _refuse_snapshots(shell, "node0", "this node is busy; try again")
+    running = shell.begin(f"backup {tmp_path / 'a'}")
+    for _ in range(70):
+        shell.network.settle()
+        shell.group.clock.advance(1)
+    assert running.outcome.called
+    assert shell.ended(running).status == UNAVAILABLE
