@@ -46,7 +46,7 @@ from hraftd.storage.tables import (
     create_tables,
     read_meta,
 )
-from hraftd.storage.wal_damage import describe_damage
+from hraftd.storage.wal_damage import describe_damage, read_salts
 from hraftd.storage.wal_mark import SyncMark
 from hraftd.storage.wal_pairing import (
     MixedFiles,
@@ -96,6 +96,10 @@ _NO_TRANSACTIONS: dict[str, Any] = (
 )
 
 
+class MarkAheadOfWal(StorageError):
+    """The only fault is that the sync mark covers writes that the WAL lacks."""
+
+
 class DatabaseFile:
     """A node's SQLite file, which refuses all use after its first failure."""
 
@@ -136,7 +140,12 @@ class DatabaseFile:
         # The files mean nothing while another process is writing them.
         if is_in_use(self.path):
             raise self._in_use()
-        self._refuse_damaged_wal()
+        try:
+            self._refuse_damaged_wal()
+        except CorruptionError as error:
+            if self._is_intact_without_mark():
+                raise MarkAheadOfWal(str(self._damaged(error))) from error
+            raise
         self.warning = None
         if not verify_pair(self.path, self._wal_path):
             self.warning = (
@@ -398,6 +407,16 @@ class DatabaseFile:
             raise CorruptionError(
                 f"{self._wal_path.name} is missing or has been replaced"
             )
+
+    def _is_intact_without_mark(self) -> bool:
+        """Whether the database and its WAL show a state that a crash could leave."""
+        salts, synced = read_salts(self._wal_path), self._mark.read()
+        if salts is None or synced is None or describe_damage(self._wal_path):
+            return False
+        try:
+            return verify_pair(self.path, self._wal_path) or salts == synced.salts
+        except MixedFiles:
+            return False
 
     def explain_refusal(self, error: Exception) -> StorageError:
         """Return an error that explains why opening failed, and what to do."""

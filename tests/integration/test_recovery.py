@@ -12,6 +12,7 @@ import pytest
 from hraftd.client.blocking import Client
 from hraftd.node.recovery import stopped_node
 from tests.cli import real
+from tests.disks import MARK
 from tests.integration.releases import ROLLBACK_TARGETS
 from tests.nodes import leader_among, until_compared, write
 from tests.ports import free_port
@@ -58,6 +59,29 @@ def last_entry(node: Node) -> tuple[int, int]:
 
 def until_logged(text: str, *nodes: Node) -> None:
     until(lambda: all(text in node.log for node in nodes), f"they log {text!r}")
+
+
+def test_advice_for_a_copy_of_a_running_node_leads_to_a_working_cluster(
+    processes: Processes, tmp_path: Path
+) -> None:
+    [node] = processes.cluster(1)
+    write([node], early="1")
+    copy = shutil.copytree(node.data_dir, tmp_path / "copy")
+    write([node], late="1")
+    shutil.copy(node.data_dir / MARK, copy)
+    node.kill()
+    shutil.rmtree(node.data_dir)
+    shutil.copytree(copy, node.data_dir)
+    members = members_file(tmp_path, [node])
+
+    refused = recover(node, members, "--yes")
+    assert refused.returncode == 1
+    assert f"delete {node.data_dir / MARK} and run this command" in refused.stderr
+    assert "lost, even if they were acknowledged" in refused.stderr
+    (node.data_dir / MARK).unlink()
+    recovered(node, members)
+    write([node.start()], later="1")
+    assert [node.get(key) for key in ("early", "late", "later")] == ["1", None, "1"]
 
 
 def test_last_survivor_recovers_with_all_acknowledged_writes(

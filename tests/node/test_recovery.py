@@ -23,7 +23,7 @@ from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece, Snapshot
 from hraftd.server.snapshots import restore_stored
 from hraftd.storage.database import Database
-from tests.disks import CLUSTER, FILE, NODE, change, crash_image, reload
+from tests.disks import CLUSTER, FILE, MARK, NODE, WAL, change, crash_image, reload
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -484,6 +484,30 @@ def test_recovery_refuses_the_database_file_of_a_killed_node_until_told_otherwis
     with pytest.raises(StorageError, match="does not match"), stopped_node(copy):
         pass
     change(copy, "PRAGMA journal_mode = WAL")
+    with stopped_node(copy) as node:
+        assert node.last_index == LAST_INDEX
+
+
+@pytest.mark.parametrize("size", [1, 5_000_000], ids=["same-wal", "next-wal"])
+def test_recovery_explains_a_sync_mark_that_was_copied_last(
+    tmp_path: Path, size: int
+) -> None:
+    original, copy = tmp_path / "original", tmp_path / "copy"
+    with closing(filled(Database(original, NODE))) as database:
+        shutil.copytree(original, copy)
+        database.write(None, [put(LAST_INDEX + 1, LAST_TERM, lost="x" * size)])
+        shutil.copy(original / MARK, copy)
+    before = contents(copy)
+    assert f"delete {copy / MARK} and run this" in (line := refusal_of(copy))
+    assert "damaged" not in line
+    assert contents(copy) == before
+    # Deleting the mark would not help if anything else were wrong.
+    broken = shutil.copytree(copy, tmp_path / "broken")
+    with (broken / WAL).open("r+b") as wal:
+        wal.seek(100)
+        wal.write(b"damage")
+    assert "is damaged" in refusal_of(broken)
+    (copy / MARK).unlink()
     with stopped_node(copy) as node:
         assert node.last_index == LAST_INDEX
 
