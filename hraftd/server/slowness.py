@@ -227,9 +227,17 @@ class SlowParts:
         core, progress = self._core, leader.progress[server_id]
         if server_id in self._declined:
             first, _ = self._declined[server_id]
-            yield self._hung_disk(
-                server_id, self._since(first - core.timing.stall_timeout)
-            )
+            seconds = self._since(first - core.timing.stall_timeout)
+            # A hung disk is slow at first, and then its member declines heartbeats too.
+            is_fast = progress.sync_ms is None and leader.has_contact(server_id)
+            if is_fast and progress.sending is not None:
+                message = (
+                    f"{server_id} has no room for the leader's snapshot, and cannot "
+                    "catch up; enlarge its disk, or delete keys"
+                )
+                yield SlowPart(Problem.HUNG_DISK, server_id, seconds, message)
+            else:
+                yield self._hung_disk(server_id, seconds)
             return
         if not leader.has_contact(server_id):
             return

@@ -94,8 +94,7 @@ class Generations:
             # Any snapshot that this server is taking ends earlier: it covers entries
             # applied here, and a leader sends a snapshot only to a server that lacks
             # entries.
-            self._replace(self._taken, None)
-            self._taken = None
+            self.discard_taken()
             self._make_current(installed)
         return written
 
@@ -113,6 +112,16 @@ class Generations:
         self._replace(self._taken, taken)
         self._taken = taken
         return taken
+
+    def discard_taken(self) -> None:
+        """Give up the snapshot that this server is taking."""
+        self._replace(self._taken, None)
+        self._taken = None
+
+    @property
+    def received_bytes(self) -> int:
+        """The size of the incomplete snapshot from the leader; 0 if there is none."""
+        return 0 if self._received is None else self._received.content.size
 
     def compact(self, snapshot: Snapshot, term: int | None) -> StoredSnapshot:
         """

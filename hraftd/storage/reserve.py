@@ -10,7 +10,7 @@ space.
 The database file never shrinks, so a node that has filled the disk with its own data
 may never get its reserve back. Such a node can still resume accepting writes. It does
 so once the database has enough free pages to hold the next snapshot. Pages are freed by
-deleting keys and then taking a snapshot.
+the snapshot that follows when keys are deleted.
 """
 
 from __future__ import annotations
@@ -35,9 +35,11 @@ _BYTES = 64 << 20
 #: The size to which the write-ahead log grows in normal operation.
 _WAL_BYTES = 5 << 20
 
-#: SQLite's page headers and indexes enlarge a snapshot by less than one part in this
-#: many.
+#: SQLite's page headers and indexes enlarge data by less than one part in this many.
 _OVERHEAD = 64
+
+#: The same for a snapshot, each of whose chunks may also leave a page partly empty.
+_SNAPSHOT_OVERHEAD = 16
 
 
 @frozen
@@ -52,6 +54,18 @@ class DatabaseSpace:
     pending: int = 0
     #: The snapshot and the log. The next snapshot is hardly ever larger than their sum.
     used: int = 0
+
+    def headroom(self, free: int) -> int:
+        """Return the space that the write-ahead log and a growing database share."""
+        return free + min(self.wal, _WAL_BYTES) - self.pending
+
+    def available(self, free: int, margin: int) -> int:
+        """Return the space for new data, if a margin of the headroom stays unused."""
+        return self.reusable + max(0, self.headroom(free) - margin)
+
+    def wal_growth(self, transaction: int) -> int:
+        """Return how far a transaction enlarges the WAL beyond its usual size."""
+        return max(0, transaction - max(self.wal, _WAL_BYTES))
 
 
 class Reserve:
@@ -111,6 +125,21 @@ class Reserve:
             self.problem = "not enough free disk space"
         return available
 
+    def room(self, database: DatabaseSpace) -> int:
+        """
+        Return how large a snapshot may be without using the space that writes need.
+
+        :raises OSError: if the file system cannot be queried.
+        """
+        free, target_size = self._measure()
+        if self.size == 0:
+            margin = _full_margin(target_size)
+        else:
+            # Stay clear of the point at which the disk counts as full.
+            margin = _WAL_BYTES + target_size // 4 + target_size // 8
+        available = database.available(free, margin)
+        return available - available // _SNAPSHOT_OVERHEAD
+
     def _measure(self) -> tuple[int, int]:
         """Return the free disk space and the target size of the reserve, in bytes."""
         disk = shutil.disk_usage(self._file.parent)
@@ -142,16 +171,18 @@ class Reserve:
                 os.truncate(self._file, 0)
 
 
+def _full_margin(target_size: int) -> int:
+    # A snapshot must leave more space than writes need, or it could keep the disk full
+    # permanently.
+    return max(target_size // 4, _WAL_BYTES + (1 << 20))
+
+
 def _available_if_full(
     free: int, target_size: int, database: DatabaseSpace
 ) -> int | None:
     """Return the number of usable bytes, or ``None`` if the disk is no longer full."""
-    # The space that the write-ahead log and a growing database have to share.
-    headroom = free + min(database.wal, _WAL_BYTES) - database.pending
-    # A snapshot must leave more space than writes need, or it could keep the disk full
-    # permanently.
-    margin = max(target_size // 4, _WAL_BYTES + (1 << 20))
-    available = database.reusable + max(0, headroom - margin)
+    headroom = database.headroom(free)
+    available = database.available(free, _full_margin(target_size))
     # Without a reserve, a node that runs out of space cannot start again. So it needs
     # space for an automatic snapshot, plus enough to reclaim the reserve.
     needed = database.used + target_size + target_size // 4

@@ -174,6 +174,8 @@ class SqliteStorage:
     read_piece = _on_thread(Database.read_piece)
     read_entries = _on_thread(Database.read_entries)
     note_committed = _on_thread(Database.note_committed)
+    room_to_take = _on_thread(Database.room_to_take)
+    room_to_receive = _on_thread(Database.room_to_receive)
     check_free_space = _on_thread(Database.check_free_space)
     #: The name of ``check_free_space`` in earlier releases.
     look_for_room = check_free_space

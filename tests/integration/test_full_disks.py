@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.cli import real
 from tests.faults.disks import SmallDisk, why_no_small_disk
 from tests.nodes import ask_leader, leader_among, until_caught_up, write
 from tests.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
     from tests.nodes import Answer, Node, Processes
 
@@ -90,14 +92,15 @@ def test_nodes_with_full_disks_rejoin_once_space_is_freed(
     full = [node for node in nodes if (node is leader) == is_leader]
     for node in full:
         disks[node.id].fill()
+    # Overwrites would not use up the reserve, because snapshots free their space.
+    keys = (f"key{number}" for number in count())
 
     def written() -> bool:
         for node in full:
             if not node.is_running:
                 node.launch()
-        return any(
-            node.answers() and node.set(a="x" * 100_000).status == 200 for node in nodes
-        )
+        pair = {next(keys): "x" * 100_000}
+        return any(node.answers() and node.set(**pair).status == 200 for node in nodes)
 
     if is_leader:
         until(lambda: "the disk is full" in leader.log, "it leads with a full disk")
@@ -135,7 +138,7 @@ def _node_on_small_disk(processes: Processes) -> Iterator[tuple[Node, SmallDisk]
         yield node, disk
 
 
-def test_deleting_keys_and_taking_a_snapshot_frees_space_on_a_full_disk(
+def test_deleting_keys_is_enough_to_free_space_on_a_full_disk(
     processes: Processes,
 ) -> None:
     """
@@ -181,7 +184,6 @@ def test_deleting_keys_and_taking_a_snapshot_frees_space_on_a_full_disk(
                 ),
                 "the key is deleted",
             )
-        assert node.ask("POST", "/snapshot").status == 200
         until(lambda: (answer := write()) is not None and answer.status == 200, "room")
         assert "Traceback" not in node.log
 
@@ -222,3 +224,32 @@ def test_advice_when_neither_deletes_nor_a_snapshot_fit(
         write([node], more="x")
         assert node.get("kept") == "1"
         assert "Traceback" not in node.log
+
+
+def test_node_without_room_for_a_snapshot_keeps_running(
+    processes: Processes, tmp_path: Path
+) -> None:
+    """It can neither receive nor take one, so a backup comes from the other node."""
+    leader = processes.start("node1", options=["--snapshot-trailing", "1"])
+    until(leader.leads, "it leads")
+    for number in range(60):
+        write([leader], **{f"large{number}": "x" * 900_000})
+    assert leader.ask("POST", "/snapshot").status == 200
+    with _node_on_small_disk(processes) as (node, _):
+        node.join = [leader.http]
+        node.start()
+        until(lambda: "node0 has no room" in leader.log, "the leader reports it")
+        for number in range(40):
+            assert leader.ask("DELETE", f"/key/large{number}").status == 200
+        until(node.is_voter, "it has received a smaller snapshot")
+        assert node.log.count("cannot receive a snapshot") == 1
+
+        for number in range(8):
+            write([leader, node], **{f"large{number}": "x" * 900_000})
+        assert leader.ask("POST", "/leader", {"id": node.id}).status == 200
+        endpoints = f"{node.http},{leader.http}"
+        done = real.run("backup", str(tmp_path / "backup"), "--endpoint", endpoints)
+        assert (done.returncode, done.stderr) == (0, "")
+        assert node.log.count("cannot take a snapshot") == 1
+        assert node.set(more="y").status == 200
+        assert "the disk is full" not in node.log

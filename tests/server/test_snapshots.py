@@ -140,11 +140,9 @@ class EntryThresholdTests(SingleServerTestCase):
             self.a.status().last_applied,
         ]
 
-    @patch("hraftd.server.snapshots._SMALL_BYTES", 0)
-    def test_snapshots_are_taken_only_on_request_when_the_disk_is_nearly_full(
-        self,
-    ) -> None:
-        """The snapshot is taken only if it fits, and keeps no trailing entries."""
+    @patch("hraftd.server.snapshot_space.SMALL_SNAPSHOT_BYTES", 0)
+    def test_snapshot_on_a_full_disk_is_taken_only_if_it_fits(self) -> None:
+        """It keeps no trailing entries."""
         self.a.free_disk_bytes, self.a.allowed_when_full = 100, lambda _: True
         self.write(20)
         self.group.ticks(5)

@@ -1,0 +1,179 @@
+"""
+Decides whether a snapshot fits on the disk, and whether it is needed to free space.
+
+*Work that can wait never stops a node.* A write that fails is fatal, so no snapshot may
+use the space that the log needs. :class:`SnapshotRoom` refuses a snapshot that does not
+fit, whether this server takes it or receives it.
+
+*Deleting data is enough to get its space back.* The usual thresholds count only what is
+written, and a delete writes little. :class:`Waste` notices when the stored snapshot and
+log hold much that a new snapshot would drop.
+
+Neither is in the paper; dissertation 5.1.2 gives the usual thresholds.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from math import inf
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from hraftd.common.tuning import SMALL_SNAPSHOT_BYTES
+from hraftd.errors import DiskStalled, SnapshotImpossible
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.interfaces import IStateMachine, IStorage
+
+_log = Logger()
+
+#: Data that has shrunk by less than this is not worth a snapshot.
+_LEAST_SHRINKAGE_BYTES = 4 << 20
+
+#: On a full disk, a snapshot must free at least this much.
+_LEAST_GAIN_BYTES = 64 << 10
+
+#: On a full disk, a snapshot is worthwhile once it frees this share of the remaining
+#: space. That is before a leader stops accepting overwrites.
+_GAIN_SHARE = 1 / 16
+
+
+@define(eq=False)
+class Waste:
+    """Compares the size of the data with what the snapshot and the log hold."""
+
+    #: Returns a lower bound on the size of a snapshot of the current state.
+    size: Callable[[], int]
+    #: That size at the latest snapshot, and the largest that it has been since. A start
+    #: passes through all of these states, so it needs memory for the largest.
+    _base: int = field(init=False)
+    _peak: int = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.reset(self.size())
+
+    def reset(self, size: int) -> None:
+        """Record a new snapshot, which began when the data had the given size."""
+        self._base = self._peak = size
+        self.sample()
+
+    def sample(self) -> None:
+        """Record the current size of the data."""
+        if (size := self.size()) > self._peak:
+            self._peak = size
+
+    @property
+    def has_halved(self) -> bool:
+        """Whether a start would load at least twice as much data as is left."""
+        size = self.size()
+        return self._peak - size >= max(size, _LEAST_SHRINKAGE_BYTES)
+
+    def is_worth_freeing(self, log_bytes: int, free_bytes: int) -> bool:
+        """Return whether a snapshot would free enough of a full disk."""
+        size = self.size()
+        gain = self._base + log_bytes - size
+        # A snapshot that frees more than it writes is always worthwhile.
+        return gain >= max(min(free_bytes * _GAIN_SHARE, size), _LEAST_GAIN_BYTES)
+
+
+@define(eq=False)
+class SnapshotRoom:
+    """Refuses the snapshots that do not fit on the disk, and logs each cause once."""
+
+    _storage: IStorage
+    _state_machine: IStateMachine
+    _clock: IReactorTime
+    #: The latest measurement for a snapshot from the leader; whether one is running.
+    _room_to_receive: float = inf
+    _is_measuring: bool = False
+    #: Whether a refusal has been logged since the latest snapshot.
+    _has_refused_own: bool = False
+    _has_refused_received: bool = False
+
+    @property
+    def can_measure(self) -> bool:
+        """Whether the storage checks its free space while a snapshot is written."""
+        return hasattr(self._storage, "room_to_take")
+
+    async def check_own(self, least: int, most: int, free_bytes: int | None) -> None:
+        """
+        Check that a snapshot of the current state would fit, without writing it.
+
+        :param least: a lower bound on its size.
+        :param most: a size that it is unlikely to exceed.
+        :param free_bytes: the room to assume if the storage cannot measure it.
+        :raises SnapshotImpossible: if it would not fit.
+        """
+        measure = getattr(self._storage, "room_to_take", None)
+        room = free_bytes
+        if measure is not None and most > SMALL_SNAPSHOT_BYTES:
+            room = await measure(most)
+        if room is None or most <= (limit := max(room, SMALL_SNAPSHOT_BYTES)):
+            return
+        size = least if least > limit else await self._exact_size()
+        if size > limit:
+            raise self.refuse_own(_too_large(size, room))
+
+    async def _exact_size(self) -> int:
+        size = 0
+        with closing(self._state_machine.snapshot()) as chunks:
+            for data in chunks:
+                size += len(data)
+                await deferLater(self._clock, 0)
+        return size
+
+    def refuse_own(self, reason: str) -> SnapshotImpossible:
+        """Return the error for a snapshot that this server has no room to take."""
+        if not self._has_refused_own:
+            self._has_refused_own = True
+            _log.warn("cannot take a snapshot: {reason}", reason=reason)
+        return SnapshotImpossible(reason)
+
+    def check_received(self, size: int) -> None:
+        """
+        Check that there is room for a snapshot from the leader, before each chunk.
+
+        This uses the previous measurement and starts the next, so that chunks stay in
+        order. The first chunk may therefore be accepted although the rest is not.
+
+        :raises DiskStalled: if the snapshot does not fit. Leaders of all releases since
+            0.4.0 understand this error, and send the chunk again later.
+        """
+        measure = getattr(self._storage, "room_to_receive", None)
+        if measure is None or size <= SMALL_SNAPSHOT_BYTES:
+            return
+        if not self._is_measuring:
+            self._is_measuring = True
+            # If the storage has failed, the next save will report it.
+            measure(size).addCallbacks(self._measured, lambda _: None)
+        if size > self._room_to_receive:
+            reason = _too_large(size, self._room_to_receive)
+            if not self._has_refused_received:
+                self._has_refused_received = True
+                _log.warn("cannot receive a snapshot: {reason}", reason=reason)
+            raise DiskStalled(reason)
+
+    def _measured(self, room: int) -> None:
+        self._room_to_receive, self._is_measuring = room, False
+
+    def taken(self) -> None:
+        """Record that this server has taken a snapshot."""
+        self._has_refused_own = False
+
+    def received(self) -> None:
+        """Record that this server has stored a snapshot from the leader."""
+        self._has_refused_received, self._room_to_receive = False, inf
+
+
+def _too_large(size: int, room: float) -> str:
+    return (
+        f"the snapshot needs {size / 1e6:.1f} MB, but the disk has only "
+        f"{room / 1e6:.1f} MB free; delete more keys, or enlarge the disk"
+    )
