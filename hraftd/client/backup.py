@@ -73,11 +73,11 @@ async def back_up_with_failover(
     seconds: float,
 ) -> int:
     """
-    Download a backup from the first node that can take a snapshot for it.
+    Download a backup from the first node that does not refuse it.
 
-    :param healthy_nodes: returns the nodes to try if ``first`` cannot take one.
+    :param healthy_nodes: returns the nodes to try if ``first`` refuses.
     :param seconds: how long to wait for nodes that are busy, as with another backup.
-    :raises Unavailable: if no node can take a snapshot; the message has all reasons.
+    :raises Unavailable: if every node refuses; the message has all reasons.
     """
     deadline = session.seconds() + seconds
     refusals: dict[str, Unavailable] = {}
@@ -87,8 +87,8 @@ async def back_up_with_failover(
         try:
             return await download(address)
         except Unavailable as error:
-            # After any other error, a part of the backup may have been written.
-            if error.code != "not_ready":
+            # Unless the node refused, a part of the backup may have been written.
+            if error.code is None:
                 raise
             refusals[address] = last = error
         if healthy_nodes is not None:

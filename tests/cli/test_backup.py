@@ -13,7 +13,7 @@ import pytest
 from twisted.internet.defer import fail
 
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE, USAGE
-from hraftd.errors import SnapshotImpossible
+from hraftd.errors import SnapshotImpossible, Stopped
 from hraftd.server.status import Leaderless
 
 from . import Shell, Terminal
@@ -344,6 +344,12 @@ def test_backup_goes_on_to_a_node_that_has_room(tmp_path: Path) -> None:
     refused = shell.run(command)
     assert refused.status == UNAVAILABLE
     assert refused.err.count("no room on") == 3
+
+
+def test_backup_goes_on_whatever_the_reason_for_a_refusal(tmp_path: Path) -> None:
+    shell = Shell()
+    shell.group.servers["node0"].read_snapshot = lambda: fail(Stopped("stopping"))
+    assert shell.run(f"backup {tmp_path / 'a'} --endpoint {THREE}").status == 0
 
 
 def test_backup_does_not_go_on_to_a_node_whose_data_may_be_old(tmp_path: Path) -> None:
