@@ -124,7 +124,7 @@ groups:
         expr: increase(hraftd_leaderships_given_up_total[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} stopped leading because its disk or links failed"
+          summary: "{{ $labels.instance }} stopped leading because of its disk, links or data"
 
       - alert: HraftdStaleNode
         expr: hraftd_staleness_seconds > 30 and on (instance) hraftd_has_leader == 1
