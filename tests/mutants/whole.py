@@ -548,4 +548,33 @@ WHOLE_MUTANTS = (
         "pass",
         only="interrupted saves",
     ),
+    # The quota.
+    _bug(
+        "the quota ignores the entries in flight",
+        "gateway.quota",
+        "used = self._store.data_bytes + self._measure_in_flight()",
+        "used = self._store.data_bytes",
+        only="full quota",
+    ),
+    _bug(
+        "a full quota refuses an overwrite of the same size",
+        "kv.growth",
+        "size += ITEM_BYTES + len(key) if old is None else -len(old)",
+        "size += ITEM_BYTES + len(key) if old is None else 0",
+        only="full quota",
+    ),
+    _bug(
+        "the quota judges a write by its worst case",
+        "gateway.quota",
+        "size, purpose = growth_of(self._store, command)",
+        "_, purpose = growth_of(self._store, command)",
+        only="full quota",
+    ),
+    _bug(
+        "a full disk refuses renewals",
+        "gateway.quota",
+        "Purpose.LOCK: 1 / 2,",
+        "Purpose.LOCK: 0,",
+        only="fill disks",
+    ),
 )

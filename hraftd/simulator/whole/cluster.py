@@ -13,6 +13,7 @@ from hraftd.kv.commands import FIRST_VERSION
 from hraftd.raft.roles import Candidate
 from hraftd.simulator.whole.checks.availability import Availability, Period
 from hraftd.simulator.whole.checks.history import History
+from hraftd.simulator.whole.checks.quota import SMALL_QUOTA, QuotaChecks
 from hraftd.simulator.whole.machines import ALL_MEMBERS, HTTP_PORT, Machine, Moment
 from hraftd.simulator.whole.system.volume import SIZE, Usage, Volume
 
@@ -66,6 +67,7 @@ class Cluster:
     size: int
     history: History = field(init=False)
     availability: Availability = field(init=False)
+    quota: QuotaChecks = field(init=False)
     #: All machines so far, and the ones that the operator wants as members.
     machines: list[Machine] = field(factory=list)
     members: list[Machine] = field(factory=list)
@@ -100,6 +102,14 @@ class Cluster:
         self.availability = Availability(
             self.world, self.verdict, self.options.limits.may_overload
         )
+        quota = SMALL_QUOTA if "--quota" in self.options.words else inf
+        self.quota = QuotaChecks(quota, self.history, self.verdict)
+        if quota < inf:
+            self.listeners.append(self._check_data_size)
+
+    def _check_data_size(self, moment: Moment, _: Machine) -> None:
+        if moment in (Moment.WRITE, Moment.LOCK):
+            self.quota.check_size()
 
     @property
     def world(self) -> World:

@@ -61,6 +61,11 @@ class Plan:
     #: Whether the nodes run with ``--inmem``, so that none may ever restart.
     is_in_memory: bool = False
 
+    @property
+    def fills_quota(self) -> bool:
+        """Whether the nodes get a small quota, for the operator to fill."""
+        return "fill quota" in self.actions
+
 
 def _some(rng: Random, choices: Iterable[_T], share: float) -> tuple[_T, ...]:
     return tuple(each for each in choices if rng.random() < share)
@@ -77,6 +82,8 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
     by_the_book.remove("upgrade class")
     # A fault could keep the node from noticing that its address is useless.
     by_the_book.remove("start wrongly")
+    # The checks of the quota do not follow the data through restores and recoveries.
+    by_the_book.remove("fill quota")
     plan = Plan(
         theme="anything",
         size=rng.choice((1, 3, 3, 3, 3, 3, 3, 5)),
@@ -351,6 +358,18 @@ def _bad_disks(plan: Plan, rng: Random) -> Plan:
     )
 
 
+def _full_quota(plan: Plan, rng: Random) -> Plan:
+    """Fill a small quota again and again, while nodes restart and leaders change."""
+    kinds = "kill", *_some(rng, KINDS, 0.15)
+    return evolve(
+        plan,
+        faults=evolve(plan.faults, kinds=kinds, durations=(0.1, 0.5, 2.0)),
+        actions=("fill quota", "fill quota", *_some(rng, ["transfer"], 0.5)),
+        operator_pause=0.5,
+        tasks=_with_tasks(plan, _some(rng, ("locks", "leases", "etcd", "http"), 0.5)),
+    )
+
+
 def _in_memory(plan: Plan, rng: Random) -> Plan:
     """Run nodes without disks, which are removed before they come back."""
     kinds = "partition", *_some(rng, ("lost disk", "pause", "deaf leader"), 0.5)
@@ -373,7 +392,8 @@ def _wrong_starts(plan: Plan, _: Random) -> Plan:
 
 #: Each theme's function, and its relative frequency.
 THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
-    "anything": (_anything, 7),
+    "anything": (_anything, 6),
+    "full quota": (_full_quota, 1),
     "one bad node": (_one_bad_node, 3),
     "disasters": (_disasters, 4),
     "failovers": (_failovers, 4),

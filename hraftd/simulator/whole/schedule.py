@@ -29,6 +29,7 @@ from hraftd.simulator.whole.checks.availability import SETTLING
 from hraftd.simulator.whole.checks.comparisons import ComparisonProgress, is_alarm
 from hraftd.simulator.whole.checks.idempotency import check_idempotency_table
 from hraftd.simulator.whole.checks.promises import Promise, Verdict
+from hraftd.simulator.whole.checks.quota import SMALL_QUOTA
 from hraftd.simulator.whole.checks.states import State
 from hraftd.simulator.whole.checks.transitions import overdue_key
 from hraftd.simulator.whole.checks.watches import CURRENT_SECONDS
@@ -216,6 +217,8 @@ class WholeSchedule:
             words += ["--dead-after", "2s"]
         if plan.is_in_memory:
             words.append("--inmem")
+        if plan.fills_quota:
+            words += ["--quota", str(SMALL_QUOTA)]
         limits = choose_limits(self._rng("limits"), plan.small_limits)
         if "upgrade class" in plan.actions and rng.random() < 0.7:
             # Otherwise check_upgrade() could not read the data.
@@ -265,7 +268,9 @@ class WholeSchedule:
                 who = f"{name}.{task.replace(' ', '_')}"
                 running = (tasks | followers)[task](user, who)
                 user.start(who, running, in_background=task in followers)
-        start_conformance_tasks(self._users[-1], self._rng("conformance"))
+        if not plan.fills_quota:
+            # Their models know nothing of the quota.
+            start_conformance_tasks(self._users[-1], self._rng("conformance"))
         if plan.loads_mirrors:
             loader = self._users[0]
             loader.start("c1.loads", load_mirrors(loader, "c1.loads"))

@@ -41,6 +41,7 @@ class Situation(Enum):
     FAILED_SAVE = "a save that fails"
     ALL_DISKS_FULL = "a cluster whose disks are all full"
     HUNG_DISK = "a health check of a node with a hung disk"
+    FULL_QUOTA = "a cluster whose quota is full"
 
     # Replicated classes.
     CALL_DURING_CHECKPOINT = "a call during a checkpoint"

@@ -102,8 +102,12 @@ class Promise(Enum):
     ONE_DELAY = "a bad node costs a client one delay"
     #: It stops after a failed sync, and refuses damaged files unless they still give
     #: all its data. It reports a full or hung disk until that is repaired. A cluster
-    #: with full disks accepts only deletes, and a leader with a hung disk steps down.
+    #: with full disks refuses new keys but accepts deletes and renewals, and a leader
+    #: with a hung disk steps down.
     DISKS = "a node notices a bad disk"
+    #: The data stays within the quota and its margin. A write is refused only if it
+    #: adds data, and might not fit together with the writes that are in flight.
+    QUOTA = "a full quota refuses growth, and nothing else"
     #: A ready node has every entry that was committed before. In a settled cluster,
     #: each healthy node is ready, and its status has the right members, leader and
     #: number of failures tolerated.

@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 
 _KEY = "drill"
 
+#: Seconds for which a key lives. It outlasts the faults.
+_TTL = 40
+
 #: Seconds after which a disk counts as hung, and a margin for the node to notice.
 _HUNG, _MARGIN = 5.0, 1.0
 
@@ -84,17 +87,26 @@ class Drills:
                 return
             await self._user.sleep(0.3)
 
+    async def _renew(self) -> None:
+        try:
+            await self._user.client.expire(_KEY, _TTL)
+        except HraftdError as error:
+            if error.code == "disk_full":
+                self._fail(f"a renewal fails with {error!r}")
+            raise
+
     async def fill_disks(self) -> bool:
-        """Fill every member's disk, delete a key, and then enlarge the disks."""
+        """Fill every member's disk, renew and delete a key, and enlarge the disks."""
         user, members = self._user, list(self._cluster.members)
         async with self._upkeep.working_on(None):
-            await self._until_done(lambda: user.client.set(_KEY, "before"))
+            await self._until_done(lambda: user.client.set(_KEY, "before", ttl=_TTL))
             await self._fill(members)
             user.count(Situation.ALL_DISKS_FULL)
             body = b'{"%b/new": "during"}' % _KEY.encode()
             write = Request(RequestKind.WRITE, "POST", "/key", body=body)
             if await request_once(user, write.forwarded()) is not None:
                 self._fail("a key was set, although all disks are full")
+            await self._until_done(self._renew)
             await self._until_done(lambda: user.client.delete(_KEY))
             with suppress(HraftdError):
                 await user.client.snapshot(self._rng.choice(members).address)

@@ -13,6 +13,7 @@ from hraftd.simulator.whole.operations.drills import Drills
 from hraftd.simulator.whole.operations.inspection import get
 from hraftd.simulator.whole.operations.members import Members
 from hraftd.simulator.whole.operations.monitoring import Monitoring
+from hraftd.simulator.whole.operations.quota import QuotaDrill
 from hraftd.simulator.whole.operations.upgrades import Upgrades
 from hraftd.simulator.whole.operations.upkeep import POLL, Upkeep
 from hraftd.simulator.whole.operations.wrong_starts import WrongStarts
@@ -27,6 +28,7 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "transfer": lambda operator: operator.transfer(),
     "take snapshot": lambda operator: operator.take_snapshot(),
     "fill disks": lambda operator: operator.drills.fill_disks(),
+    "fill quota": lambda operator: operator.quota_drill.run(),
     "hang disk": lambda operator: operator.drills.hang_disk(),
     "upgrade class": lambda operator: operator.upgrades.upgrade_class(),
     "add": lambda operator: operator.members.add(),
@@ -62,6 +64,7 @@ class Operator:
     backups: Backups
     disasters: Disasters
     drills: Drills
+    quota_drill: QuotaDrill
     upgrades: Upgrades
 
     def __init__(self, user: User, *, expects: bool) -> None:
@@ -76,6 +79,7 @@ class Operator:
         self.backups = Backups(user)
         self.disasters = Disasters(user, self._upkeep, self.backups)
         self.drills = Drills(user, self._upkeep)
+        self.quota_drill = QuotaDrill(user, self.backups)
         self.upgrades = Upgrades(user, self._upkeep)
         self._monitoring = Monitoring(user)
         self.doing = "create the cluster"

@@ -89,6 +89,7 @@ class Actions:
 
     _user: User
     _who: str
+    _endings: tuple[str, ...] = _ENDINGS
     _numbers: Iterator[int] = field(factory=count)
 
     def choose(self) -> Action:
@@ -106,7 +107,9 @@ class Actions:
 
     def new_value(self) -> str:
         """Return a value that no other write has."""
-        return f"{self._who}={next(self._numbers)}{self._user.rng.choice(_ENDINGS)}"
+        return (
+            f"{self._who}={next(self._numbers)}{self._user.rng.choice(self._endings)}"
+        )
 
     def recent(self, key: str) -> Versioned | None:
         """Return what a key holds or recently held, as if the task had just read it."""
@@ -184,12 +187,12 @@ class Actions:
         command, options = Set(tuple(pairs.items()), ttl), {"ttl": _seconds(ttl)}
         return Action(keys[0], command, "set_all", (pairs,), options, _applied)
 
-    def delete_prefix(self) -> Action:
+    def delete_prefix(self, prefix: str = SUBTREE) -> Action:
         return Action(
-            SUBTREE,
-            DeletePrefix(SUBTREE),
+            prefix,
+            DeletePrefix(prefix),
             "delete_prefix",
-            (SUBTREE,),
+            (prefix,),
             {},
             lambda done: Applied(done.index, done.deleted),
         )

@@ -70,7 +70,7 @@ def _with_prefix(prefix: str) -> dict[str, str]:
 _ALL = _with_prefix(ETCD)
 
 
-def _post(path: str, **fields: object) -> Request:
+def post(path: str, **fields: object) -> Request:
     body = json.dumps(fields).encode()
     return Request(RequestKind.WRITE, "POST", f"/v3/{path}", body=body)
 
@@ -113,7 +113,7 @@ class Exchanges:
     def choose(self) -> Exchange:
         rng = self._user.rng
         kinds = (
-            self._put,
+            self.put,
             self._get,
             self._list,
             self._delete,
@@ -128,9 +128,9 @@ class Exchanges:
         rng = self._user.rng
         return rng.choice((self._list, self._compare))(rng.choice(_KEYS))
 
-    def _put(self, key: str) -> Exchange:
+    def put(self, key: str) -> Exchange:
         value = self._actions.new_value()
-        http = _post("kv/put", key=_encoded(key), value=_encoded(value))
+        http = post("kv/put", key=_encoded(key), value=_encoded(value))
         command = Set(((key, value),))
         return Exchange(
             "etcd put", key, command, http, lambda it: Applied(_revision(it), None)
@@ -139,7 +139,7 @@ class Exchanges:
     def _get(self, key: str) -> Exchange:
         is_local = self._user.rng.random() < 0.3
         level = ReadLevel.LOCAL if is_local else ReadLevel.LINEARIZABLE
-        http = _post("kv/range", key=_encoded(key), serializable=is_local)
+        http = post("kv/range", key=_encoded(key), serializable=is_local)
 
         def outcome(reply: Reply) -> Read:
             _revision(reply)
@@ -153,7 +153,7 @@ class Exchanges:
         def outcome(reply: Reply) -> Listed:
             return _listed(self._user, timeline, ETCD, reply, reply.content)
 
-        http = _post("kv/range", **_ALL)
+        http = post("kv/range", **_ALL)
         return Exchange("etcd range", ETCD, ReadLevel.LINEARIZABLE, http, outcome)
 
     def _delete(self, key: str) -> Exchange:
@@ -164,16 +164,16 @@ class Exchanges:
             return Listed(_revision(reply))
 
         if self._user.rng.random() < 0.3:
-            http = _post("kv/deleterange", **_ALL)
+            http = post("kv/deleterange", **_ALL)
             return Exchange("etcd delete", ETCD, DeletePrefix(ETCD), http, outcome)
-        http = _post("kv/deleterange", key=_encoded(key))
+        http = post("kv/deleterange", key=_encoded(key))
         return Exchange("etcd delete", key, Delete(key), http, outcome)
 
     def _swap(self, key: str) -> Exchange:
         """Compare and swap, or read the key if that fails."""
         condition, value = self._actions.condition(key), self._actions.new_value()
         name, timeline = _encoded(key), self._user.history.timeline
-        http = _post(
+        http = post(
             "kv/txn",
             compare=[{"key": name, **_comparison(condition)}],
             success=[{"request_put": {"key": name, "value": _encoded(value)}}],
@@ -194,7 +194,7 @@ class Exchanges:
         value = self._actions.new_value()
         put = {"key": _encoded(key), "value": _encoded(value)}
         leased = {"key": _encoded(f"{ETCD}leased"), "lease": 1}
-        http = _post("kv/txn", success=[{"request_put": put}, {"request_put": leased}])
+        http = post("kv/txn", success=[{"request_put": put}, {"request_put": leased}])
         command, http = Set(((key, value),)), evolve(http, expected=(404,))
         return Exchange("etcd txn", key, command, http, lambda it: invalid(it.message))
 
@@ -203,7 +203,7 @@ class Exchanges:
         name, timeline = _encoded(key), self._user.history.timeline
         read = [{"request_range": {"key": name}}]
         compare = [{"key": name, **_comparison(self._actions.condition(key))}]
-        http = _post("kv/txn", compare=compare, success=read, failure=read)
+        http = post("kv/txn", compare=compare, success=read, failure=read)
 
         def outcome(reply: Reply) -> Listed:
             [response] = reply.content["responses"]
@@ -304,7 +304,7 @@ class Memory:
         :return: the response, unless the revision is compacted or its cluster is gone.
         """
         user, timeline = self._user, self._user.history.timeline
-        request = _post("kv/range", **_with_prefix(prefix), revision=revision)
+        request = post("kv/range", **_with_prefix(prefix), revision=revision)
         reply = await connection.send(encode(request, user.rng))
         if reply is None or timeline is not user.history.timeline:
             return None
@@ -332,8 +332,8 @@ def _change(rng: Random, prefix: str, value: str) -> Request:
     key = prefix + rng.choice("abc")
     path, forward = f"/key/{key}", {"forward": ""}
     writes = (
-        _post("kv/put", key=_encoded(key), value=_encoded(value)),
-        _post("kv/deleterange", key=_encoded(key)),
+        post("kv/put", key=_encoded(key), value=_encoded(value)),
+        post("kv/deleterange", key=_encoded(key)),
         Request(RequestKind.WRITE, "PUT", path, forward, body=value.encode()),
         Request(RequestKind.WRITE, "DELETE", path, forward),
     )
@@ -395,7 +395,7 @@ def _exists(user: User, timeline: Timeline, key: str) -> bool | None:
 
 async def _call(user: User, path: str, **fields: object) -> Mapping[str, Any] | None:
     user.cluster.transcript.seen[f"to etcd {path}"] += 1
-    return await request_once(user, _post(path, **fields))
+    return await request_once(user, post(path, **fields))
 
 
 # Watches.
@@ -472,7 +472,7 @@ class _Watch:
         prefix = watched.prefix
         keys = _with_prefix(prefix) if prefix[-1] == "/" else {"key": _encoded(prefix)}
         fields = {**keys, "start_revision": last + 1, "progress_notify": notify}
-        http = _post("watch", create_request=fields)
+        http = post("watch", create_request=fields)
         self._unparsed.clear()
         connection.on_chunk = lambda chunk: self._receive(connection, chunk)
         await connection.send(encode(http, self._user.rng))

@@ -21,6 +21,7 @@ from hraftd.kv.results import TransactionResult
 from hraftd.server.refusals import invalid
 from hraftd.simulator.whole.checks.history import ConditionFailed, is_for_version
 from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.quota import QUOTA_EXCEEDED
 from hraftd.simulator.whole.users.actions import KEYS, Actions, as_versioned
 
 if TYPE_CHECKING:
@@ -72,8 +73,9 @@ async def perform(user: User, who: str, action: Action) -> None:
     method = getattr(user.client, action.method)
     timeout = None if is_cancelled else give_up_after
     is_judged = give_up_after is None and not request.may_be_too_new
+    judging = user.calling(who, action.method, writes=[request])
     try:
-        with user.calling(who, action.method) if is_judged else nullcontext():
+        with judging if is_judged else nullcontext():
             call = method(*action.arguments, **action.options, timeout=timeout)
             if is_cancelled:
                 user.reactor.callLater(give_up_after or 0.0, call.cancel)
@@ -81,7 +83,9 @@ async def perform(user: User, who: str, action: Action) -> None:
     except PreconditionFailed as error:
         history.end(request, ConditionFailed(as_versioned(error.found)))
     except Failed as error:
-        if isinstance(error, Refused) and not is_for_version(request, error.status):
+        if error.code == QUOTA_EXCEEDED:
+            user.cluster.quota.check_refusal(request)
+        elif isinstance(error, Refused) and not is_for_version(request, error.status):
             user.verdict.fail(Promise.OWN_RESPONSE, f"{request} was refused: {error}")
         history.end(request, invalid(str(error)))
     except OutcomeUnknown:
@@ -115,7 +119,8 @@ async def _update(user: User, who: str, actions: Actions) -> None:
             raise _Abandoned
         return value
 
-    with suppress(HraftdError, _Abandoned), user.calling(who, "update", may_wait=True):
+    judging = user.calling(who, "update", may_wait=True, writes=attempts)
+    with suppress(HraftdError, _Abandoned), judging:
         updated = await user.client.update(key, change)
         result = TransactionResult(True, (None,))
         history.end(attempts[-1], Applied(updated.index, result))

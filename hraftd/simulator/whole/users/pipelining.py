@@ -22,6 +22,7 @@ from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.history import ConditionFailed, is_for_version
 from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.quota import QUOTA_EXCEEDED
 from hraftd.simulator.whole.checks.staleness import SentRead
 from hraftd.simulator.whole.users.actions import KEYS, Actions, as_versioned
 from hraftd.simulator.whole.users.connection import Connection, encode
@@ -148,6 +149,15 @@ def _first_of(request: Operation) -> Operation:
     return request if request.previous is None else _first_of(request.previous)
 
 
+def _is_for_quota(exchange: Exchange, reply: Reply | None) -> bool:
+    """Return whether a response is the one that its API gives for a full quota."""
+    if reply is None:
+        return False
+    if exchange.http.path.startswith("/v3/"):
+        return reply.status == 429 and "database space exceeded" in reply.message
+    return reply.status == 409 and reply.content.get("code") == QUOTA_EXCEEDED
+
+
 def _bound_staleness(
     reply: Reply | None, sent: SentRead, exchange: Exchange, request: Request
 ) -> Reply | None:
@@ -204,11 +214,13 @@ class _Batch:
         is_definite = status in (*exchange.http.expected, 412)
         content = reply and reply.content
         user.say(self._who, f"{exchange.name} at {host}: {status} {content!r:.100}")
+        if is_full := _is_for_quota(exchange, reply):
+            user.cluster.quota.check_refusal(request)
         may_be_refused = request.may_be_too_new or exchange.freshness is not None
         # A connection that has outlived a power cut is reset when it is next used.
         age = user.now - self._connection.opened_at
         was_broken = reply is None and not user.cluster.availability.has_been_calm(age)
-        if request.previous is None and not (may_be_refused or was_broken):
+        if request.previous is None and not (is_full or may_be_refused or was_broken):
             error = None if is_definite else ErrorResponse(status, content)
             user.judge(
                 Call(self._who, exchange.name, request.invoked, error, host=host)
@@ -224,7 +236,7 @@ class _Batch:
         if is_definite:
             self._record(exchange, request, reply)
             return reply
-        if status == 503 or is_for_version(request, reply.status):
+        if is_full or status == 503 or is_for_version(request, reply.status):
             user.history.end(request, invalid(reply.message))
         else:
             details = f"{request} got a {status} from {host}: {content}"

@@ -20,16 +20,18 @@ from hraftd.client.errors import (
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.quota import QUOTA_EXCEEDED
 from hraftd.simulator.whole.machines import ALL_MEMBERS, HTTP_PORT
 from hraftd.simulator.whole.probes import after
 from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator
+    from collections.abc import Callable, Coroutine, Iterator, Sequence
 
     from twisted.python.failure import Failure
 
+    from hraftd.simulator.whole.checks.history import Request
     from hraftd.simulator.whole.cluster import Cluster
 
 _T = TypeVar("_T")
@@ -170,12 +172,19 @@ class User:
 
     @contextmanager
     def calling(
-        self, who: str, what: str, *, may_wait: bool = False, may_forget: bool = False
+        self,
+        who: str,
+        what: str,
+        *,
+        may_wait: bool = False,
+        may_forget: bool = False,
+        writes: Sequence[Request] = (),
     ) -> Iterator[None]:
         """
         Judge the call of the client that the block makes.
 
         :param may_forget: whether the members may discard the result before a retry.
+        :param writes: the call's requests, the last of which the quota may refuse.
         """
         call = Call(who, what, self.now, timeout=TIMEOUT, may_wait=may_wait)
         try:
@@ -187,6 +196,9 @@ class User:
             is_excused = isinstance(error, OutcomeUnknown) and (
                 may_forget or self._has_outlasted_its_key(call)
             )
+            if writes and error.code == QUOTA_EXCEEDED:
+                self.cluster.quota.check_refusal(writes[-1])
+                is_excused = True
             self.judge(evolve(call, error=error, is_excused=is_excused))
             raise
         self.judge(call)

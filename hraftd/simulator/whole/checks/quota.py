@@ -1,0 +1,89 @@
+"""
+Checks the quota, with the sizes that "When the quota is full" in Operations gives.
+
+The sizes are computed from the keys, without the product's own accounting.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from hraftd.kv.commands import Expire, Set, SetKeepingTTL, Transaction
+from hraftd.simulator.whole.checks.promises import Promise
+
+if TYPE_CHECKING:
+    from hraftd.simulator.whole.checks.history import History, Request
+    from hraftd.simulator.whole.checks.promises import Verdict
+    from hraftd.simulator.whole.checks.states import State
+
+#: The quota of the schedules that fill it, in bytes. The users' keys need half of it.
+SMALL_QUOTA = 400_000
+
+QUOTA_EXCEEDED = "quota_exceeded"
+
+_KEY_BYTES = 158
+_MARGIN = 0.05
+
+#: The share of the quota by which these sizes may be too low. The manual gives the size
+#: of a TTL only roughly, and the history has no requests for locks and leases.
+_TOLERANCE = 0.01
+
+
+def _key_size(key: str, value: str = "") -> int:
+    return _KEY_BYTES + len(f"{key}{value}".encode(errors="surrogateescape"))
+
+
+def _data_size(state: State) -> int:
+    values = sum(_key_size(key, found.value) for key, found in state.keys.items())
+    return values + sum(map(_key_size, state.deadlines))
+
+
+def _most_growth(command: object) -> int:
+    """Return how much a command adds if none of its keys exists."""
+    match command:
+        case Set(pairs, ttl):
+            deadlines = 0 if ttl is None else sum(_key_size(key) for key, _ in pairs)
+            return deadlines + sum(_key_size(*pair) for pair in pairs)
+        case SetKeepingTTL(key, value):
+            return _key_size(key, value)
+        case Expire(key):
+            return _key_size(key)
+        case Transaction(_, then, otherwise):
+            return max(sum(map(_most_growth, branch)) for branch in (then, otherwise))
+    return 0
+
+
+@frozen
+class QuotaChecks:
+    #: In bytes; infinite if the schedule cannot reach the quota.
+    _quota: float
+    _history: History
+    _verdict: Verdict
+
+    def check_size(self) -> None:
+        """Check that the latest data is within the quota and its margin."""
+        step = self._history.timeline.latest
+        if (size := _data_size(step.state)) > self._quota * (1 + _MARGIN):
+            details = f"entry {step.index} leaves {size} bytes, of {self._quota}"
+            self._verdict.fail(Promise.QUOTA, details)
+
+    def check_refusal(self, request: Request) -> None:
+        """Check that a write adds data, for which there may have been no room."""
+        began = request.invoked
+        steps = request.start.timeline.since(began)
+        stored = max(_data_size(step.state) for step in steps)
+        # The leader has to keep room for concurrent writes, whose outcome is open.
+        in_flight = sum(
+            _most_growth(each.command)
+            for each in self._history.requests
+            if each.returned is None or each.returned >= began
+        )
+        has_room = stored + in_flight < self._quota * (1 - _TOLERANCE)
+        if has_room or not _most_growth(request.command):
+            details = (
+                f"{request!s:.200} was refused for the quota, with {stored} bytes "
+                f"stored and {in_flight} in flight"
+            )
+            self._verdict.fail(Promise.QUOTA, details)
