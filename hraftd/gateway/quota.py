@@ -66,6 +66,8 @@ class Quota:
     _in_flight: deque[tuple[int, int]] = field(factory=deque, init=False)
     _measured: int = field(default=0, init=False)
     _in_flight_bytes: int = field(default=0, init=False)
+    #: The size of the data and of those entries together, when they were measured.
+    _projected_bytes: int = field(default=0, init=False)
     #: The smallest size that the data has had at a measurement in this term, since it
     #: was last within the quota.
     _low_water: float = field(default=inf, init=False)
@@ -88,9 +90,8 @@ class Quota:
         if self._credit >= 0 and term == self._term and not is_restoring:
             return
         if term != self._term:
-            self._in_flight.clear()
-            self._term, self._measured, self._in_flight_bytes = term, 0, 0
-            self._low_water = inf
+            self._forget_in_flight()
+            self._term, self._low_water = term, inf
         self._credit = 0
         if (limit := self.limit()) == inf:
             return
@@ -103,6 +104,9 @@ class Quota:
             size, purpose = growth_of(self._store, command)
             allowed = limit if purpose is Purpose.INSERT else self._ceiling(limit)
             if size and used + size > allowed:
+                if not self._server.is_established_leader:
+                    # The entries of earlier terms may yet delete data.
+                    raise Overloaded("the leader is still applying its log; try again")
                 # Releases up to 0.7.0 derive the code disk_full from ", is full".
                 raise Overloaded(
                     f"the quota of the leader, {self._server.server_id}, is full: the "
@@ -124,6 +128,10 @@ class Quota:
         log, applied = self._server.consensus.log, self._server.last_applied
         while self._in_flight and self._in_flight[0][0] <= applied:
             self._in_flight_bytes -= self._in_flight.popleft()[1]
+        stored = self._store.data_bytes
+        if stored + self._in_flight_bytes < self._projected_bytes:
+            # An entry that was measured as an overwrite may have lost its key since.
+            self._forget_in_flight()
         first = max(self._measured, applied, log.memory_index) + 1
         for entry in log.between(first, log.last_index):
             if isinstance(entry.payload, bytes):
@@ -131,7 +139,12 @@ class Quota:
                 self._in_flight.append((entry.index, size))
                 self._in_flight_bytes += size
         self._measured = log.last_index
+        self._projected_bytes = stored + self._in_flight_bytes
         return self._in_flight_bytes
+
+    def _forget_in_flight(self) -> None:
+        self._in_flight.clear()
+        self._measured = self._in_flight_bytes = 0
 
     def _check_chunk(self, command: bytes) -> None:
         chunk = unwrap(decode_command(command))

@@ -7,11 +7,12 @@ from functools import partial
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.quota import MARGIN
 from hraftd.interfaces import Applied
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BackupChunk, Delete, Set, Transaction
 from hraftd.kv.conditions import Absent
 from hraftd.kv.store import KeyValueStore
 from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal
+from hraftd.server.refusals import Refusal, refusal_of
 from tests.gateway.test_batching import Cluster, put
 from tests.servers import set_command
 
@@ -73,6 +74,21 @@ class QuotaTests(Cluster):
         self.finish()
         assert QUOTA - 2 * len(VALUE) < self.size <= QUOTA
 
+    def test_overwrite_in_flight_counts_once_its_key_is_deleted(self) -> None:
+        value, outcomes = "v" * (QUOTA // 2), []
+        assert self.accepts(put("old", value))
+
+        def insert(_) -> None:
+            assert self.group.stores["a"].get("old") is None
+            outcomes.append(self.a.propose(set_command("new", value)))
+
+        self.a.propose(encode_command(Delete("old"))).addCallback(insert)
+        self.a.propose(set_command("old", value))
+        self.a.propose(set_command("other", "v" * (QUOTA // 10)))
+        self.group.ticks(10)
+        assert "is full" in self.failureResultOf(outcomes[0]).getErrorMessage()
+        assert self.size <= QUOTA
+
     def test_locks_use_a_bounded_margin_and_are_renewed_beyond_it(self) -> None:
         self.fill()
         assert self.count_accepted(lambda n: lock(f"lock{n}")) > 10
@@ -86,9 +102,11 @@ class QuotaTests(Cluster):
         assert self.count_accepted(lambda n: lock(f"lock{n}")) > 1
         assert self.size <= before + self.quota * MARGIN
 
-    def check_write_at_the_election_after_a_restart(self, entries: int) -> None:
+    def error_at_the_election_after_a_restart(self, entries: int, deletes: int = 0):
         value, proposals = "v" * (QUOTA // entries - 200), []
         self.count_accepted(lambda n: put(f"{n}", value))
+        for number in range(deletes):
+            assert self.accepts(Delete(f"{number}"))
         for name in "abc":
             self.group.kill(name)
 
@@ -103,13 +121,19 @@ class QuotaTests(Cluster):
             self.serve(name)
         self.group.until(lambda: bool(proposals))
         self.group.ticks(10)
-        assert "is full" in self.failureResultOf(proposals[0]).getErrorMessage()
+        return refusal_of(self.failureResultOf(proposals[0]).value).code
 
     def test_new_leader_counts_the_entries_that_it_has_not_applied(self) -> None:
-        self.check_write_at_the_election_after_a_restart(entries=30)
+        code = self.error_at_the_election_after_a_restart(entries=30)
+        assert code is ErrorCode.NOT_READY
+
+    def test_new_leader_does_not_blame_the_quota_for_deleted_keys(self) -> None:
+        code = self.error_at_the_election_after_a_restart(entries=20, deletes=20)
+        assert code is ErrorCode.NOT_READY
 
     def test_new_leader_applies_a_long_log_before_it_checks_a_write(self) -> None:
-        self.check_write_at_the_election_after_a_restart(entries=90)
+        code = self.error_at_the_election_after_a_restart(entries=90)
+        assert code is ErrorCode.QUOTA_EXCEEDED
 
     def test_leader_stops_a_restore_that_outgrows_its_quota(self) -> None:
         source = KeyValueStore()
