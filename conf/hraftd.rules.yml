@@ -205,7 +205,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
-          description: Enlarge the disk, or delete keys and take a snapshot.
+          description: Enlarge the disk, or delete keys.
 
       - alert: HraftdReplicaOutvoted
         expr: hraftd_outvoted > 0

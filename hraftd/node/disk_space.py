@@ -35,8 +35,7 @@ _RESERVE_DELAY = 60.0
 #: The warning shown in the log and in the status.
 DISK_FULL = (
     "the disk is full and the node is using its reserved space; enlarge the disk, or "
-    "delete keys and take a snapshot. While this node is the leader, writes that add "
-    "data are refused"
+    "delete keys. While this node is the leader, writes that add data are refused"
 )
 
 _NO_RESERVE = (

@@ -37,6 +37,10 @@ _log = Logger()
 #: Data that has shrunk by less than this is not worth a snapshot.
 _LEAST_SHRINKAGE_BYTES = 4 << 20
 
+#: Measuring a large store takes longer than applying a small entry, so it is measured
+#: only after this many bytes of entries.
+_SAMPLE_BYTES = 64 << 10
+
 #: On a full disk, a snapshot must free at least this much.
 _LEAST_GAIN_BYTES = 64 << 10
 
@@ -55,6 +59,7 @@ class Waste:
     #: passes through all of these states, so it needs memory for the largest.
     _base: int = field(init=False)
     _peak: int = field(init=False)
+    _unsampled_bytes: int = field(default=0, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.reset(self.size())
@@ -64,8 +69,15 @@ class Waste:
         self._base = self._peak = size
         self.sample()
 
+    def applied(self, entry_bytes: int) -> None:
+        """Count an applied entry, which may have made the data larger."""
+        self._unsampled_bytes += entry_bytes
+        if self._unsampled_bytes >= _SAMPLE_BYTES:
+            self.sample()
+
     def sample(self) -> None:
         """Record the current size of the data."""
+        self._unsampled_bytes = 0
         if (size := self.size()) > self._peak:
             self._peak = size
 
