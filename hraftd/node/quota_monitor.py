@@ -22,6 +22,7 @@ from hraftd.gateway.quota import MARGIN, RAISE_IT
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -68,13 +69,14 @@ class QuotaMonitor(Periodic):
         super().__init__(clock, _POLL_SECONDS, self._poll)
         self._server, self._store, self._is_full = server, store, is_full
         self._quota = settings.quota or default_quota(memory_bytes)
-        is_default = settings.quota is None
-        #: The file that is still to be created.
-        self._mark = is_default and settings.data_dir and settings.data_dir / _MARK
-        with suppress(OSError):
-            if self._mark and exists(self._mark):
-                self._mark, is_default = None, False
-        self._is_enforced = not is_default
+        self._is_enforced = settings.quota is not None
+        #: The marker file, while it is still to be created.
+        self._mark: Path | None = None
+        if settings.data_dir is not None and not self._is_enforced:
+            mark = settings.data_dir / _MARK
+            with suppress(OSError):
+                self._is_enforced = exists(mark)
+            self._mark = None if self._is_enforced else mark
         # A new node may be joining a full cluster, which is also using its margin.
         self._tolerance = 1 if server.cluster_id else 1 + 2 * MARGIN
         #: When a warning is logged next, by whether the quota is full.

@@ -29,6 +29,7 @@ class SpaceTestCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.patch(snapshot_space, "_LEAST_SHRINKAGE_BYTES", 4 * VALUE_BYTES)
+        self.patch(snapshot_space, "_SAMPLE_BYTES", VALUE_BYTES)
         self.patch(snapshot_space, "_LEAST_GAIN_BYTES", VALUE_BYTES)
         self.patch(snapshot_space, "SMALL_SNAPSHOT_BYTES", VALUE_BYTES)
         self.group = Group(policy=self.policy, chunk_bytes=VALUE_BYTES)

@@ -311,7 +311,9 @@ class ReplicatedService(Service, Generic[_State]):
         message = (
             f"timed out after {self._timeout:g} s waiting for this member to catch up"
         )
-        if (diagnosis := self._server.leaderless) is not None:
+        if self._requests.is_outvoted:
+            message += ": its keys differ from the majority's; see its log"
+        elif (diagnosis := self._server.leaderless) is not None:
             message += f": {diagnosis.reason}"
         return Failure(Unavailable(message))
 
