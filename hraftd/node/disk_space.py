@@ -78,4 +78,6 @@ def disk_space_monitor(
             return None
         return storage.check_free_space().addCallbacks(checked, failed)
 
+    # Large writes, such as a restore, can use up the last free space within a second.
+    storage.on_growth = poll
     return Periodic(clock, _POLL_SECONDS, poll)

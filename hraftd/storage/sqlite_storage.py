@@ -39,10 +39,12 @@ from hraftd.interfaces import IStorage, PersistentState, StorageError
 from hraftd.storage.database import Database
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Sequence
     from pathlib import Path
 
     from twisted.internet.interfaces import IReactorFromThreads
+
+    from hraftd.raft.messages import Entry, HardState
 
 #: Share of time for waiting jobs that are not urgent, relative to urgent ones. Such a
 #: job may write a snapshot, and until that is done the log grows.
@@ -51,6 +53,9 @@ _OTHERS_SHARE = 1.0
 #: Share of time for idle work, relative to all jobs. It deletes superseded rows, and
 #: must not fall behind permanently.
 _IDLE_SHARE = 0.5
+
+#: How many bytes of entries are saved between calls of ``on_growth``.
+_GROWTH_BYTES = 512 << 10
 
 _log = Logger()
 
@@ -128,6 +133,9 @@ class SqliteStorage:
         self._database = Database(data_dir, node_id, tuning)
         new_thread = new_thread or partial(DiskThread, reactor)
         self._thread = new_thread(self._database.sweep)
+        #: Called whenever the log has grown enough to make a check of the space due.
+        self.on_growth: Callable[[], object] = lambda: None
+        self._unreported_bytes = 0
         self._is_loaded = False
         self._has_jobs = False
         self._is_closed = False
@@ -168,7 +176,24 @@ class SqliteStorage:
                 return
             yield chunk
 
-    save = _on_thread(Database.write, is_urgent=True)
+    def save(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        *rest: Any,
+        **more: Any,
+    ) -> Deferred[None]:
+        """See :meth:`hraftd.interfaces.IStorage.save`."""
+        saving = self._save(hard_state, entries, *rest, **more)
+        self._unreported_bytes += sum(
+            len(entry.payload) for entry in entries if isinstance(entry.payload, bytes)
+        )
+        if self._unreported_bytes >= _GROWTH_BYTES:
+            self._unreported_bytes = 0
+            self.on_growth()
+        return saving
+
+    _save = _on_thread(Database.write, is_urgent=True)
     write_piece = _on_thread(Database.write_piece)
     compact = _on_thread(Database.compact)
     read_piece = _on_thread(Database.read_piece)

@@ -13,8 +13,10 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.node.disk_space import disk_space_monitor
+from hraftd.raft.messages import Entry
 from hraftd.storage import reserve
 from hraftd.storage.reserve import DatabaseSpace, Reserve
+from hraftd.storage.sqlite_storage import SqliteStorage
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -139,3 +141,25 @@ def test_failure_to_reserve_disk_space_is_logged_once() -> None:
         clock.pump([1] * 70)
     [event] = events
     assert "could not reserve disk space, because of ZFS" in formatEvent(event)
+
+
+def test_large_save_finds_a_full_disk_before_the_next_periodic_check(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    disk = FakeDisk(monkeypatch, tmp_path / "hraftd.sqlite3-reserve")
+
+    def run(work, *, is_urgent=False):
+        return succeed(work())
+
+    thread = SimpleNamespace(run=run, run_last=run, stop=lambda: None)
+    storage = SqliteStorage(tmp_path, "a", None, lambda _: thread)
+    storage.load()
+    disk.file.touch()
+    server = SimpleNamespace()
+    disk_space_monitor(server, storage, Clock()).startService()
+    assert server.free_disk_bytes is None
+    disk.others = 730
+    storage.save(None, [Entry(index=1, term=1, payload=bytes(MB))])
+    storage.close()
+    assert storage.reserve == 0
+    assert server.free_disk_bytes is not None
