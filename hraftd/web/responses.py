@@ -72,7 +72,7 @@ PHRASES = {
 _GRPC_CODES = {400: 3, 401: 16, 403: 7, 404: 5, 412: 9, 413: 8, 429: 8, 501: 12}
 _GRPC_CODES |= {421: 14, 503: 14, 504: 14}
 
-#: etcd's clients recognize a full quota by exactly this message.
+#: etcd's clients recognize a lack of space by exactly this message.
 _NO_SPACE = Refusal(
     ErrorCode.QUOTA_EXCEEDED, "etcdserver: mvcc: database space exceeded", status=429
 )
@@ -266,7 +266,7 @@ def refused(request: Reply, refusal: Refusal) -> bytes:
     if refusal.retry_after is not None:
         request.setHeader(b"Retry-After", b"%d" % refusal.retry_after)
     if request.uri.startswith((b"/v3/", b"/v3beta/")):
-        if refusal.code is ErrorCode.QUOTA_EXCEEDED:
+        if refusal.code in (ErrorCode.QUOTA_EXCEEDED, ErrorCode.DISK_FULL):
             refusal = _NO_SPACE
         return answer(request, refusal.status, etcd_error_content(refusal))
     request.error_code = refusal.code

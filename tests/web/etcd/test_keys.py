@@ -154,8 +154,10 @@ class KeyTests(WithNode):
         self.node.server.free_disk_bytes = 10_000
         assert self.response_to("kv/deleterange", key=A) == {"deleted": "1"}
         putting = self.begin("kv/put", **kv("a"))
-        self.browser.network.settle(*[0.1] * 60)
-        assert self.successResultOf(putting).code == 503
+        self.browser.network.settle(*[0.1] * 15)
+        answer = self.successResultOf(putting)
+        assert answer.code == 429
+        assert answer.json["message"] == "etcdserver: mvcc: database space exceeded"
 
     def test_value_set_through_the_native_api_is_returned_unchanged(self) -> None:
         """Such a value lacks the metadata line that the etcd API puts first."""
