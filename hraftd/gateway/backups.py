@@ -33,6 +33,7 @@ from attrs import frozen
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from hraftd.common.parsing import format_size
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import Overloaded
 from hraftd.etcd.layout import LEASES
@@ -79,6 +80,9 @@ MIN_JUMP = 2 * DEFAULT_TUNING.shared.stale_upload_entries
 #: How many seconds a restore may wait for the time of day to pass the cluster's index.
 #: A wait is needed just after another restore, or if the nodes' clocks differ.
 CLOCK_WAIT_SECONDS = 5.0
+
+#: Refusals that waiting for another leader does not end.
+_OUT_OF_ROOM = (ErrorCode.QUOTA_EXCEEDED, ErrorCode.DISK_FULL)
 
 _CANNOT_JUMP = (
     "some members run an older version of hraftd, so the restore cannot raise the "
@@ -181,9 +185,9 @@ class RestoreUpload:
         #: The index of the latest chunk's entry, as clients see it.
         self._uploaded_at = 0
 
-    def check_fits(self, header: BackupHeader, first_chunk: bytes) -> None:
+    async def check_fits(self, header: BackupHeader, first_chunk: bytes) -> None:
         """
-        Refuse a backup that is clearly too large for the quota, before it is sent.
+        Refuse a backup that is clearly too large for the quota or this node's disk.
 
         :raises Refusal: if the backup does not fit.
         """
@@ -193,6 +197,15 @@ class RestoreUpload:
             requests.quota.check_restore(least_data_bytes(header.size, first_chunk))
         except Overloaded as error:
             raise requests.refusal(error) from None
+        server = self._backups.server
+        room = await server.disk_room_for(header.size).addErrback(snapshot_refusal)
+        if header.size > room:
+            raise unavailable(
+                ErrorCode.DISK_FULL,
+                f"the backup needs {format_size(header.size)}, but the disk of "
+                f"{server.server_id} has room for {format_size(room)}; nothing was "
+                "changed, so delete keys or enlarge the disk",
+            )
 
     async def continue_after(self, index: int) -> None:
         """
@@ -300,8 +313,7 @@ class RestoreUpload:
             except Refusal as refusal:
                 if self._number == 0 and not refusal.is_unknown:
                     raise
-                is_too_large = refusal.code is ErrorCode.QUOTA_EXCEEDED
-                if is_too_large and not may_have_happened:
+                if refusal.code in _OUT_OF_ROOM and not may_have_happened:
                     raise
                 may_have_happened |= refusal.is_unknown
             else:

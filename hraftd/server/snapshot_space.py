@@ -114,6 +114,14 @@ class SnapshotRoom:
         """Whether the storage checks its free space while a snapshot is written."""
         return hasattr(self._storage, "room_to_take")
 
+    async def room_for(self, size: int) -> float:
+        """Return the room for this much new data; infinite if it need not be known."""
+        measure = getattr(self._storage, "room_to_take", None)
+        if measure is None or size <= SMALL_SNAPSHOT_BYTES:
+            return inf
+        room: int = await measure(size)
+        return room
+
     async def check_own(self, least: int, most: int, free_bytes: int | None) -> None:
         """
         Check that a snapshot of the current state would fit, without writing it.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from twisted.internet.defer import succeed
+
 from tests.grpc_codes import Code
 from tests.web.etcd import WithNode, b64, kv
 
@@ -57,3 +59,23 @@ class FullQuotaTests(WithNode):
         refused = self.send("POST", "/restore", backup)
         assert (refused.code, refused.json["code"]) == (409, "quota_exceeded")
         assert self.node.server.last_applied == index
+
+    def test_backup_that_does_not_fit_on_the_disk_is_refused_at_once(self) -> None:
+        backup = self.send("GET", "/backup").body
+        self.node.server._driver._storage.room_to_take = lambda _: succeed(QUOTA // 2)
+        refused = self.send("POST", "/restore", backup)
+        assert (refused.code, refused.json["code"]) == (503, "disk_full")
+        assert "has room for 500.0 kB; nothing was changed" in refused.json["error"]
+        assert self.node.store.staged_bytes == 0
+
+    def test_restore_ends_if_the_disk_fills_up_during_the_upload(self) -> None:
+        backup = self.send("GET", "/backup").body
+        server = self.node.server
+
+        def fill_disk(_: bytes) -> None:
+            if self.node.requests.store.is_restoring:
+                server.free_disk_bytes = 0
+
+        server.check_command = fill_disk
+        refused = self.send("POST", "/restore", backup)
+        assert (refused.code, refused.json["code"]) == (503, "disk_full")

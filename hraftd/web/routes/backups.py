@@ -224,7 +224,7 @@ class Upload:
                 if not is_begun:
                     header = self._reader.header
                     assert header is not None
-                    self._restoring.check_fits(header, self._chunks[0])
+                    await self._restoring.check_fits(header, self._chunks[0])
                     await self._restoring.continue_after(header.index)
                     is_begun = True
                 await self._restoring.put(self._chunks.popleft())
