@@ -68,6 +68,13 @@ def test_web_page_on_a_follower_gets_each_members_last_index_from_the_leader(
     assert last_of(page)["b"]["last"] == index
 
 
+def test_web_page_works_on_an_outvoted_node(cluster: Cluster) -> None:
+    cluster.group.servers["b"].comparisons.is_outvoted = True
+    page = Stream(cluster.network.sites["b:11000"], "/events")
+    pass_time(cluster, 1.0)
+    assert last_of(page)["c"]["last"] is not None
+
+
 def test_leader_report_uses_a_new_connection_after_an_auth_failure() -> None:
     """An open page keeps working after the nodes get new passwords."""
     member = {"id": "b", "match_index": 1, "last_contact_ms": 2}

@@ -105,7 +105,7 @@ class PageAPI:
     def events(self, request: Request) -> Deferred[bytes] | bytes:
         """Stream past cluster events, followed by new ones as they happen."""
         query(request)
-        self._events.watchers.check_capacity()
+        self._events.watchers.check_capacity(watches_keys=False)
         begin_events(request)
         if request.method == b"HEAD":
             return b""
