@@ -32,6 +32,16 @@ _DISPUTED = (
 )
 
 
+def was_outvoted(data_dir: Path, cluster_id: str) -> bool:
+    """Return whether a data directory is marked as outvoted in this cluster."""
+    try:
+        marked = (data_dir / _MARK).read_bytes()
+    except OSError:
+        return False
+    # On a full disk, the file stays empty.
+    return marked in (b"", cluster_id.encode())
+
+
 class ReplicaMonitor:
     """Makes a node take part in comparisons, and reports their outcome."""
 
@@ -75,12 +85,9 @@ class ReplicaMonitor:
                 _log.warn(_DISPUTED)
 
     def _is_marked(self) -> bool:
-        if self._data_dir is not None and self._server.cluster_id:
-            with suppress(OSError):
-                marked = (self._data_dir / _MARK).read_bytes()
-                # On a full disk, the file stays empty.
-                if marked in (b"", self._server.cluster_id.encode()):
-                    return True
+        data_dir, cluster_id = self._data_dir, self._server.cluster_id
+        if data_dir and cluster_id and was_outvoted(data_dir, cluster_id):
+            return True
         self._set_mark(False)
         return False
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.kv.records import record_of
+from hraftd.node.recovery import stopped_node
 from hraftd.server.comparisons import OUTVOTED
 
 if TYPE_CHECKING:
@@ -145,6 +146,17 @@ def test_restarted_node_stays_outvoted_until_it_agrees(
     assert hosts.world.now - began < 5
     assert is_refusing(odd) is is_stored
     assert is_refusing(odd.start()) is is_stored
+
+
+def test_recovery_warns_about_an_outvoted_node(hosts: Hosts) -> None:
+    _, other, odd = hosts.cluster()
+    corrupt(hosts, odd)
+    odd.logs(ADVICE)
+    for host in other, odd:
+        host.kill()
+        with stopped_node(host.data_dir) as node:
+            is_warned = "differed from the majority's" in str(node.storage_warnings)
+        assert is_warned is (host is odd)
 
 
 def test_mark_of_another_cluster_is_ignored(hosts: Hosts) -> None:
