@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorFromThreads
 
-    from hraftd.raft.messages import Entry, HardState
+    from hraftd.raft.messages import Entry, HardState, Piece, Snapshot
 
 #: Share of time for waiting jobs that are not urgent, relative to urgent ones. Such a
 #: job may write a snapshot, and until that is done the log grows.
@@ -180,11 +180,12 @@ class SqliteStorage:
         self,
         hard_state: HardState | None,
         entries: Sequence[Entry],
-        *rest: Any,
-        **more: Any,
+        cluster_id: str | None = None,
+        pieces: Sequence[Piece] = (),
+        snapshot: Snapshot | None = None,
     ) -> Deferred[None]:
         """See :meth:`hraftd.interfaces.IStorage.save`."""
-        saving = self._save(hard_state, entries, *rest, **more)
+        saving = self._save(hard_state, entries, cluster_id, pieces, snapshot)
         self._unreported_bytes += sum(
             len(entry.payload) for entry in entries if isinstance(entry.payload, bytes)
         )
