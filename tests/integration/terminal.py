@@ -44,7 +44,8 @@ _WORD = re.compile(rf"{_RANDOM.pattern}|\w+|[^\w\s]")
 #: entries, which precedes the time of its last contact. Also hraftd's version.
 _MEASURED = re.compile(
     r"\d+(?= ms ago| bytes| +(?:-|\d+ ms ago)  )"
-    r'|(?<="last_contact_ms": )\d+|(?<="bytes": )\d+|\b\d{13,14}\b'
+    r'|(?<="last_contact_ms": )\d+|(?<="bytes": )\d+|(?<="quota_bytes": )\d+'
+    r"|\b\d{13,14}\b"
     r'|(?:(?<=Version: )|(?<="version": "))\d+\.\d+\.\d+(?:\.dev0)?'
 )
 

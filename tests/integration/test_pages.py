@@ -193,7 +193,7 @@ def prepare(terminal: Terminal, part: str) -> None:
             start_cluster(terminal, options=" --dead-after 1s")
             terminal.nodes["node2"].kill()
             shutil.rmtree(terminal.folder / "node2")
-        case "Move a node" | "Add, remove and change members":
+        case "Move a node" | "Add, remove and change members" | "docs/replicas.rst":
             start_cluster(terminal)
             terminal.nodes["node2"].kill()
         case "Recover when a majority is lost":

@@ -104,7 +104,7 @@ class Cluster:
         )
         quota = SMALL_QUOTA if "--quota" in self.options.words else inf
         self.quota = QuotaChecks(quota, self.history, self.verdict)
-        if quota < inf:
+        if self.quota.can_fill:
             self.listeners.append(self._check_data_size)
 
     def _check_data_size(self, moment: Moment, _: Machine) -> None:

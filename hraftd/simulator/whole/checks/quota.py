@@ -6,6 +6,7 @@ The sizes are computed from the keys, without the product's own accounting.
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING
 
 from attrs import frozen
@@ -61,6 +62,10 @@ class QuotaChecks:
     _quota: float
     _history: History
     _verdict: Verdict
+
+    @property
+    def can_fill(self) -> bool:
+        return self._quota < inf
 
     def check_size(self) -> None:
         """Check that the latest data is within the quota and its margin."""

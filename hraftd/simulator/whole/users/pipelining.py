@@ -149,8 +149,8 @@ def _first_of(request: Operation) -> Operation:
     return request if request.previous is None else _first_of(request.previous)
 
 
-def _is_for_quota(exchange: Exchange, reply: Reply | None) -> bool:
-    """Return whether a response is the one that its API gives for a full quota."""
+def _is_for_room(exchange: Exchange, reply: Reply | None) -> bool:
+    """Return whether a response reports a full quota or, in etcd's API, a full disk."""
     if reply is None:
         return False
     if exchange.http.path.startswith("/v3/"):
@@ -214,7 +214,9 @@ class _Batch:
         is_definite = status in (*exchange.http.expected, 412)
         content = reply and reply.content
         user.say(self._who, f"{exchange.name} at {host}: {status} {content!r:.100}")
-        if is_full := _is_for_quota(exchange, reply):
+        lacks_room = _is_for_room(exchange, reply)
+        # No schedule fills both. Like any other fault, a full disk excuses a refusal.
+        if is_full := lacks_room and user.cluster.quota.can_fill:
             user.cluster.quota.check_refusal(request)
         may_be_refused = request.may_be_too_new or exchange.freshness is not None
         # A connection that has outlived a power cut is reset when it is next used.
@@ -236,7 +238,7 @@ class _Batch:
         if is_definite:
             self._record(exchange, request, reply)
             return reply
-        if is_full or status == 503 or is_for_version(request, reply.status):
+        if lacks_room or status == 503 or is_for_version(request, reply.status):
             user.history.end(request, invalid(reply.message))
         else:
             details = f"{request} got a {status} from {host}: {content}"
