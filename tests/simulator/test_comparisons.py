@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from itertools import count
 
 import pytest
@@ -11,7 +12,10 @@ from hraftd.simulator.failures import ScheduleFailed
 from hraftd.simulator.whole.checks.comparisons import COMPLETED
 from hraftd.simulator.whole.schedule import WholeSchedule
 
-pytestmark = pytest.mark.medium
+pytestmark = [
+    pytest.mark.medium,
+    pytest.mark.skipif(os.name == "nt", reason="--whole needs POSIX"),
+]
 
 
 def calm_schedule() -> WholeSchedule:
