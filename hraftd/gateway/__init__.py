@@ -10,8 +10,7 @@ The operations that a node offers its clients, independent of the protocol.
 
 The other modules can be read independently: :mod:`~hraftd.gateway.expiry` is the
 cluster's clock, :mod:`~hraftd.gateway.backups` backs up and restores the whole state,
-:mod:`~hraftd.gateway.etcd` serves etcd clients, :mod:`~hraftd.gateway.renewals` renews
-their leases, :mod:`~hraftd.gateway.readiness` provides health checks for load
-balancers, and :mod:`~hraftd.gateway.limits` defines the size limits for requests.
+:mod:`~hraftd.gateway.readiness` provides health checks for load balancers, and
+:mod:`~hraftd.gateway.limits` defines the size limits for requests.
 :mod:`~hraftd.gateway.fallbacks` supports older releases.
 """

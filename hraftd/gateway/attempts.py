@@ -30,10 +30,10 @@ from attrs import define, field
 from twisted.internet.defer import succeed
 
 from hraftd.errors import Overloaded
-from hraftd.etcd.commands import EtcdCommand
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import STAMP_BYTES, idempotency_keys_in, kind_of, needs_stamp
 from hraftd.kv.commands import Batch, JournalEntry
+from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.idempotency import digest_of
 from hraftd.kv.results import plain
 from hraftd.server.error_codes import ErrorCode

@@ -36,13 +36,13 @@ from twisted.logger import Logger
 from hraftd.common.parsing import format_size
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import Overloaded
-from hraftd.etcd.layout import LEASES
-from hraftd.etcd.leases import has_leases
 from hraftd.gateway.backup_file import BackupHeader, frame
 from hraftd.gateway.client_requests import snapshot_refusal
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import Consistency, ReadLevel, is_former_member
 from hraftd.kv.commands import ETCD_VERSION, BackupChunk, RequireVersion
+from hraftd.kv.etcd.layout import LEASES
+from hraftd.kv.etcd.leases import has_leases
 from hraftd.kv.growth import least_data_bytes
 from hraftd.kv.indexes import (
     BumpTooLarge,

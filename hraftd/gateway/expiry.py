@@ -35,9 +35,9 @@ from twisted.application.service import Service
 from twisted.logger import Logger
 
 from hraftd.errors import LeadershipLost, Overloaded, Stopped
-from hraftd.etcd import leases
 from hraftd.kv.codec import encode_command, needs_stamp, stamped
 from hraftd.kv.commands import Timestamped
+from hraftd.kv.etcd import leases
 from hraftd.raft.errors import NotLeader, TransferInProgress
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from hraftd.server.raft_server import RaftServer
 
 #: The maximum seconds between clock entries while any keys have a TTL. etcd leases need
-#: them more often (:mod:`hraftd.etcd.leases`).
+#: them more often (:mod:`hraftd.kv.etcd.leases`).
 TIMESTAMP_SECONDS = 1.0
 
 #: Seconds between checks of whether a clock entry is due. A key may outlive its TTL by

@@ -26,8 +26,6 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
-from hraftd.etcd import requests as etcd
-from hraftd.etcd.commands import EtcdCommand
 from hraftd.kv.commands import (
     BATCH_VERSION,
     ETCD_VERSION,
@@ -47,6 +45,8 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+from hraftd.kv.etcd import requests as etcd
+from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.records import Versioned
 
 if TYPE_CHECKING:

@@ -16,8 +16,6 @@ import msgspec
 
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.encoding.entries import CodecError
-from hraftd.etcd import requests as etcd
-from hraftd.etcd.layout import LEASES, KeyValue, marker_of, name_of
 from hraftd.kv.codec import count_pairs, decode_command, needs_stamp
 from hraftd.kv.commands import (
     BackupChunk,
@@ -31,6 +29,8 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.declarations import DECLARATIONS, WhenFull
+from hraftd.kv.etcd import requests as etcd
+from hraftd.kv.etcd.layout import LEASES, KeyValue, marker_of, name_of
 from hraftd.kv.records import INDEX_BYTES
 from hraftd.kv.snapshot import ITEM_HEADER_BYTES
 from hraftd.kv.snapshot_header import read_header

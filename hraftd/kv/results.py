@@ -27,7 +27,7 @@ import msgspec
 
 from hraftd.encoding.entries import CodecError
 from hraftd.encoding.values import encode_value
-from hraftd.etcd.commands import Evaluated
+from hraftd.kv.etcd.commands import Evaluated
 from hraftd.kv.records import Versioned
 
 if TYPE_CHECKING:

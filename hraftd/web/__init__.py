@@ -20,8 +20,8 @@ that a user of a secure cluster is not allowed to make.
 Some routes have supporting modules: :mod:`~hraftd.web.watchers` streams changes to
 clients that watch keys, :mod:`~hraftd.web.http_metrics` and :mod:`~hraftd.web.metrics`
 collect metrics for Prometheus, and :mod:`~hraftd.web.openapi` provides a
-machine-readable description of the API. :mod:`~hraftd.web.etcd` and
-:mod:`~hraftd.web.grpc` serve etcd's API, as JSON and over gRPC.
+machine-readable description of the API. :mod:`hraftd.etcd_api` adds etcd's API to the
+same port.
 
 Read :mod:`~hraftd.web.fast_path` last. It dispatches simple key requests to the same
 routes without going through twisted.web, which is faster and gives identical responses.

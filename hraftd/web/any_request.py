@@ -3,8 +3,8 @@ The interface that the three classes of request have in common.
 
 They are twisted.web's :class:`~hraftd.web.request.Request`, the fast path's
 :class:`~hraftd.web.fast_path.request.LightRequest`, and
-:class:`~hraftd.web.grpc.calls.GrpcRequest`. Code that serves more than one of them,
-such as the checks of permissions, takes an :class:`AnyRequest`.
+:class:`~hraftd.etcd_api.grpc.calls.GrpcRequest`. Code that serves more than one of
+them, such as the checks of permissions, takes an :class:`AnyRequest`.
 """
 
 from __future__ import annotations

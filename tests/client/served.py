@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.task import Clock, LoopingCall
 
 from hraftd.client.threaded.background import Background
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.expiry import Expiry
 from hraftd.security.credentials import NodeSecurity
 from hraftd.security.tls import TlsFactory
@@ -56,7 +57,9 @@ class ServedNode:
         self.factory = node.site
         if directory is not None:
             security = NodeSecurity(directory, [], reactor)
-            site = HttpSite(node.requests, node.server, clock, security=security)
+            site = HttpSite(
+                node.requests, node.server, clock, load_etcd_api, security=security
+            )
             self.factory = Counted(
                 site,
                 lambda: security.current.certificates.http,

@@ -22,11 +22,10 @@ from random import Random
 
 import hpack
 
-from hraftd.web.grpc import headers, http2
-from hraftd.web.grpc.headers import Decoder
-from hraftd.web.grpc.http2 import WINDOW_BYTES, Http2, Http2Error, Reason
-from tests.fuzz.mutation import pieces
-from tests.web.grpc.frames import (
+from hraftd.etcd_api.grpc import headers, http2
+from hraftd.etcd_api.grpc.headers import Decoder
+from hraftd.etcd_api.grpc.http2 import WINDOW_BYTES, Http2, Http2Error, Reason
+from tests.etcd_api.grpc.frames import (
     DATA,
     END,
     GOAWAY,
@@ -46,6 +45,7 @@ from tests.web.grpc.frames import (
     frame,
     frames_in,
 )
+from tests.fuzz.mutation import pieces
 
 #: An input's first byte says what the rest is.
 BLOCKS, BYTES, SCRIPT = range(3)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from twisted.internet.error import ConnectionLost
 from twisted.python.failure import Failure
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.limits import Limits
 from hraftd.kv.store import KeyValueStore
@@ -65,7 +66,7 @@ class Requests(Attempts):
         )
         self._sites = [
             OneNode(self._clock, limits=LIMITS).site,
-            HttpSite(scripted, self._fickle, self._clock),
+            HttpSite(scripted, self._fickle, self._clock, load_etcd_api),
         ]
         self._routes = routes()
         self._timers = len(self._clock.getDelayedCalls())

@@ -13,8 +13,6 @@ from typing import Any
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
 from hraftd.encoding.entries import CodecError
-from hraftd.etcd.commands import EtcdCommand
-from hraftd.etcd.requests import Ping
 from hraftd.gateway.limits import Limits
 from hraftd.interfaces import ClientRequest
 from hraftd.kv.codec import (
@@ -36,6 +34,8 @@ from hraftd.kv.commands import (
 )
 from hraftd.kv.conditions import IsEmpty
 from hraftd.kv.declarations import needs_time
+from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.requests import Ping
 from hraftd.kv.results import result_of
 from hraftd.kv.store import KeyValueStore
 from hraftd.web.openapi.schemas import SCHEMAS

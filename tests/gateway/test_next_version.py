@@ -84,12 +84,12 @@ class IsEmpty(msgspec.Struct, frozen=True, array_like=True, tag="e"):
 """,
     ),
     # An etcd request.
-    ("etcd/requests.py", "\nWriteRequest: TypeAlias = ", "Ping | "),
-    ("etcd/requests.py", "    lease: str\n", "class Ping(Fields): pass\n"),
-    ("etcd/commands.py", "\nfrom hraftd.etcd.requests import (", "Ping,"),
-    ("etcd/commands.py", "Sweep | None = None\n", "    ping: Ping | None = None\n"),
-    ("etcd/commands.py", "\n_FIELDS = {", 'Ping: "ping",'),
-    ("etcd/commands.py", "    match request:\n", "        case Ping(): return {}\n"),
+    ("kv/etcd/requests.py", "\nWriteRequest: TypeAlias = ", "Ping | "),
+    ("kv/etcd/requests.py", "    lease: str\n", "class Ping(Fields): pass\n"),
+    ("kv/etcd/commands.py", "\nfrom hraftd.kv.etcd.requests import (", "Ping,"),
+    ("kv/etcd/commands.py", "Sweep | None = None\n", "    ping: Ping | None = None\n"),
+    ("kv/etcd/commands.py", "\n_FIELDS = {", 'Ping: "ping",'),
+    ("kv/etcd/commands.py", "    match request:\n", "        case Ping(): return {}\n"),
     # A command.
     ("kv/commands.py", "\nCommand: TypeAlias = (", "Pause |"),
     (

@@ -9,11 +9,11 @@ from random import Random
 
 import pytest
 
+from tests.etcd_api import b64
 from tests.nodes import Connection, leader_among
 from tests.ports import free_port
 from tests.processes import DEADLINE, until
 from tests.seeds import SEED
-from tests.web.etcd import b64
 
 from .etcd_requests import Revision
 from .programs import Etcdctl, background, needs

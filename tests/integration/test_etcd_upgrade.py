@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Self
 
 import pytest
 
-from hraftd.etcd.layout import CREATED, TRACKS_ALL
+from hraftd.kv.etcd.layout import CREATED, TRACKS_ALL
 from tests.etcd_json import call, prefix
 from tests.faults.clients import ONE_ELECTION
 from tests.faults.etcd_clients import record

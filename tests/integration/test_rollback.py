@@ -15,7 +15,7 @@ import pytest
 
 from hraftd.client.blocking import Client
 from hraftd.client.transactions import Absent, Set
-from hraftd.etcd.layout import PAUSED
+from hraftd.kv.etcd.layout import PAUSED
 from hraftd.security.directory import add_certificate
 from tests.etcd_json import call, decoded, encoded, prefix
 from tests.integration.programs import Etcdctl, background, needs

@@ -7,8 +7,6 @@ from typing import get_args, get_type_hints
 import pytest
 from hypothesis import given, settings
 
-from hraftd.etcd import requests as etcd
-from hraftd.etcd.commands import EtcdCommand
 from hraftd.kv.codec import encode_command, headers, version_of
 from hraftd.kv.commands import (
     NEWEST_VERSION,
@@ -38,6 +36,8 @@ from hraftd.kv.declarations import (
     letter_of,
     required_version,
 )
+from hraftd.kv.etcd import requests as etcd
+from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.records import record_of
 from hraftd.kv.state import run
 from tests.kv.stores import WRITES, stores_nothing

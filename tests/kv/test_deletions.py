@@ -2,8 +2,8 @@
 
 from random import Random
 
-from hraftd.etcd.layout import name_of, span_of
-from hraftd.kv.deletions import Deletions
+from hraftd.kv.etcd.deletions import Deletions
+from hraftd.kv.etcd.layout import name_of, span_of
 from tests.seeds import SEED
 
 

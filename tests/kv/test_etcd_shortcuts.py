@@ -9,9 +9,12 @@ from random import Random
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.etcd import shortcuts
-from hraftd.etcd.commands import EtcdCommand
-from hraftd.etcd.requests import (
+from hraftd.kv import store as store_module
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Set, Timestamped
+from hraftd.kv.etcd import shortcuts
+from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.requests import (
     Compare,
     DeleteRange,
     Grant,
@@ -21,9 +24,6 @@ from hraftd.etcd.requests import (
     Revoke,
     Txn,
 )
-from hraftd.kv import store as store_module
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set, Timestamped
 from hraftd.kv.store import KeyValueStore
 
 

@@ -6,8 +6,6 @@ from random import Random
 
 import pytest
 
-from hraftd.etcd import requests as etcd
-from hraftd.etcd.commands import EtcdCommand
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import (
     Delete,
@@ -20,6 +18,8 @@ from hraftd.kv.commands import (
 )
 from hraftd.kv.conditions import Absent, Exists
 from hraftd.kv.declarations import needs_time
+from hraftd.kv.etcd import requests as etcd
+from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.growth import (
     MAX_EXPANSION,
     SMALL_BYTES,

@@ -8,8 +8,6 @@ import pytest
 
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
-from hraftd.etcd.commands import EtcdCommand
-from hraftd.etcd.requests import Operation, Put, Txn
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import (
     Delete,
@@ -19,6 +17,8 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
+from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.requests import Operation, Put, Txn
 from hraftd.kv.store import KeyValueStore
 
 if TYPE_CHECKING:

@@ -225,7 +225,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a read-only etcd transaction is served from local state",
-        "gateway.etcd",
+        "etcd_api.execution",
         "is_local = isinstance(request, Range) and request.serializable",
         "is_local = not isinstance(request, Range) or request.serializable",
         only="lagging nodes",
@@ -285,13 +285,13 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a read at a revision undoes only a key's latest change",
-        "kv.undo",
+        "kv.etcd.undo",
         "if name in span and name not in earlier:",
         "if name in span:",
     ),
     _bug(
         "a read at a revision ignores that the history is incomplete",
-        "kv.undo",
+        "kv.etcd.undo",
         "if is_reset or revision < history.complete_after(view.revision):",
         "if is_reset:",
     ),
@@ -398,20 +398,20 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a restore brings back the backup's leases",
-        "kv.etcd_state",
+        "kv.etcd.state",
         "        dropped.append(name)\n",
         "",
         only="restore",
     ),
     _bug(
         "a put resets an etcd key's create revision",
-        "etcd.keys",
+        "kv.etcd.keys",
         "old.create_revision or view.index,",
         "view.index,",
     ),
     _bug(
         "a renewal gives a lease twice its TTL",
-        "etcd.leases",
+        "kv.etcd.leases",
         "_set_lease(view, name, seconds, seconds * 1000)",
         "_set_lease(view, name, seconds, seconds * 2000)",
     ),
@@ -502,14 +502,14 @@ WHOLE_MUTANTS = (
     # Requests that overlap long work.
     _bug(
         "a long read sees the writes that are applied meanwhile",
-        "gateway.etcd",
+        "etcd_api.execution",
         "begin(requests.store.etcd_state.freeze())",
         "begin(requests.store.etcd_state)",
         only="overlaps",
     ),
     _bug(
         "a long read reports the revision at its end",
-        "gateway.etcd",
+        "etcd_api.execution",
         "self._clock.callLater), revision",
         "self._clock.callLater), requests.applied_index",
         only="overlaps",
@@ -530,14 +530,14 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a read at a revision is refused if a write overtakes it",
-        "kv.undo",
+        "kv.etcd.undo",
         "if index > view.revision:\n                    return earlier",
         "if index > view.revision:\n                    raise Forgotten",
         only="overlaps",
     ),
     _bug(
         "an etcd watch resumes across a change that was forgotten",
-        "kv.resuming",
+        "kv.etcd.resuming",
         "    except Forgotten:\n        return after",
         "    except Forgotten:\n        return store.history.complete_after(applied)",
     ),

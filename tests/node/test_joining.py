@@ -23,6 +23,7 @@ from twisted.web.server import NOT_DONE_YET, Site
 from zope.interface import implementer
 
 from hraftd.errors import LeadershipLost, Stopped, UnreachableServer
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
@@ -135,7 +136,7 @@ class Joining(SynchronousTestCase):
         """Start a member, which does not answer joins yet."""
         server = ScriptedServer(server_id=me.id, configuration=BEFORE)
         requests = Gateway(server, KeyValueStore(), self.clock, **options)
-        site = HttpSite(requests, server, self.clock)
+        site = HttpSite(requests, server, self.clock, load_etcd_api)
         self.network.sites[me.http] = site
         return Member(server, site)
 
@@ -200,7 +201,7 @@ class BootstrapTests(SynchronousTestCase):
         server = group.start(server_id)
         server.mark_joining()
         requests = Gateway(server, group.stores[server_id], clock)
-        self.network.sites[me.http] = HttpSite(requests, server, clock)
+        self.network.sites[me.http] = HttpSite(requests, server, clock, load_etcd_api)
         joiner = self.joiners[server_id] = Joiner(
             server,
             [f"{one}:11000" for one in "abcd"],
@@ -256,7 +257,9 @@ class BootstrapTests(SynchronousTestCase):
         assert waits_for.startswith("d:11000 to respond, for up to 10 s")
         existing, clock = self.group.first("d"), self.group.clock
         requests = Gateway(existing, self.group.stores["d"], clock)
-        self.network.sites["d:11000"] = HttpSite(requests, existing, clock)
+        self.network.sites["d:11000"] = HttpSite(
+            requests, existing, clock, load_etcd_api
+        )
         self.until(lambda: existing.configuration.voter_ids == set("abcd"))
         assert self.clusters() == {existing.cluster_id}
 
@@ -382,6 +385,7 @@ class JoinedTests(Joining):
             Gateway(self.newcomer, KeyValueStore(), self.clock),
             self.newcomer,
             self.clock,
+            load_etcd_api,
         )
         self.network.sites.update({"all:1": itself, "10.0.0.2:1": itself})
         member = self.member()
@@ -739,7 +743,7 @@ class MovingTests(Joining):
         self,
     ) -> None:
         requests = Gateway(self.newcomer, KeyValueStore(), self.clock)
-        site = HttpSite(requests, self.newcomer, self.clock)
+        site = HttpSite(requests, self.newcomer, self.clock, load_etcd_api)
         self.network.sites["127.0.0.1:21002"] = site
         self.joiner("127.0.0.1:21002", me=MOVED)
         [warning] = self.warnings

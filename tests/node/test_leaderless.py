@@ -8,6 +8,7 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.node.joining.leaderless import (
     LONG,
@@ -94,7 +95,7 @@ class DiagnosisTests(SynchronousTestCase):
         for name, server in self.group.servers.items():
             store = self.group.stores[name]
             requests = Gateway(server, store, self.group.clock)
-            site = HttpSite(requests, server, self.group.clock)
+            site = HttpSite(requests, server, self.group.clock, load_etcd_api)
             self.network.sites[member_of_group(name).http] = site
         self.agent: Any = self.network.agent
         self.inquiry = LeaderlessDiagnosis(self.c, self.group.clock, lambda: self.agent)

@@ -10,9 +10,9 @@ from hraftd.cli.config_files import properties_format, toml_format, tree
 from hraftd.client.transport import connection_limit, connections
 from hraftd.common.tuning import DEFAULT_TUNING as TUNING
 from hraftd.encoding import nesting
-from hraftd.etcd import checks, keys, view
 from hraftd.gateway.limits import Limits
 from hraftd.kv import results
+from hraftd.kv.etcd import checks, keys, view
 from hraftd.peers import outbound
 from hraftd.replicated import classes
 from hraftd.replicated.encoding import values
@@ -85,7 +85,7 @@ def test_documented_limits_match_the_code() -> None:
 def test_documented_grpc_limits_match_the_code() -> None:
     pytest.importorskip("hpack")
     pytest.importorskip("google.protobuf")
-    from hraftd.web.grpc import calls, connection, http2, renewals
+    from hraftd.etcd_api.grpc import calls, connection, http2, renewals
 
     limits = {
         "Open calls of a node": [connection.STREAM_BUDGET_BYTES],

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import pytest
 
-from hraftd.etcd.layout import KEYS, span_of
 from hraftd.gateway.backup_file import BackupReader
 from hraftd.kv.codec import decode_command
+from hraftd.kv.etcd.layout import KEYS, span_of
 from hraftd.kv.store import KeyValueStore
 from hraftd.replicated import Member
 from tests.disks import reload

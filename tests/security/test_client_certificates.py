@@ -13,6 +13,7 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.logger import capturedLogs, formatEvent
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.node.secure_setup import wrap_in_tls
 from hraftd.security.certificates import new_certificate
 from hraftd.security.contexts import NODE_NAME, for_clients
@@ -103,6 +104,7 @@ class Node:
             node.requests,
             node.server,
             self.clock,
+            load_etcd_api,
             fast_path=fast_path,
             security=self.security,
             allowed_origins=["https://trusted.example"],

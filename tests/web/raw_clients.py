@@ -9,6 +9,7 @@ from functools import cache
 import h11
 from twisted.internet.task import Clock
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.security import contexts
@@ -38,7 +39,11 @@ class Served:
         self.network.tcp.window = 50_000
         self.node.server.propose(encode_command(Set((("large", LARGE), ("small", "")))))
         self.site = HttpSite(
-            self.node.requests, self.node.server, clock, fast_path=fast_path
+            self.node.requests,
+            self.node.server,
+            clock,
+            load_etcd_api,
+            fast_path=fast_path,
         )
         secured = TlsFactory(self.site, lambda: _contexts()[0])
         self.network.sites["localhost:80"] = secured if tls else self.site

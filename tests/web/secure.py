@@ -12,6 +12,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from zope.interface import directlyProvides, providedBy
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.security.users import Users, basic_authorization, user_line
 from hraftd.web.site import HttpSite
 from tests.web import OneNode, connect, received
@@ -92,6 +93,7 @@ class SecureNodes:
                 node.requests,
                 node.server,
                 node.clock,
+                load_etcd_api,
                 fast_path=fast_path,
                 security=self.directory,
                 allowed_origins=allowed_origins,

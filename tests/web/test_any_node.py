@@ -12,6 +12,7 @@ import pytest
 from attrs import define, field
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.expiry import POLL_SECONDS
 from hraftd.interfaces import Applied
@@ -54,7 +55,9 @@ class Cluster:
         server = self.group.servers[name]
         store, clock = self.group.stores[name], self.group.clock
         requests = Gateway(server, store, clock, time_of_day=self.time_of_day)
-        site = HttpSite(requests, server, clock, fast_path=self.fast_path)
+        site = HttpSite(
+            requests, server, clock, load_etcd_api, fast_path=self.fast_path
+        )
         self.network.sites[member(name).http] = site
 
     def time_of_day(self) -> float:

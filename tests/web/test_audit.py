@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.node.log_writer import MAX_LENGTH
 from hraftd.web.audit import KEYS_LENGTH, AuditLog
 from hraftd.web.proxies import parse_proxy
@@ -26,6 +27,7 @@ class Audited:
             self.node.requests,
             self.node.server,
             self.node.clock,
+            load_etcd_api,
             security=Directory(app="write:app/") if is_secure else None,
             audit=AuditLog(self.text.append, lambda: 3),
         )

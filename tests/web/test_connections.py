@@ -8,6 +8,7 @@ from twisted.internet.testing import StringTransport
 from twisted.logger import globalLogPublisher
 from twisted.python.failure import Failure
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.web.site import HttpSite
 from tests.web import OneNode
 
@@ -25,7 +26,7 @@ class ClientPool:
         self.clock = Clock()
         node = OneNode(self.clock)
         self.site = HttpSite(
-            node.requests, node.server, self.clock, max_connections=LIMIT
+            node.requests, node.server, self.clock, load_etcd_api, max_connections=LIMIT
         )
 
     def connect(self) -> StringTransport | None:

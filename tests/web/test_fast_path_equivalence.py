@@ -22,6 +22,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraftd.errors import LeadershipLost, Overloaded, Stopped
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.limits import Limits
@@ -290,6 +291,7 @@ def new_site(*arguments: object, audit: list[str], **options: object) -> HttpSit
     """Return a site that trusts one origin and every proxy, and has an audit log."""
     return HttpSite(
         *arguments,
+        load_etcd_api,
         allowed_origins=["http://allowed.example"],
         trusted_proxies=[parse_proxy("0.0.0.0/0")],
         audit=AuditLog(audit.append, int),

@@ -19,6 +19,7 @@ from twisted.internet.task import Clock
 from twisted.web.http_headers import Headers
 
 import hraftd.web
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.pending import Pending
 from hraftd.web.audit import AuditLog
 from hraftd.web.fast_path.reading import KNOWN_HEADERS
@@ -76,6 +77,7 @@ def new_node(*, fast_path: bool, **options: object) -> OneNode:
         node.requests,
         node.server,
         node.clock,
+        load_etcd_api,
         fast_path=fast_path,
         allowed_origins=["http://allowed.example"],
         trusted_proxies=[parse_proxy("0.0.0.0/0")],

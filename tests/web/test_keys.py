@@ -8,6 +8,7 @@ from attrs import evolve
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
@@ -144,7 +145,9 @@ class ReadLevelTests(SynchronousTestCase):
 
     def test_linearizable_read_waits_for_the_read_barrier(self) -> None:
         requests = Gateway(self.server, self.store, self.clock)
-        browser = Browser(HttpSite(requests, self.server, self.clock), self.clock)
+        browser = Browser(
+            HttpSite(requests, self.server, self.clock, load_etcd_api), self.clock
+        )
         pending = browser.start("GET", "/key/foo?level=linearizable")
         self.assertNoResult(pending)
         self.store.apply(2, encode_command(Set((("foo", "new"),))))
@@ -193,7 +196,9 @@ class ReadLevelTests(SynchronousTestCase):
 
     def test_read_barrier_is_cancelled_when_the_client_disconnects(self) -> None:
         requests = Gateway(self.server, self.store, self.clock)
-        browser = Browser(HttpSite(requests, self.server, self.clock), self.clock)
+        browser = Browser(
+            HttpSite(requests, self.server, self.clock, load_etcd_api), self.clock
+        )
         pending = browser.start("GET", "/key/foo?level=strong")
         pending.cancel()
         self.failureResultOf(pending)

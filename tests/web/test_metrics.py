@@ -12,6 +12,7 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.kv.store import KeyValueStore
 from hraftd.server.slowness import Problem, SlowPart
@@ -36,7 +37,9 @@ def families() -> dict[str, Any]:
     server.slow = (SlowPart(Problem.SLOW_LINK, "node1", 7.0, "it is slow"),)
     requests = Gateway(server, KeyValueStore(), clock)
     waiting = {"node1": 1024, "node2": 0}
-    site = HttpSite(requests, server, clock, unanswered_bytes=lambda: waiting)
+    site = HttpSite(
+        requests, server, clock, load_etcd_api, unanswered_bytes=lambda: waiting
+    )
     browser = Browser(site, clock)
     # The first request is only counted in the response to the second.
     browser.start("GET", "/metrics")

@@ -11,6 +11,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.expiry import Expiry
 from hraftd.interfaces import Applied
@@ -236,7 +237,7 @@ class SlowTests(SynchronousTestCase):
         self.clock = Clock()
         self.server = ScriptedServer()
         requests = Gateway(self.server, KeyValueStore(), self.clock)
-        self.site = HttpSite(requests, self.server, self.clock)
+        self.site = HttpSite(requests, self.server, self.clock, load_etcd_api)
         self.browser = Browser(self.site, self.clock)
         self.pending = self.browser.start("PUT", "/key/a", b"1")
         self.browser.network.settle(0.3)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.task import Clock
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.raft.configuration import Configuration, Server
 from hraftd.web.origin_checks import parse_origin
 from hraftd.web.site import HttpSite
@@ -18,7 +19,11 @@ OWN_PAGE = "http://localhost:3000"
 def node() -> OneNode:
     node = OneNode(Clock())
     node.site = HttpSite(
-        node.requests, node.server, node.clock, allowed_origins=[OWN_PAGE + "/"]
+        node.requests,
+        node.server,
+        node.clock,
+        load_etcd_api,
+        allowed_origins=[OWN_PAGE + "/"],
     )
     return node
 
@@ -126,7 +131,10 @@ def test_host_names_of_members_and_allowed_origins_are_trusted() -> None:
             (Server("a", "10.0.0.1:12000", "db1.example.com:11000"),)
         )
     )
-    site, node.site = node.site, HttpSite(node.requests, scripted, node.clock)
+    site, node.site = (
+        node.site,
+        HttpSite(node.requests, scripted, node.clock, load_etcd_api),
+    )
     assert request(node, "GET /key", *browser).code == 200
     node.site = site
     assert request(node, "GET /key", *browser).code == 403
@@ -134,6 +142,7 @@ def test_host_names_of_members_and_allowed_origins_are_trusted() -> None:
         node.requests,
         node.server,
         node.clock,
+        load_etcd_api,
         allowed_origins=["http://db1.example.com"],
     )
     assert request(node, "GET /key", *browser).code == 200

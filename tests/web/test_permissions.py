@@ -17,6 +17,7 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.common import steps
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
@@ -395,7 +396,7 @@ def test_follower_checks_rights_before_forwarding_a_request(nodes: SecureNodes) 
     requests = Gateway(
         follower, group.stores["node1"], clock, on_follower=OnFollower.FORWARD
     )
-    site = HttpSite(requests, follower, clock, security=nodes.directory)
+    site = HttpSite(requests, follower, clock, load_etcd_api, security=nodes.directory)
     connection = Connection(SimpleNamespace(site=site, clock=clock))
     connection.send(request("POST /key", "app", '{"other/x": "1"}'))
     assert connection.transport.value().startswith(b"HTTP/1.1 403 ")
@@ -550,7 +551,7 @@ def test_redirect_keeps_the_scheme_of_the_request(
     clock = Clock()
     server = ScriptedServer(outcome=NotLeader(LEADER))
     requests = Gateway(server, KeyValueStore(), clock, on_follower=OnFollower.REDIRECT)
-    site = HttpSite(requests, server, clock, fast_path=fast_path)
+    site = HttpSite(requests, server, clock, load_etcd_api, fast_path=fast_path)
     for line in ("POST /key", "PUT /key/x?redirect"):
         connection = Connection(SimpleNamespace(site=site, clock=clock), is_plain)
         answer = connection.send(request(line, None, '{"x": "1"}'))

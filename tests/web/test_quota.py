@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from twisted.internet.defer import succeed
 
+from tests.etcd_api import WithNode, b64, kv
 from tests.grpc_codes import Code
-from tests.web.etcd import WithNode, b64, kv
 
 QUOTA = 1_000_000
 

@@ -14,6 +14,7 @@ from attrs import frozen
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.web.channel import BUFFER_BYTES, TURN_SECONDS
 from hraftd.web.site import HttpSite
 from tests.seeds import SEED
@@ -133,7 +134,7 @@ class Pipeline:
         self.clock = Clock()
         self.node = node = OneNode(Clock())
         self.site = HttpSite(
-            node.requests, node.server, self.clock, fast_path=fast_path
+            node.requests, node.server, self.clock, load_etcd_api, fast_path=fast_path
         )
         self.site.seconds = self._seconds
         self._slowness = rng.choice([0, 0, TURN_SECONDS / 3, 2 * TURN_SECONDS])

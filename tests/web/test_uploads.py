@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.task import Clock
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
@@ -40,7 +41,7 @@ class Follower:
         self.clock = Clock()
         self.server = ScriptedServer(leader=LEADER, leads=False)
         requests = Gateway(self.server, KeyValueStore(), self.clock, **options)
-        self.site = HttpSite(requests, self.server, self.clock)
+        self.site = HttpSite(requests, self.server, self.clock, load_etcd_api)
 
 
 def asking(target: bytes, *headers: bytes) -> bytes:

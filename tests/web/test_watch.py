@@ -11,6 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.limits import Limits
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set, Timestamped
@@ -553,7 +554,7 @@ class NoMemberTests(SynchronousTestCase):
         clock = Clock()
         node = OneNode(clock)
         server = ScriptedServer()
-        site = HttpSite(node.requests, server, clock)
+        site = HttpSite(node.requests, server, clock, load_etcd_api)
         stream = Stream(site)
         assert stream.code == 200
         server.configuration = Configuration((LEADER, OTHER))
@@ -569,7 +570,9 @@ class CutOffTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.server = ScriptedServer()
-        self.site = HttpSite(OneNode(self.clock).requests, self.server, self.clock)
+        self.site = HttpSite(
+            OneNode(self.clock).requests, self.server, self.clock, load_etcd_api
+        )
 
     def lose_leader(self, seconds: float) -> None:
         self.server.follow(None)

@@ -5,8 +5,6 @@ A cluster that has only run the current release needs none of this, so skip it o
 first reading. The fallbacks are permanent, because every release since 0.1.0 must work
 in one cluster with the newest.
 
-- :mod:`.etcd_writes` executes etcd's writes before wire version 4.
-- :mod:`.lease_sweeper` deletes the keys that 0.3.0 leaves behind when a lease expires.
-- :mod:`.idempotency` chooses the form of an idempotency key, which changed in wire
-  version 3.
+:mod:`.idempotency` chooses the form of an idempotency key, which changed in wire
+version 3. :mod:`hraftd.etcd_api.fallbacks` has the fallbacks of etcd's API.
 """

@@ -39,7 +39,7 @@ R    :class:`~hraftd.kv.commands.BackupChunk`
 B    :class:`~hraftd.kv.commands.Batch`, since wire version 4. Every node decodes
      every write, and msgspec does that much faster than the functions here
 U    :class:`~hraftd.kv.commands.RequireVersion`, since wire version 4
-Q    :class:`~hraftd.etcd.commands.EtcdCommand`, since wire version 4
+Q    :class:`~hraftd.kv.etcd.commands.EtcdCommand`, since wire version 4
 W    a transaction with one of the operations K and L, since wire version 4. A letter
      of its own lets the version gate decide without decoding the operations
 F    :class:`~hraftd.kv.commands.DeletePrefix`, since wire version 4

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, get_args, get_type_hints
 
 from hraftd.common.steps import run_to_completion
 from hraftd.encoding.entries import CodecError
-from hraftd.etcd.commands import EtcdCommand
 from hraftd.kv.codec.fields import (
     EPOCH_AND_LENGTH,
     TWO,
@@ -41,6 +40,7 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.declarations import letter_of
+from hraftd.kv.etcd.commands import EtcdCommand
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator

@@ -6,7 +6,6 @@ import struct
 from typing import TYPE_CHECKING, Any
 
 from hraftd.encoding.entries import CodecError
-from hraftd.etcd.commands import EtcdCommand
 from hraftd.kv.codec.fields import (
     COUNT,
     EPOCH_AND_LENGTH,
@@ -45,6 +44,7 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.declarations import letter_of, required_version
+from hraftd.kv.etcd.commands import EtcdCommand
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hraftd.encoding.entries import CodecError
-from hraftd.etcd.commands import EtcdCommand
 from hraftd.kv.codec.fields import read_milliseconds
 from hraftd.kv.codec.headers import (
     KINDS,
@@ -25,6 +24,7 @@ from hraftd.kv.codec.headers import (
 )
 from hraftd.kv.commands import NEWEST_VERSION, Batch
 from hraftd.kv.declarations import letter_of, required_version
+from hraftd.kv.etcd.commands import EtcdCommand
 
 if TYPE_CHECKING:
     from hraftd.kv.commands import Command

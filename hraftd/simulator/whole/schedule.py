@@ -156,7 +156,7 @@ class WholeSchedule:
                         "shutil.disk_usage", lambda path: self.cluster.disk_usage(path)
                     ),
                     patch(
-                        "hraftd.gateway.etcd.run_in_steps",
+                        "hraftd.etcd_api.execution.run_in_steps",
                         lambda *given: self.cluster.run_long_read(*given),
                     ),
                     patch("os.posix_fallocate", allocate, create=True),

@@ -319,7 +319,7 @@ def _operation(
     return operation
 
 
-#: The paths of etcd's JSON API, which :mod:`hraftd.web.etcd.api` serves. Their schemas
+#: The paths of etcd's JSON API, which :mod:`hraftd.etcd_api.api` serves. Their schemas
 #: are defined by etcd and are not repeated here.
 _ETCD_PATHS = (
     "kv/range",

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 from attrs import define, evolve, field
 
 from hraftd.client.messages.request import Request, RequestKind
-from hraftd.etcd.layout import KEYS as STORED
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.kv.commands import Delete, DeletePrefix, Get, Set, Transaction
 from hraftd.kv.conditions import ChangedAt, Exists, HasValue
+from hraftd.kv.etcd.layout import KEYS as STORED
 from hraftd.kv.records import Versioned
 from hraftd.kv.results import TransactionResult
 from hraftd.server.refusals import invalid

@@ -1,0 +1,16 @@
+"""
+Serves etcd's API on every node's HTTP port, as JSON and over gRPC.
+
+What a request does to the state is defined in :mod:`hraftd.kv.etcd`. This package has
+everything else:
+
+1. :mod:`.api` routes each request to a service: :mod:`.keys`, :mod:`.leases`,
+   :mod:`.watches`, :mod:`.locks` or :mod:`.cluster`. These check limits and
+   :mod:`.rights`, and share a :mod:`.backend`.
+2. :mod:`.execution` evaluates reads and submits writes to the log, and :mod:`.renewals`
+   renews many leases with few entries.
+3. :mod:`.wire` reads and writes the JSON, and :mod:`.watching` streams changes.
+4. :mod:`.grpc` translates gRPC calls into the same requests.
+
+A node imports most of this when it receives its first etcd request (:mod:`.loading`).
+"""

@@ -1,0 +1,216 @@
+"""The paths of etcd's JSON API, and the checks that run before each request."""
+
+from __future__ import annotations
+
+from functools import cached_property, lru_cache, partial
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from twisted.internet.defer import CancelledError
+
+from hraftd.common.steps import run_in_steps
+from hraftd.etcd_api import wire
+from hraftd.etcd_api.backend import Backend
+from hraftd.etcd_api.cluster import CLUSTER_VERSION, VERSION, ClusterService
+from hraftd.etcd_api.keys import KeyService
+from hraftd.etcd_api.leases import LeaseService
+from hraftd.etcd_api.locks import LockService
+from hraftd.etcd_api.rights import require
+from hraftd.etcd_api.watches import WatchService
+from hraftd.gateway.pending import Pending
+from hraftd.gateway.reads import is_former_member, not_a_member
+from hraftd.kv.etcd.errors import EtcdError
+from hraftd.kv.etcd.layout import LEASES
+from hraftd.kv.etcd.requests import Fields, Range
+from hraftd.security.users import basic_authorization
+from hraftd.server.refusals import Refusal
+from hraftd.web.parsing.target import quote_briefly
+from hraftd.web.responses import (
+    PendingResponse,
+    failed,
+    json_answer,
+    refused,
+    rendered,
+    send,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from twisted.internet.defer import Deferred
+    from twisted.python.failure import Failure
+
+    from hraftd.etcd_api.wire import Answer, Methods
+    from hraftd.web.any_request import AnyRequest
+    from hraftd.web.channel import Channel
+    from hraftd.web.context import SiteContext
+    from hraftd.web.request import Request
+
+#: The last segment of each read-only path.
+_READS = (
+    "range",
+    "timetolive",
+    "leases",
+    "list",
+    "status",
+    "authenticate",
+    "watch",
+    "alarm",
+    "compaction",
+    "leader",
+    "observe",
+)
+
+
+class EtcdAPI:
+    """Serves ``/version``, ``/health`` and ``/v3/...`` on one node."""
+
+    def __init__(self, parts: SiteContext, load_grpc: Callable[[], Any]) -> None:
+        self._load_grpc = load_grpc
+        self._server, self._clock = parts.server, parts.clock
+        self.backend = backend = Backend(parts)
+        self.keys = KeyService(backend, parts)
+        self.leases = LeaseService(backend, parts)
+        self.locks = LockService(backend, self.keys, self.leases, parts.clock)
+        self.watches = WatchService(backend, parts)
+        self.cluster = ClusterService(backend, parts)
+        self.methods: Methods = {
+            "auth/authenticate": (wire.Authenticate, self._authenticate),
+            **self.keys.methods,
+            **self.leases.methods,
+            **self.locks.methods,
+            **self.watches.methods,
+            **self.cluster.methods,
+        }
+        paths = map("/v3/{}".format, self.methods)
+        parts.traffic.register_paths(["/version", "/health", *paths])
+
+    @property
+    def plain_routes(self) -> dict[bytes, Callable[[AnyRequest], PendingResponse]]:
+        """The key and lease routes by path. These can bypass twisted.web."""
+        return {
+            b"/v3/" + name.encode("ascii"): partial(self._begin, name)
+            for name in self.methods
+            if name.startswith(("kv/", "lease/"))
+        }
+
+    def render(self, request: Request) -> None:
+        """Serve a request whose headers have already been checked."""
+        if request.path == b"/version":
+            versions = {"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION}
+            send(request, json_answer(request, 200, msgspec.json.encode(versions)))
+            return
+        if request.path == b"/health":
+            answering = Pending.run(self.cluster.health(request)).as_deferred()
+        else:
+            name = request.path.removeprefix(b"/v3/").decode("ascii", "replace")
+            answering = Pending.run(self._answer(name, request)).as_deferred()
+        answering.addErrback(_failed, request)
+        # Stop working on the request if the client disconnects.
+        request.notifyFinish().addErrback(lambda _: answering.cancel())
+        answering.addCallback(
+            lambda body: None if request.channel is None else send(request, body)
+        )
+
+    def connect(self, channel: Channel) -> object:
+        """Take over a channel that has received HTTP/2's preface."""
+        return self._grpc.connect(channel)
+
+    @cached_property
+    def _grpc(self) -> Any:
+        return self._load_grpc()
+
+    def end_lock_waits(self) -> Deferred[None]:
+        """End the waits for locks, and fire once their keys are deleted."""
+        return self.backend.waiters.stop()
+
+    def _begin(self, name: str, request: AnyRequest) -> PendingResponse:
+        return PendingResponse(Pending.run(self._answer(name, request)), rendered)
+
+    async def _answer(self, name: str, request: AnyRequest) -> bytes:
+        try:
+            return await self._dispatch(name, request)
+        except EtcdError as error:
+            refusal = wire.etcd_refusal(error.status, str(error), grpc=error.grpc)
+            return refused(request, refusal)
+        except Refusal as refusal:
+            return refused(request, refusal)
+
+    async def _dispatch(self, name: str, request: AnyRequest) -> bytes:
+        request.only_reads = only_reads(name)
+        if name not in self.methods or request.method != b"POST":
+            raise wire.etcd_refusal(
+                501, f"hraftd does not support the etcd API call {quote_briefly(name)}"
+            )
+        if request.requestHeaders.hasHeader(b"Hraftd-Sent-On"):
+            # A follower running 0.3.0 forwards several writes as if they were one
+            # transaction. On this response it falls back to executing them itself.
+            raise wire.etcd_refusal(
+                501,
+                "this node is not the leader, and cannot accept a write that a "
+                "follower has already forwarded",
+            )
+        kind, _ = self.methods[name]
+        decoding = wire.decode(request.body, kind, self.backend.limits.max_operations)
+        fields = await run_in_steps(decoding, self._clock.callLater)
+        outcome = await self.call(name, request, fields)
+        if isinstance(outcome, bytes):
+            return outcome
+        text, revision = outcome
+        body = wire.encode(self.backend.header(revision), text)
+        # In etcd, renewals are a stream, so their messages are wrapped.
+        form = b'{"result":%b}\n' if name.endswith("keepalive") else b"%b\n"
+        return json_answer(request, 200, form % body)
+
+    def call(
+        self, name: str, request: AnyRequest, fields: Fields
+    ) -> Awaitable[Answer | bytes]:
+        """Serve a decoded request, from JSON or gRPC."""
+        if not (self.is_member or (self._server.is_member and _may_be_stale(fields))):
+            raise not_a_member(self._server)
+        if "lease/" in name:
+            require(request.as_user, LEASES, is_write=not request.only_reads)
+        return self.methods[name][1](request, fields)
+
+    @property
+    def is_member(self) -> bool:
+        """Whether this node is a member, and has not learned of its removal."""
+        return self._server.is_member and not is_former_member(self._server)
+
+    async def _authenticate(
+        self, request: AnyRequest, fields: wire.Authenticate
+    ) -> Answer:
+        if self.backend.permissions is None:
+            raise wire.etcd_refusal(412, "etcdserver: authentication is not enabled")
+        # Clients send the token as the whole header.
+        token = basic_authorization(f"{fields.name}:{fields.password}")
+        request.requestHeaders.setRawHeaders(b"Authorization", [token])
+        try:
+            self.backend.permissions.check(request)
+        except Refusal as refusal:
+            if refusal.status != 401:
+                raise
+            # Clients expect a 400, which the audit log would skip for a read.
+            request.only_reads = False
+            why = "invalid user ID or password"
+            raise wire.etcd_refusal(
+                400, f"etcdserver: authentication failed, {why}"
+            ) from None
+        return self.backend.respond({"token": token.decode("ascii")})
+
+
+@lru_cache(64)
+def only_reads(name: str) -> bool:
+    """Return whether the method with this path never changes anything."""
+    return name.rpartition("/")[2] in _READS
+
+
+def _may_be_stale(fields: Fields) -> bool:
+    """Return whether a request passes the check that refuses it on a former member."""
+    # A watch is refused later, after a pause; see :meth:`WatchService.admit`.
+    is_serializable = isinstance(fields, Range) and fields.serializable
+    return is_serializable or isinstance(fields, wire.Authenticate | wire.Watch)
+
+
+def _failed(failure: Failure, request: AnyRequest) -> bytes:
+    return b"" if failure.check(CancelledError) else failed(request, failure)

@@ -1,0 +1,58 @@
+"""What all of etcd's services need from their node."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from hraftd.etcd_api import wire
+from hraftd.etcd_api.execution import EtcdRequests
+from hraftd.etcd_api.rights import writable_by
+from hraftd.etcd_api.waiters import Waiters
+
+if TYPE_CHECKING:
+    from hraftd.etcd_api.wire import Answer
+    from hraftd.kv.etcd.layout import Response
+    from hraftd.web.any_request import AnyRequest
+    from hraftd.web.context import SiteContext
+
+
+class Backend:
+    """One node's state, limits and path to the log, as etcd's services use them."""
+
+    def __init__(self, parts: SiteContext) -> None:
+        self._parts = parts
+        self._server = parts.server
+        self.limits, self.store = parts.requests.limits, parts.requests.store
+        self.watchers = parts.watchers
+        self.waiters = Waiters()
+        self.permissions = parts.permissions
+        self.requests = EtcdRequests(parts.requests, parts.clock)
+        self.until_fresh = self.requests.until_fresh
+
+    @property
+    def revision(self) -> int:
+        """The revision that this node has applied."""
+        return self._parts.requests.applied_index
+
+    def header(self, revision: int) -> wire.Header:
+        """Return the header that every response has."""
+        server = self._server
+        term = server.consensus.current_term
+        return (
+            wire.numeric_id(server.cluster_id or ""),
+            wire.numeric_id(server.server_id),
+            revision,
+            term,
+        )
+
+    def respond(self, response: Response) -> Answer:
+        """Respond with the given fields, at this node's revision."""
+        text = msgspec.json.encode(response).decode()
+        return text, self.revision
+
+    async def write(self, request: AnyRequest, fields: Any) -> Answer:
+        """Execute a write on behalf of a request's user."""
+        writable = writable_by(request.as_user)
+        return wire.answer_of(request, await self.requests.write(fields, writable))

@@ -1,0 +1,131 @@
+"""What etcd's API reports about a node and its cluster."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hraftd.etcd_api import wire
+from hraftd.gateway.readiness import Readiness
+from hraftd.kv.etcd.layout import omit_defaults
+from hraftd.kv.etcd.requests import Fields
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import Refusal
+from hraftd.web.parsing.target import is_set, query
+from hraftd.web.responses import answer, json_answer
+
+if TYPE_CHECKING:
+    from hraftd.etcd_api.backend import Backend
+    from hraftd.etcd_api.wire import Answer, Methods
+    from hraftd.web.any_request import AnyRequest
+    from hraftd.web.context import SiteContext
+
+#: The version of etcd that hraftd is compared with. Clients choose features by it, and
+#: kubeadm refuses anything before 3.5.24. A cluster's version has no patch level.
+VERSION, CLUSTER_VERSION = "3.5.30", "3.5.0"
+
+#: etcd's database grows by pages of this size, and is never empty.
+_PAGE_BYTES = 4096
+
+
+class ClusterService:
+    """Serves the member list, the status, the alarms and ``/health`` on one node."""
+
+    def __init__(self, backend: Backend, parts: SiteContext) -> None:
+        self._backend = backend
+        self._server = parts.server
+        self._quota = parts.requests.quota
+        self._id = wire.numeric_id(parts.server.server_id)
+        self._readiness = Readiness(
+            parts.server, parts.requests, parts.clock, parts.hosted
+        )
+        self.methods: Methods = {
+            "maintenance/alarm": (wire.Alarm, self._alarms),
+            "cluster/member/list": (wire.MemberList, self._members),
+            "maintenance/status": (Fields, self._status),
+        }
+
+    async def _alarms(self, request: AnyRequest, fields: wire.Alarm) -> Answer:
+        if fields.action == "ACTIVATE":
+            raise wire.etcd_refusal(501, "hraftd does not support activating an alarm")
+        active = [it for it in self._active_alarms() if fields.alarm in ("NONE", it)]
+        if active and fields.action == "DEACTIVATE":
+            raise wire.etcd_refusal(412, self._active_alarms()[active[0]])
+        alarms = [omit_defaults(memberID=self._id, alarm=name) for name in active]
+        return self._backend.respond(omit_defaults(alarms=alarms))
+
+    def _active_alarms(self) -> dict[str, str]:
+        """Return this node's alarms, each with the reason why it cannot be disarmed."""
+        alarms = {}
+        if self._server.comparisons.is_outvoted:
+            alarms["CORRUPT"] = "the alarm ends when the node has been replaced"
+        if self._server.free_disk_bytes is not None:
+            alarms["NOSPACE"] = "the alarm ends when the disk has room again"
+        elif self._quota.is_full:
+            alarms["NOSPACE"] = "the alarm ends when the quota has room again"
+        return alarms
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the node can work, with or without a leader."""
+        return not (self._server.has_failed or self._server.is_stalled)
+
+    async def health(self, request: AnyRequest) -> bytes:
+        """
+        Respond like ``/readyz``, but also fail during an alarm that is not excluded.
+
+        If ``serializable`` is set, respond like ``/healthz`` instead.
+        """
+        if request.method not in (b"GET", b"HEAD"):
+            request.setHeader(b"Allow", b"GET, HEAD")
+            raise Refusal(ErrorCode.METHOD_NOT_ALLOWED, "use GET or HEAD for /health")
+        parameters = query(request, ("serializable", "exclude"))
+        is_local = "serializable" in parameters and is_set(parameters, "serializable")
+        try:
+            if is_local:
+                self._readiness.check_alive()
+            else:
+                await self._readiness.until_ready()
+        except Refusal as refusal:
+            return answer(request, 503, {"health": "false", "reason": str(refusal)})
+        for alarm in () if is_local else self._active_alarms():
+            if alarm != parameters.get("exclude"):
+                content = {"health": "false", "reason": f"ALARM {alarm}"}
+                return answer(request, 503, content)
+        return json_answer(request, 200, b'{"health":"true"}')
+
+    async def _members(self, request: AnyRequest, fields: wire.MemberList) -> Answer:
+        if fields.linearizable:
+            await self._backend.until_fresh()
+        scheme = "https" if request.isSecure() else "http"
+        members = [
+            omit_defaults(
+                ID=wire.numeric_id(server.id),
+                name=server.id,
+                peerURLs=[f"{scheme}://{server.raft}"] if server.raft else [],
+                clientURLs=[f"{scheme}://{server.http}"] if server.http else [],
+                isLearner=not server.is_voter,
+            )
+            for server in self._server.consensus.configuration.servers
+        ]
+        return self._backend.respond({"members": members})
+
+    async def _status(self, request: AnyRequest, _: Fields) -> Answer:
+        status = self._server.status()
+        errors = []
+        if status.leader is None:
+            errors.append("etcdserver: no leader")
+        errors += [f"memberID:{self._id} alarm:{it} " for it in self._active_alarms()]
+        pages = self._backend.store.least_snapshot_size() // _PAGE_BYTES + 1
+        response = omit_defaults(
+            version=VERSION,
+            dbSize=pages * _PAGE_BYTES,
+            leader=status.leader and wire.numeric_id(status.leader.id),
+            raftIndex=status.commit_index,
+            raftTerm=status.term,
+            raftAppliedIndex=status.last_applied,
+            errors=errors,
+            # Any difference would tell programs to defragment the node.
+            dbSizeInUse=pages * _PAGE_BYTES,
+            isLearner=status.server_id not in status.configuration.voter_ids,
+        )
+        return self._backend.respond(response)

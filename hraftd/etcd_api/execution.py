@@ -1,0 +1,248 @@
+"""
+Submits etcd requests (:mod:`hraftd.kv.etcd`) to the state machine.
+
+To serve a read, this node waits for a read barrier and then evaluates the request
+against a consistent view of its own state. A write is submitted to the log as a single
+command. While any member is too old to understand that command,
+:mod:`hraftd.etcd_api.fallbacks.optimistic_writes` executes the write instead.
+
+The coroutines here must be started with :meth:`hraftd.gateway.pending.Pending.run`.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING, TypeVar
+
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.task import deferLater
+
+from hraftd.common.steps import pause, run_in_steps
+from hraftd.etcd_api.fallbacks.optimistic_writes import OptimisticWrites
+from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.outcomes import undecodable_result
+from hraftd.gateway.reads import Consistency, ReadLevel
+from hraftd.kv.commands import ETCD_VERSION
+from hraftd.kv.etcd.commands import EtcdCommand, Evaluated, evaluate
+from hraftd.kv.etcd.keys import KeyEvaluation
+from hraftd.kv.etcd.past_ranges import past_ranges, read_ahead
+from hraftd.kv.etcd.read_view import ReadView
+from hraftd.kv.etcd.requests import Range, Txn
+from hraftd.kv.etcd.view import MAX_EXAMINED_BY_READ, View
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import Refusal, unavailable
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.gateway.client_requests import Gateway
+    from hraftd.gateway.pending import Pending
+    from hraftd.interfaces import Applied
+    from hraftd.kv.commands import Command
+    from hraftd.kv.etcd.layout import Response
+    from hraftd.kv.etcd.leases import Prefixes
+    from hraftd.kv.etcd.read_view import Room
+    from hraftd.kv.etcd.requests import KeyRequest, Request, WriteRequest
+    from hraftd.kv.etcd.view import State, Steps
+
+_T = TypeVar("_T")
+
+#: How many seconds a request waits for a leader, as in etcd. If the response came
+#: sooner, even as an error, Patroni would query every node for the member list while
+#: its lease ran out.
+WAIT_SECONDS = 7.0
+
+#: Seconds after which a write is no longer retried. By then the client has tried
+#: another node, and a late write could acquire a lock on its behalf.
+TRY_SECONDS = 5.0
+
+#: Seconds between two attempts to reach a leader.
+_RETRY_SECONDS = 0.1
+
+#: How long a leader with a full disk may take to hand over to a voter with room.
+_HANDOVER_SECONDS = 1.0
+
+# Looking up a member of an enumeration is slow.
+_ERROR, _FORWARD = OnFollower.ERROR, OnFollower.FORWARD
+_LOCAL, _LINEARIZABLE = ReadLevel.LOCAL, ReadLevel.LINEARIZABLE
+
+TIMED_OUT = "etcdserver: request timed out"
+
+
+def level_of(request: KeyRequest) -> ReadLevel:
+    """Return how fresh the state must be for a read."""
+    is_local = isinstance(request, Range) and request.serializable
+    return _LOCAL if is_local else _LINEARIZABLE
+
+
+class EtcdRequests:
+    """Serves etcd clients on one node."""
+
+    def __init__(self, requests: Gateway, clock: IReactorTime) -> None:
+        self._requests = requests
+        self._clock = clock
+        #: Long reads run one at a time, because each holds a response and a view.
+        self._long_read = DeferredLock()
+        self._fallback = OptimisticWrites(requests, clock, self._submit)
+        self._freshness = {
+            level: requests.freshness(Consistency(level)) for level in ReadLevel
+        }
+
+    async def until_fresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
+        """Wait until this node's state is fresh enough, retrying during an election."""
+        end = self._clock.seconds() + WAIT_SECONDS
+        freshness = self._freshness[level]
+        while not freshness.is_fresh():
+            try:
+                return await freshness.wait()
+            except Refusal:
+                if self._clock.seconds() >= end or self._requests.is_outvoted:
+                    raise
+            await deferLater(self._clock, _RETRY_SECONDS)
+
+    async def until_passes(self, check: Callable[[], object]) -> None:
+        """
+        Repeat a check until it passes, for up to :data:`WAIT_SECONDS` seconds.
+
+        :raises Refusal: the last refusal; at once if the node is stopping.
+        """
+        end = self._clock.seconds() + WAIT_SECONDS
+        while True:
+            try:
+                check()
+            except Refusal as refusal:
+                if refusal.code is ErrorCode.STOPPING or self._clock.seconds() >= end:
+                    raise
+            else:
+                return
+            await deferLater(self._clock, _RETRY_SECONDS)
+
+    async def read(
+        self, request: Request, readable: Prefixes, level: ReadLevel
+    ) -> tuple[Evaluated, int]:
+        """Evaluate a read-only request, and return the result and revision."""
+        await self.until_fresh(level)
+        return await self._evaluate(lambda view: evaluate(view, request, readable))
+
+    async def read_keys(self, request: KeyRequest, room: Room) -> tuple[Response, int]:
+        """
+        Return the response to a range or a read-only transaction, and its revision.
+
+        :raises EtcdError: if the request is rejected.
+        """
+        await self.until_fresh(level_of(request))
+        # One range examines each key only a few times, so the store's size bounds it.
+        limit = inf if isinstance(request, Range) else MAX_EXAMINED_BY_READ
+        return await self._evaluate(
+            lambda view: KeyEvaluation(view, None).run(request),
+            partial(ReadView, room),
+            limit,
+        )
+
+    async def _evaluate(
+        self,
+        evaluation: Callable[[View], Steps[_T]],
+        new_view: Callable[..., View] = View,
+        limit: float = MAX_EXAMINED_BY_READ,
+    ) -> tuple[_T, int]:
+        """Run an evaluation on one state of this node, and return its revision too."""
+        requests = self._requests
+
+        def begin(state: State) -> tuple[Steps[_T], int]:
+            revision = requests.applied_index
+            past = requests.store.undo.past(revision)
+            step = requests.tuning.etcd_step_keys
+            view = new_view(state, revision, revision, limit, step, past)
+            return evaluation(view), revision
+
+        steps, revision = begin(requests.store.etcd_state)
+        try:
+            next(steps)
+        except StopIteration as end:
+            return end.value, revision
+        # The state may change while the evaluation yields, so restart on a frozen copy.
+        steps.close()
+        async with self._long_read:
+            steps, revision = begin(requests.store.etcd_state.freeze())
+            await pause(self._clock.callLater)
+            return await run_in_steps(steps, self._clock.callLater), revision
+
+    async def write(
+        self, request: WriteRequest, writable: Prefixes
+    ) -> tuple[Evaluated, int]:
+        """
+        Execute a request that may write, and return the result and its revision.
+
+        :raises Refusal: if there is no result. After a 504, the write may still have
+            been applied.
+        """
+        end = self._clock.seconds() + TRY_SECONDS
+        if not (isinstance(request, Txn) and past_ranges(request)):
+            return await self.complete(request, writable, end)
+        await self.until_fresh()
+        ahead, _ = await self._evaluate(partial(read_ahead, request))
+        if self._clock.seconds() >= end:
+            raise unavailable(ErrorCode.OVERLOADED, TIMED_OUT)
+        result, revision = await self.complete(ahead.for_log(), writable, end)
+        return ahead.complete(result), revision
+
+    def submit(
+        self, request: WriteRequest, writable: Prefixes
+    ) -> Pending[Applied] | None:
+        """Make one attempt; return ``None`` if a member is too old for the command."""
+        if not self._requests.gate.allows(ETCD_VERSION):
+            return None
+        command = EtcdCommand.of(request, writable)
+        return self._requests.write_etcd(command, self._policy())
+
+    async def complete(
+        self,
+        request: WriteRequest,
+        writable: Prefixes,
+        end: float,
+        first: Pending[Applied] | None = None,
+    ) -> tuple[Evaluated, int]:
+        """
+        Submit a request, and retry until ``end`` while it has had no effect.
+
+        :param first: the first attempt, if the caller has made it.
+        """
+        while True:
+            try:
+                attempt, first = first or self.submit(request, writable), None
+                if attempt is not None:
+                    applied = await attempt
+                    if not isinstance(applied.result, Evaluated):
+                        raise undecodable_result()
+                    return applied.result, applied.index
+                if outcome := await self._fallback.attempt(request, writable, end):
+                    return outcome
+            except Refusal as refusal:
+                if refusal.status not in (421, 503, 504):
+                    raise
+                if refusal.is_unknown:
+                    # A 503 from this wait would wrongly claim that nothing was written.
+                    with suppress(Refusal):
+                        await self.until_fresh()
+                    raise
+                if refusal.code is ErrorCode.DISK_FULL:
+                    # Wait only for a handover, since etcd's clients give up silently.
+                    end = min(end, self._clock.seconds() + _HANDOVER_SECONDS)
+                await self.until_fresh()
+                await deferLater(self._clock, _RETRY_SECONDS)
+                if self._clock.seconds() >= end and refusal.status == 503:
+                    raise
+            if self._clock.seconds() >= end:
+                raise unavailable(ErrorCode.OVERLOADED, TIMED_OUT)
+
+    def _submit(self, command: Command) -> Deferred[Applied]:
+        return self._requests.write(command, self._policy())
+
+    def _policy(self) -> OnFollower:
+        """Return the policy for a write: forward it unless this node is the leader."""
+        # Forwarding has a cost even on the leader, and `write` does its own retries.
+        return _ERROR if self._requests.leads else _FORWARD

@@ -1,0 +1,17 @@
+"""
+etcd's gRPC API, served on the HTTP port.
+
+Each message is translated into a request of :mod:`hraftd.etcd_api`, so etcd's behaviour
+is implemented once, and rights, limits, the audit log and metrics are those of the JSON
+API.
+
+1. :mod:`.http2` and :mod:`.headers` implement HTTP/2, :mod:`.connection` adds limits,
+   and :mod:`.streams` frames gRPC's messages.
+2. :mod:`.protocol` lists etcd's methods and fields, and :mod:`.messages` converts them.
+3. :mod:`.service` chooses the class for a call, from :mod:`.calls`, :mod:`.watching` or
+   :mod:`.renewals`.
+4. :mod:`.shortcuts` serves the most common calls more quickly.
+
+``docs/etcd.rst`` describes what clients can rely on, and ``docs/limits.rst`` has the
+limits that protect the node.
+"""

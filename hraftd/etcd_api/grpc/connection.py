@@ -1,0 +1,337 @@
+"""
+One HTTP/2 connection of a gRPC client.
+
+The :class:`~hraftd.web.channel.Channel` that saw the preface still owns the socket. It
+passes on the input in fair turns, and stops reading while the client does not read.
+This module adds the limits that HTTP/2 needs. They are tight until the client has made
+a call that it was allowed to make.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from contextlib import suppress
+from typing import TYPE_CHECKING, Protocol, TypeAlias
+
+from hraftd.common.keepalive import enable_keepalive, limit_kernel_queue
+from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.etcd_api.grpc.http2 import Http2, Http2Error, Reason
+from hraftd.etcd_api.grpc.status import Code, Status
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from twisted.internet.interfaces import IDelayedCall
+
+    from hraftd.web.channel import Channel
+
+    #: An item of :attr:`hraftd.etcd_api.grpc.http2.Received.parts`.
+    Part: TypeAlias = tuple[int, dict[bytes, bytes] | bytes, bool]
+
+#: Up to this much output is handled at once.
+_SMALL_BYTES = DEFAULT_TUNING.small_response_bytes
+
+#: How many calls may be open at once. At this limit a client waits without any error,
+#: so a trusted client has the protocol's maximum, and is limited by memory instead.
+MAX_STREAMS = (1 << 31) - 1
+MAX_UNTRUSTED_STREAMS = 32
+
+#: The memory for the open calls of all trusted clients. The last eighth is only for
+#: calls with a single request, so that long-lived streams cannot shut them out.
+STREAM_BUDGET_BYTES = 256 << 20
+
+#: Roughly how much memory a stream takes, and each of its headers besides their text.
+_STREAM_BYTES = 2000
+_HEADER_BYTES = 100
+
+_TOO_MANY_CALLS = Status(
+    Code.RESOURCE_EXHAUSTED, "this node has too many open calls; close some streams"
+)
+
+#: How many calls may take the shortcut at once, which does not count their headers.
+_MAX_SHORTCUTS = 1000
+
+#: How many frames that carry no request, such as pings and resets, a client may send
+#: in a burst and per second. Responses add to the allowance, because clients ping to
+#: measure the bandwidth whenever data arrives, and may reset every stream.
+MAX_CONTROL_FRAMES = 2000
+MAX_UNTRUSTED_CONTROL_FRAMES = 100
+
+#: The most that responses can add up to. A client with a large window may acknowledge
+#: thousands of frames at once, each for its stream and for the connection.
+_MAX_ALLOWANCE = 20_000
+
+#: A ping, a reset, and a window update for the stream and the connection. Each open
+#: stream also raises the maximum by this much.
+_FRAMES_PER_RESPONSE = 4
+
+
+class Stream(Protocol):
+    """What a connection needs of :class:`hraftd.etcd_api.grpc.streams.Stream`."""
+
+    is_unary: bool
+
+    def opened(self) -> None: ...
+    def authenticate(self) -> None: ...
+    def finish(self, status: Status) -> None: ...
+    def data_received(self, data: bytes, is_last: bool) -> None: ...
+    def expire_request(self) -> None: ...
+    def flush(self) -> None: ...
+    def resume(self) -> None: ...
+    def abandon(self) -> None: ...
+
+
+class Shortcut(Protocol):
+    """What a connection needs of :class:`hraftd.etcd_api.grpc.shortcuts.Shortcuts`."""
+
+    @property
+    def waiting(self) -> Mapping[int, object]: ...
+    def take(self, parts: list[Part]) -> Iterable[Part]: ...
+    def abandon(self, stream_ids: Iterable[int]) -> None: ...
+
+
+class GrpcConnection:
+    """
+    Serves a connection that began with HTTP/2's preface.
+
+    :ivar is_trusted: whether the client has made a call that it was allowed to make.
+    :ivar shortcut: serves some calls of a trusted client without a stream.
+    """
+
+    def __init__(
+        self,
+        channel: Channel,
+        open_stream: Callable[[GrpcConnection, int, dict[bytes, bytes]], Stream],
+    ) -> None:
+        """:param open_stream: returns the stream for an id and its request headers."""
+        self.channel = channel
+        self.is_trusted = False
+        self.streams: dict[int, Stream] = {}
+        #: Each stream's share of the site's ``stream_bytes``.
+        self._sizes: dict[int, int] = {}
+        #: The streams that wait for the connection's window or socket, longest first,
+        #: and those that wait for their own windows. No stream is in both.
+        self._blocked: OrderedDict[int, None] = OrderedDict()
+        self._exhausted: dict[int, None] = {}
+        self.shortcut: Shortcut | None = None
+        self._open_stream = open_stream
+        #: The streams that have queued messages.
+        self._ready: list[Stream] = []
+        self._is_closed = False
+        self._flushing: IDelayedCall | None = None
+        #: The bytes of messages that wait for the next flush.
+        self._unflushed = 0
+        self._allowance = float(MAX_UNTRUSTED_CONTROL_FRAMES)
+        self._allowance_at: float = channel.site.seconds()
+        self.http2 = Http2(MAX_UNTRUSTED_STREAMS)
+        with suppress(AttributeError, OSError):
+            channel.transport.setTcpNoDelay(True)
+        enable_keepalive(channel.transport, idle=15, interval=15, count=3)
+        limit_kernel_queue(channel.transport, _SMALL_BYTES)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether closing the connection would interrupt no call that was allowed."""
+        return not (self.is_trusted and self._count_calls())
+
+    def _count_calls(self) -> int:
+        return len(self.streams) + (len(self.shortcut.waiting) if self.shortcut else 0)
+
+    def trust(self) -> None:
+        """Record that a call was allowed, which lifts the tighter limits."""
+        self.channel.used_at = self.channel.site.seconds()
+        if not self.is_trusted:
+            self.is_trusted = True
+            self._allowance = MAX_CONTROL_FRAMES
+            self.http2.allow_streams(MAX_STREAMS)
+            self.sent()
+
+    # Input.
+
+    def data_received(self, data: bytes) -> None:
+        """Handle input. If it is malformed, close this connection."""
+        initial_window = self.http2.own_window()
+        try:
+            received = self.http2.receive(data)
+        except Http2Error as error:
+            self._fail(error.reason)
+            return
+        # Resets come first, so that a call that is reset at once is never served.
+        for stream_id in received.reset & self.streams.keys():
+            self.streams[stream_id].abandon()
+        parts: Iterable[Part] = received.parts
+        shortcut = self.shortcut
+        if shortcut is not None and self.is_trusted:
+            if received.reset:
+                shortcut.abandon(received.reset)
+            elif (
+                len(shortcut.waiting) + len(received.parts) <= _MAX_SHORTCUTS
+                and self.channel.site.stream_bytes < STREAM_BUDGET_BYTES
+            ):
+                parts = shortcut.take(received.parts)
+        for stream_id, part, is_last in parts:
+            if isinstance(part, dict):
+                if not (self._is_closed or stream_id in received.reset):
+                    self._open(stream_id, part)
+                if is_last and stream_id in self.streams:
+                    self.streams[stream_id].data_received(b"", is_last)
+            elif stream_id in self.streams:
+                self.streams[stream_id].data_received(part, is_last)
+        if received.control_frames:
+            self._count_control_frames(received.control_frames)
+        if self.http2.own_window() > initial_window:
+            self._unblock([*self._exhausted])
+        elif received.widened:
+            self._unblock(received.widened)
+        self.sent()
+
+    def _open(self, stream_id: int, headers: dict[bytes, bytes]) -> None:
+        """Start a call, or refuse it if it exceeds a limit."""
+        if self._is_at_untrusted_limit():
+            # A client may make calls before it has seen the limit, and retries these.
+            self.http2.reset(stream_id, Reason.REFUSED_STREAM)
+            self._count_control_frames(1)
+            return
+        stream, budget = self.add_stream(stream_id, headers), STREAM_BUDGET_BYTES
+        if not stream.is_unary:
+            budget -= budget // 8
+        if self.is_trusted and self.channel.site.stream_bytes > budget:
+            stream.finish(_TOO_MANY_CALLS)
+            self._allowance += _FRAMES_PER_RESPONSE
+            return
+        stream.opened()
+        if not stream.is_unary and self._is_at_untrusted_limit():
+            # Streams that never send a message would keep every other call waiting.
+            stream.authenticate()
+
+    def _is_at_untrusted_limit(self) -> bool:
+        return not self.is_trusted and len(self.streams) >= MAX_UNTRUSTED_STREAMS
+
+    def add_stream(self, stream_id: int, headers: dict[bytes, bytes]) -> Stream:
+        """Create and return the stream for a call."""
+        stream = self.streams[stream_id] = self._open_stream(self, stream_id, headers)
+        if self.is_trusted:
+            text = sum(map(len, headers)) + sum(map(len, headers.values()))
+            size = _STREAM_BYTES + _HEADER_BYTES * len(headers) + text
+            self._sizes[stream_id] = size
+            self.channel.site.stream_bytes += size
+        return stream
+
+    def remove_stream(self, stream_id: int) -> None:
+        """Forget a stream that sends nothing more."""
+        self.streams.pop(stream_id, None)
+        self._blocked.pop(stream_id, None)
+        self._exhausted.pop(stream_id, None)
+        self.channel.site.stream_bytes -= self._sizes.pop(stream_id, 0)
+
+    def _count_control_frames(self, count: int) -> None:
+        """Close the connection if the client floods it with frames that ask nothing."""
+        most = MAX_CONTROL_FRAMES if self.is_trusted else MAX_UNTRUSTED_CONTROL_FRAMES
+        now = self.channel.site.seconds()
+        refilled = min(self._allowance + (now - self._allowance_at) * most, most)
+        ceiling = _MAX_ALLOWANCE + _FRAMES_PER_RESPONSE * len(self.streams)
+        self._allowance = min(max(self._allowance, refilled), ceiling) - count
+        self._allowance_at = now
+        if self._allowance < 0:
+            self._fail(Reason.ENHANCE_YOUR_CALM)
+
+    def expire_requests(self) -> None:
+        """End the calls whose message is overdue. The channel's timer calls this."""
+        for stream in list(self.streams.values()):
+            stream.expire_request()
+
+    # Output.
+
+    def room(self, stream_id: int = 0) -> int:
+        """Return how much data a stream's next frame may have; 0 stands for any."""
+        return 0 if self.channel.is_full else self.http2.room(stream_id)
+
+    def block(self, stream_id: int) -> None:
+        """Resume a stream once it may have room again."""
+        if stream_id not in self._blocked and stream_id not in self._exhausted:
+            has_window = self.http2.own_window(stream_id) > 0
+            (self._blocked if has_window else self._exhausted)[stream_id] = None
+
+    def _unblock(self, stream_ids: Iterable[int]) -> None:
+        """Send more, because these streams' windows or the connection's have grown."""
+        for stream_id in stream_ids:
+            if stream_id in self._exhausted:
+                del self._exhausted[stream_id]
+                self.block(stream_id)
+        self.resume()
+
+    def resume(self) -> None:
+        """Let the blocked streams send, in turn, as long as the connection has room."""
+        while self._blocked and not self._is_closed and self.room() > 0:
+            stream_id, _ = self._blocked.popitem(last=False)
+            self.streams[stream_id].resume()
+
+    def flush_soon(self, stream: Stream) -> None:
+        """Flush a stream before the connection's output is next flushed."""
+        self._ready.append(stream)
+        self.sent()
+
+    def _flush_streams(self) -> None:
+        ready, self._ready = self._ready, []
+        for stream in ready:
+            stream.flush()
+
+    def sent(self, size: int = 0) -> None:
+        """
+        Flush the output soon, so that a batch of responses shares a system call.
+
+        :param size: the bytes of messages that have been added to it.
+        """
+        if self._is_closed:
+            return
+        self._unflushed += size
+        if size and self.is_trusted:
+            self._allowance += _FRAMES_PER_RESPONSE
+        if self._unflushed >= _SMALL_BYTES:
+            self._flush()
+        if self._flushing is None and not self._is_closed:
+            self._flushing = self.channel.site.reactor.callLater(0, self._flush_later)
+
+    def _flush_later(self) -> None:
+        self._flush_streams()
+        self._flushing = None
+        self._flush()
+        if self.http2.is_ending and not self._count_calls():
+            self.channel.close()
+
+    def _flush(self) -> None:
+        self._unflushed = 0
+        if data := self.http2.take_output():
+            self.channel.output.send(data)
+
+    # The end.
+
+    def _fail(self, reason: Reason) -> None:
+        self.close(reason)
+        self.channel.close()
+
+    def close(self, reason: Reason = Reason.NO_ERROR) -> None:
+        """
+        Cancel all calls, and send a GOAWAY frame.
+
+        The frame says which calls this node has seen, so that the client retries the
+        others.
+        """
+        self._flush_streams()
+        if not self._is_closed:
+            self.lost()
+            self.http2.go_away(reason)
+            self._flush()
+
+    def lost(self) -> None:
+        """Cancel all calls."""
+        self._is_closed = True
+        if self._flushing is not None and self._flushing.active():
+            self._flushing.cancel()
+        self._flushing = None
+        for stream in list(self.streams.values()):
+            stream.abandon()
+        # These refer back to the connection, and a node rarely collects cycles.
+        shortcut, self.shortcut, self._ready = self.shortcut, None, []
+        if shortcut is not None:
+            shortcut.abandon([*shortcut.waiting])

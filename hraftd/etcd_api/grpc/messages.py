@@ -1,0 +1,329 @@
+"""
+Reads protocol buffers into dictionaries, and writes them from the JSON API's responses.
+
+The ``protobuf`` library handles a message in one call. A large one is therefore split
+into slices of whole fields, which the format allows, so that it delays no heartbeat.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from functools import cache, lru_cache
+from itertools import islice
+from typing import TYPE_CHECKING, Any, TypedDict
+
+import msgspec
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf.message import DecodeError
+from msgspec.structs import asdict
+
+from hraftd.etcd_api.grpc.protocol import ENUMS, MESSAGES
+from hraftd.etcd_api.wire import TOO_MANY_OPERATIONS, etcd_refusal
+from hraftd.kv.etcd.checks import NESTED_TOO_DEEPLY
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hraftd.etcd_api.wire import Header
+    from hraftd.kv.etcd.layout import KeyValue
+    from hraftd.kv.etcd.view import Steps
+
+#: About how many bytes, or how many messages, are handled in one step.
+SLICE_BYTES = 4096
+_AT_ONCE = 200
+
+#: How deeply messages may be nested. This is the limit of the ``protobuf`` library.
+_MAX_DEPTH = 100
+
+_MALFORMED = "the request is not a valid protocol buffer"
+
+#: The wire types, and the sizes of those that have a fixed size.
+_VARINT, _LENGTH_PREFIXED = 0, 2
+_FIXED_SIZES = {1: 8, 5: 4}
+
+_SCALARS = {"int64": int, "uint64": int, "bool": bool, "bytes": bytes, "string": str}
+
+#: The fields of each message that hold other messages, by number.
+_NESTED = {
+    message: {field.number: field for field in fields if field.kind in MESSAGES}
+    for message, fields in MESSAGES.items()
+}
+
+
+def _build_classes() -> dict[str, Any]:
+    """Return the ``protobuf`` class of each message."""
+    file = descriptor_pb2.FileDescriptorProto(name="hraftd", syntax="proto3")
+    for kind, names in ENUMS.items():
+        enum = file.enum_type.add(name=kind)
+        for number, name in enumerate(names):
+            enum.value.add(name=name, number=number)
+    for message, fields in MESSAGES.items():
+        described = file.message_type.add(name=message)
+        for number, name, kind, is_repeated in fields:
+            label = "LABEL_REPEATED" if is_repeated else "LABEL_OPTIONAL"
+            field = described.field.add(name=name, number=number, label=label)
+            if kind in _SCALARS:
+                field.type = getattr(field, f"TYPE_{kind.upper()}")
+            else:
+                field.type_name = f".{kind}"
+    # A private pool, so that an application's own etcd client does not conflict.
+    pool = descriptor_pool.DescriptorPool()
+    classes: dict[str, Any] = message_factory.GetMessages([file], pool)
+    return classes
+
+
+_CLASSES = _build_classes()
+
+#: The name of each field, whether it holds messages, and whether it is a list. Asking a
+#: descriptor is slow.
+_FIELDS = {
+    field: (field.name, field.message_type is not None, field.is_repeated)
+    for each in _CLASSES.values()
+    for field in each.DESCRIPTOR.fields
+}
+
+
+# Requests.
+
+
+def decode_at_once(message: str, data: bytes, max_operations: int) -> dict[str, Any]:
+    """Like :func:`decode`, for a request of up to :data:`SLICE_BYTES`."""
+    try:
+        parsed = _CLASSES[message].FromString(data)
+    except DecodeError:
+        raise etcd_refusal(400, _MALFORMED) from None
+    return _fields_of(parsed, iter(range(2 * max_operations + 1)))
+
+
+def decode(message: str, data: bytes, max_operations: int) -> Steps[dict[str, Any]]:
+    """
+    Return the fields that are set in a request. Unknown fields are skipped.
+
+    :raises Refusal: if the request is malformed, or contains more messages than
+        ``max_operations`` operations would need.
+    """
+    # Each operation takes two messages, and the request itself one more.
+    allowance = iter(range(2 * max_operations + 2))
+    try:
+        return (yield from _decode(message, memoryview(data), allowance, 0))
+    except (DecodeError, IndexError):
+        raise etcd_refusal(400, _MALFORMED) from None
+
+
+def _decode(
+    message: str, data: memoryview, allowance: Iterator[int], depth: int
+) -> Steps[dict[str, Any]]:
+    if depth > _MAX_DEPTH:
+        raise etcd_refusal(400, NESTED_TOO_DEEPLY)
+    _take(allowance)
+    if len(data) <= SLICE_BYTES or not _NESTED[message]:
+        return _fields_of(_CLASSES[message].FromString(data), allowance)
+    fields: dict[str, Any] = {}
+    for piece, number, content in _slices(data):
+        if (field := _NESTED[message].get(number)) is None:
+            found = _fields_of(_CLASSES[message].FromString(piece), allowance)
+        else:
+            inner = yield from _decode(field.kind, content, allowance, depth + 1)
+            found = {field.name: [inner] if field.is_repeated else inner}
+        for name, value in found.items():
+            if isinstance(value, list):
+                fields.setdefault(name, []).extend(value)
+            else:
+                fields[name] = value
+        yield
+    return fields
+
+
+def _slices(data: memoryview) -> Iterator[tuple[memoryview, int, memoryview]]:
+    """
+    Split a message into runs of small fields, and single large fields.
+
+    :return: each slice. A large field also has its number and its content; for a run,
+        the number is 0.
+    """
+    start = end = 0
+    while end < len(data):
+        begin = end
+        tag, position = _read_varint(data, begin)
+        if tag & 7 == _VARINT:
+            _, end = _read_varint(data, position)
+        elif tag & 7 == _LENGTH_PREFIXED:
+            size, position = _read_varint(data, position)
+            end = position + size
+        elif tag & 7 in _FIXED_SIZES:
+            end = position + _FIXED_SIZES[tag & 7]
+        else:
+            raise DecodeError
+        if end > len(data):
+            raise DecodeError
+        if end - begin > SLICE_BYTES:
+            yield data[start:begin], 0, data[:0]
+            yield data[begin:end], tag >> 3, data[position:end]
+            start = end
+        elif end - start > SLICE_BYTES:
+            yield data[start:end], 0, data[:0]
+            start = end
+    yield data[start:], 0, data[:0]
+
+
+def _read_varint(data: memoryview, position: int) -> tuple[int, int]:
+    """Return the number at a position, and the position after it."""
+    number = 0
+    for shift in range(0, 70, 7):
+        byte = data[position]
+        position += 1
+        number |= (byte & 0x7F) << shift
+        if byte < 0x80:
+            return number, position
+    raise DecodeError
+
+
+def _take(allowance: Iterator[int]) -> None:
+    if next(allowance, None) is None:
+        raise etcd_refusal(400, TOO_MANY_OPERATIONS)
+
+
+def _inner_fields(message: Any, allowance: Iterator[int]) -> dict[str, Any]:
+    _take(allowance)
+    return _fields_of(message, allowance)
+
+
+def _fields_of(message: Any, allowance: Iterator[int]) -> dict[str, Any]:
+    """Convert a parsed message to a dictionary, counting the messages inside it."""
+    fields: dict[str, Any] = {}
+    for field, value in message.ListFields():
+        name, is_nested, is_repeated = _FIELDS[field]
+        if not is_nested:
+            fields[name] = list(value) if is_repeated else value
+        elif is_repeated:
+            fields[name] = [_inner_fields(each, allowance) for each in value]
+        else:
+            fields[name] = _inner_fields(value, allowance)
+    return fields
+
+
+# Responses.
+
+
+def _build_json_types() -> dict[str, Any]:
+    """Return types with which msgspec converts quoted numbers and base64 quickly."""
+    typed_dict: Any = TypedDict
+    types = {
+        message: typed_dict(message, {field.name: Any for field in fields}, total=False)
+        for message, fields in MESSAGES.items()
+    }
+    # Transactions are recursive, so the fields get their types only once all exist.
+    for message, fields in MESSAGES.items():
+        for _, name, kind, is_repeated in fields:
+            hint: Any = types.get(kind) or _SCALARS.get(kind, str)
+            types[message].__annotations__[name] = list[hint] if is_repeated else hint
+    return types
+
+
+_JSON_TYPES = _build_json_types()
+
+
+@cache
+def _json_decoder(message: str) -> msgspec.json.Decoder[dict[str, Any]]:
+    return msgspec.json.Decoder(_JSON_TYPES[message], strict=False)
+
+
+@lru_cache(16)
+def encode_header(header: Header) -> bytes:
+    """Return a response's header, to which :func:`encode`'s result can be appended."""
+    response = _CLASSES["HeaderResponse"]()
+    it = response.header
+    it.cluster_id, it.member_id, it.revision, it.raft_term = header
+    serialized: bytes = response.SerializeToString()
+    return serialized
+
+
+def encode_found(found: KeyValue) -> bytes:
+    """Return what follows the header in the response to a read that found one key."""
+    response = _CLASSES["RangeResponse"](count=1)
+    response.kvs.add(**asdict(found))
+    serialized: bytes = response.SerializeToString()
+    return serialized
+
+
+def encode(message: str, json: str) -> bytes:
+    """Convert a response of the JSON API to a protocol buffer."""
+    if json == "{}":
+        return b""
+    return _serialize(message, _json_decoder(message).decode(json))
+
+
+def encode_in_steps(message: str, json: str) -> Steps[bytes]:
+    """Convert a large response, like :func:`encode`."""
+    yield
+    return (
+        yield from _serialize_in_steps(message, _json_decoder(message).decode(json))
+    )
+
+
+def encode_pieces(
+    message: str, response: dict[str, Any], pieces: deque[bytes]
+) -> Steps[int]:
+    """
+    Append the encoding of a very large response to ``pieces``, and return its size.
+
+    :param response: its keys are ``msgspec.Raw``. It is emptied, to free their memory.
+    """
+    size = paused_at = 0
+    for number, name, kind, is_repeated in _NESTED[message].values():
+        if name not in response:
+            continue
+        values = deque(response.pop(name) if is_repeated else [response.pop(name)])
+        tag = _varint(number << 3 | _LENGTH_PREFIXED)
+        while values:
+            inner: deque[bytes] = deque()
+            if isinstance(value := values.popleft(), msgspec.Raw):
+                inner.append(_serialize(kind, _json_decoder(kind).decode(value)))
+                length = len(inner[0])
+            else:
+                length = yield from encode_pieces(kind, value, inner)
+            prefix = tag + _varint(length)
+            pieces.append(prefix)
+            pieces += inner
+            size += len(prefix) + length
+            if size - paused_at >= SLICE_BYTES:
+                paused_at = size
+                yield
+    pieces.append(encode(message, msgspec.json.encode(response).decode()))
+    return size + len(pieces[-1])
+
+
+def _serialize(message: str, fields: dict[str, Any]) -> bytes:
+    serialized: bytes = _CLASSES[message](**fields).SerializeToString()
+    return serialized
+
+
+def _serialize_in_steps(message: str, fields: dict[str, Any]) -> Steps[bytes]:
+    """Serialize the parts of a message one after another; a reader merges them."""
+    parts = []
+    for number, name, kind, is_repeated in MESSAGES[message]:
+        if name not in fields:
+            continue
+        values = iter(fields[name] if is_repeated else [fields[name]])
+        if _NESTED.get(kind):
+            for value in values:
+                inner = yield from _serialize_in_steps(kind, value)
+                tag = _varint(number << 3 | _LENGTH_PREFIXED)
+                parts += [tag, _varint(len(inner)), inner]
+                yield
+        elif is_repeated:
+            while batch := list(islice(values, _AT_ONCE)):
+                parts.append(_serialize(message, {name: batch}))
+                yield
+        else:
+            parts.append(_serialize(message, {name: fields[name]}))
+    return b"".join(parts)
+
+
+def _varint(number: int) -> bytes:
+    written = bytearray()
+    while number >= 0x80:
+        written.append(number & 0x7F | 0x80)
+        number >>= 7
+    written.append(number)
+    return bytes(written)

@@ -1,0 +1,93 @@
+"""Accepts a node's gRPC connections, and chooses the class that serves each call."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hraftd.etcd_api.grpc.calls import Call
+from hraftd.etcd_api.grpc.connection import GrpcConnection
+from hraftd.etcd_api.grpc.health import HEALTH_CHECK, HealthCheck
+from hraftd.etcd_api.grpc.leaders import LeaderRequirement
+from hraftd.etcd_api.grpc.observing import ObserveCall
+from hraftd.etcd_api.grpc.protocol import ALTERNATIVES, METHODS, PACKAGE
+from hraftd.etcd_api.grpc.renewals import RenewalCall
+from hraftd.etcd_api.grpc.shortcuts import Shortcuts
+from hraftd.etcd_api.grpc.status import Code, Status
+from hraftd.etcd_api.grpc.streams import Stream
+from hraftd.etcd_api.grpc.watching import WatchCall
+from hraftd.web.parsing.target import quote_briefly
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.etcd_api.api import EtcdAPI
+    from hraftd.server.raft_server import RaftServer
+    from hraftd.web.channel import Channel
+
+_METHODS = {
+    (name if name.startswith("/") else PACKAGE + name).encode(): method
+    for name, method in METHODS.items()
+}
+_STREAMS: dict[str, type[Call]] = {
+    "watch": WatchCall,
+    "lease/keepalive": RenewalCall,
+    "election/observe": ObserveCall,
+}
+
+
+class GrpcService:
+    """The gRPC side of one node's HTTP port."""
+
+    def __init__(self, api: EtcdAPI, server: RaftServer, clock: IReactorTime) -> None:
+        self._api = api
+        self._leader = LeaderRequirement(server, clock)
+
+    def connect(self, channel: Channel) -> GrpcConnection:
+        """Take over a channel that has received HTTP/2's preface."""
+        connection = GrpcConnection(channel, self._open_stream)
+        if self._api.backend.store.tuning.shortcuts:
+            connection.shortcut = Shortcuts(connection, self._api, self._leader)
+        return connection
+
+    def _open_stream(
+        self, connection: GrpcConnection, stream_id: int, headers: dict[bytes, bytes]
+    ) -> Stream:
+        site = connection.channel.site
+        method = _METHODS.get(headers.get(b":path", b""))
+        if headers.get(b":path") == HEALTH_CHECK and _is_grpc(headers):
+            return HealthCheck(connection, site, stream_id, headers, site.seconds())
+        if method is None or not _is_grpc(headers):
+            return _Unsupported(connection, site, stream_id, headers, None)
+        kind = _STREAMS.get(method.name, Call)
+        return kind(
+            connection,
+            site,
+            stream_id,
+            headers,
+            site.seconds() if kind.is_unary else None,
+            api=self._api,
+            method=method,
+            leader=self._leader if headers.get(b"hasleader") == b"true" else None,
+        )
+
+
+class _Unsupported(Stream):
+    """A call of another method, or a request that is not a gRPC call at all."""
+
+    def opened(self) -> None:
+        if not _is_grpc(self.metadata):
+            # gRPC's errors have the HTTP status 200, which would fool a health check.
+            self.refuse_request(b"415")
+            return
+        name = self.metadata.get(b":path", b"").decode("latin-1").removeprefix(PACKAGE)
+        message = f"hraftd does not support the etcd API call {quote_briefly(name)}"
+        for start, alternative in ALTERNATIVES.items():
+            if name.startswith(start):
+                message += f"; {alternative}"
+        self.finish(Status(Code.UNIMPLEMENTED, message))
+
+
+def _is_grpc(headers: dict[bytes, bytes]) -> bool:
+    kind = headers.get(b"content-type", b"").partition(b";")[0]
+    is_protobuf = kind in (b"application/grpc", b"application/grpc+proto")
+    return is_protobuf and headers.get(b":method") == b"POST"

@@ -1,0 +1,289 @@
+"""
+Serves the most common calls without a stream, a request or a coroutine for each.
+
+They are a ``Range`` that reads one small, current key (a *lookup*), and the writes that
+:meth:`~hraftd.etcd_api.keys.KeyService.write_at_once` accepts. The lookups that arrive
+together share one wait for a fresh state.
+
+Anything unusual, and any call that would be refused, is left untouched for
+:mod:`.calls`. That also takes over a call that fails, or whose response cannot be sent
+at once. ``tests/etcd_api/grpc/test_shortcuts.py`` sends the same frames to two nodes,
+one of them without shortcuts, and compares their responses, metrics and audit logs.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from functools import cache, partial
+from typing import TYPE_CHECKING, TypeAlias
+
+import msgspec
+
+from hraftd.common.parsing import ReadLevel
+from hraftd.etcd_api.grpc import messages
+from hraftd.etcd_api.grpc.calls import REQUEST_OVERHEAD, Call, convert
+from hraftd.etcd_api.grpc.deadlines import IMMINENT, TIMEOUT, timeout_of
+from hraftd.etcd_api.grpc.protocol import METHODS, PACKAGE
+from hraftd.etcd_api.grpc.streams import PREFIX_BYTES, respond_at_once
+from hraftd.etcd_api.keys import SMALL_BYTES
+from hraftd.gateway.pending import Pending
+from hraftd.interfaces import Applied
+from hraftd.kv.etcd.commands import Evaluated
+from hraftd.kv.etcd.layout import KeyValue, name_of
+from hraftd.kv.etcd.requests import Put, Txn
+from hraftd.server.refusals import Refusal
+from hraftd.web.request import ARRIVING_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from twisted.internet.interfaces import IDelayedCall
+    from twisted.python.failure import Failure
+
+    from hraftd.etcd_api.api import EtcdAPI
+    from hraftd.etcd_api.grpc.calls import Rest
+    from hraftd.etcd_api.grpc.connection import GrpcConnection, Part
+    from hraftd.etcd_api.grpc.leaders import LeaderRequirement
+    from hraftd.etcd_api.grpc.protocol import Method
+    from hraftd.security.users import User
+
+    _Headers: TypeAlias = dict[bytes, bytes]
+
+_RANGE, _PUT, _TXN = (METHODS[f"KV/{name}"] for name in ("Range", "Put", "Txn"))
+_METHODS = {f"{PACKAGE}KV/{it.request}".encode(): it for it in (_RANGE, _PUT, _TXN)}
+
+#: The start of a lookup: the tag of the key (field 1), and a length of one byte.
+_KEY = re.compile(rb"\x0a[\x01-\x7f]")
+
+#: What may follow the key: nothing, or ``serializable`` (field 7).
+_LEVELS = {b"": ReadLevel.LINEARIZABLE, b"\x38\x01": ReadLevel.LOCAL}
+
+#: Seconds between two checks of the deadlines. A timer for each call would be slow.
+_EXPIRY_SECONDS = 0.05
+
+
+class _Call(msgspec.Struct):
+    """What is needed to answer a call, or to hand it over."""
+
+    stream_id: int
+    headers: _Headers
+    method: Method
+    message: bytes
+    began: float
+    user: User | None = None
+    #: The stored name that a lookup reads, or the outcome that a write awaits.
+    name: str = ""
+    pending: Pending[Applied] | None = None
+    #: Computed at the first check, which most calls never reach.
+    deadline: float | None = None
+
+
+class Shortcuts:
+    """The calls that take a shortcut on one connection."""
+
+    def __init__(
+        self, connection: GrpcConnection, api: EtcdAPI, leader: LeaderRequirement
+    ) -> None:
+        self._connection = connection
+        self._site = site = connection.channel.site
+        self._api = api
+        self._backend = self._api.backend
+        self._leader = leader
+        self._tally = cache(partial(site.traffic.tally, b"POST"))
+        #: The calls that await their responses.
+        self.waiting: dict[int, _Call] = {}
+        #: The waits for a fresh state.
+        self._waits: set[Pending[None]] = set()
+        self._expiry: IDelayedCall | None = None
+
+    def take(self, parts: list[Part]) -> Iterator[Part]:
+        """Begin the calls that can take a shortcut, and yield the other parts."""
+        site = self._site
+        has_room = site.arriving_bytes + len(parts) * REQUEST_OVERHEAD <= ARRIVING_BYTES
+        if not (has_room and self._leader.is_met and self._api.is_member):
+            yield from parts
+            return
+        now = self._connection.channel.used_at = site.seconds()
+        opened: dict[int, _Headers] = {}
+        lookups: dict[ReadLevel, list[_Call]] = {}
+        for stream_id, part, is_last in parts:
+            if isinstance(part, dict):
+                if part.get(b":path") in _METHODS and not is_last:
+                    opened[stream_id] = part
+                    continue
+            elif (headers := opened.pop(stream_id, None)) is not None:
+                call = self._admit(stream_id, headers, part, now) if is_last else None
+                if call is not None and call.method is not _RANGE:
+                    if self._begin_write(call):
+                        continue
+                elif call is not None and (level := self._begin_lookup(call)):
+                    lookups.setdefault(level, []).append(call)
+                    continue
+                yield stream_id, headers, False
+            yield stream_id, part, is_last
+        for level, calls in lookups.items():
+            wait = Pending.run(self._backend.until_fresh(level))
+            self._waits.add(wait)
+            wait.listen(partial(self._answer_lookups, wait, calls))
+        for stream_id, headers in opened.items():
+            yield stream_id, headers, False
+
+    def _admit(
+        self, stream_id: int, headers: _Headers, data: bytes, now: float
+    ) -> _Call | None:
+        """Return a call if it is ordinary gRPC, is complete, and has a known user."""
+        if not (
+            int.from_bytes(data[:PREFIX_BYTES]) == len(data) - PREFIX_BYTES
+            and headers.get(b"content-type") == b"application/grpc"
+            and headers.get(b":method") == b"POST"
+            and not (TIMEOUT in headers and IMMINENT.match(headers[TIMEOUT]))
+        ):
+            return None
+        method = _METHODS[headers[b":path"]]
+        call = _Call(stream_id, headers, method, data[PREFIX_BYTES:], now)
+        if (permissions := self._backend.permissions) is None:
+            return call
+        token = headers.get(b"token", headers.get(b"authorization"))
+        certificate = self._connection.channel.certificate
+        call.user = permissions.find_at_once(token, certificate)
+        return call if call.user else None
+
+    # Lookups.
+
+    def _begin_lookup(self, call: _Call) -> ReadLevel | None:
+        """If a range is a lookup that is allowed, record it and return its level."""
+        message = call.message
+        if not _KEY.match(message) or (end := 2 + message[1]) > len(message):
+            return None
+        name = call.name = name_of(message[2:end])
+        level = _LEVELS.get(message[end:])
+        if level is None or not self._api.keys.may_read_at_once(name, call.user):
+            return None
+        self._add(call)
+        return level
+
+    def _answer_lookups(
+        self, wait: Pending[None], calls: list[_Call], failure: Failure | None
+    ) -> None:
+        """Respond to the calls that have shared a wait, except for abandoned ones."""
+        self._waits.discard(wait)
+        header = messages.encode_header(self._backend.header(self._backend.revision))
+        for call in calls:
+            if not self._remove(call.stream_id):
+                continue
+            if failure is not None:
+                self._hand_over(call, partial(_known, failure))
+            elif (found := self._read(call.name)) is None:
+                # A read can simply start again.
+                self._hand_over(call, None)
+            else:
+                self._respond(call, header + found)
+
+    def _read(self, name: str) -> bytes | None:
+        """Return a response without its header; ``None`` if it needs the long way."""
+        if (stored := self._backend.store.stored(name)) is None:
+            return b""
+        if len(stored[1]) > SMALL_BYTES:
+            return None
+        try:
+            return messages.encode_found(KeyValue.read(name, stored))
+        except ValueError:
+            # hraftd's own API can store metadata that is out of range.
+            return None
+
+    # Writes.
+
+    def _begin_write(self, call: _Call) -> bool:
+        """Submit a write if it is simple and allowed, and return whether it was."""
+        api, message = self._api, call.message
+        if self._site.is_audited or len(message) > messages.SLICE_BYTES:
+            return False
+        try:
+            most = self._backend.limits.max_operations
+            decoded = messages.decode_at_once(call.method.request, message, most)
+            is_put = call.method is _PUT
+            fields = convert(decoded, Put) if is_put else convert(decoded, Txn)
+        except Refusal:
+            return False
+        call.pending = api.keys.write_at_once(fields, call.user)
+        if call.pending is not None:
+            self._add(call)
+            call.pending.listen(partial(self._answer_write, call, fields))
+        return call.pending is not None
+
+    def _answer_write(
+        self, call: _Call, fields: Put | Txn, outcome: Applied | Failure
+    ) -> None:
+        self._remove(call.stream_id)
+        api = self._api
+        if (
+            isinstance(outcome, Applied)
+            and isinstance(result := outcome.result, Evaluated)
+            and result.status == 200
+            and len(result.text) <= SMALL_BYTES
+        ):
+            header = messages.encode_header(self._backend.header(outcome.index))
+            # As in a lookup, stored metadata may be out of range.
+            with suppress(ValueError):
+                rest = messages.encode(call.method.response, result.text)
+                self._respond(call, header + rest)
+                return
+        first = Pending[Applied](is_done=True, outcome=outcome)
+        self._hand_over(call, partial(api.keys.finish_write, fields, first))
+
+    # Both.
+
+    def _add(self, call: _Call) -> None:
+        self.waiting[call.stream_id] = call
+        self._site.arriving_bytes += REQUEST_OVERHEAD
+        if self._expiry is None and TIMEOUT in call.headers:
+            self._expiry = self._site.reactor.callLater(_EXPIRY_SECONDS, self._expire)
+
+    def _expire(self) -> None:
+        """Cancel the calls whose deadline has passed; :mod:`.calls` reports that."""
+        self._expiry, now = None, self._site.seconds()
+        # The newest first, so that cancelling one does not start another.
+        for call in reversed([*self.waiting.values()]):
+            if call.deadline is None:
+                call.deadline = call.began + timeout_of(call.headers)
+            if call.deadline <= now and self._remove(call.stream_id):
+                if call.pending is not None:
+                    call.pending.cancel()
+                self._hand_over(call, None)
+        if self.waiting:
+            self._expiry = self._site.reactor.callLater(_EXPIRY_SECONDS, self._expire)
+
+    def _remove(self, stream_id: int) -> _Call | None:
+        if (call := self.waiting.pop(stream_id, None)) is not None:
+            self._site.arriving_bytes -= REQUEST_OVERHEAD
+        return call
+
+    def _respond(self, call: _Call, message: bytes) -> None:
+        if respond_at_once(self._connection, call.stream_id, message):
+            seconds = self._site.seconds() - call.began
+            self._tally(call.method.path).record(200, seconds)
+        else:
+            self._hand_over(call, partial(_known, message))
+
+    def _hand_over(self, call: _Call, rest: Rest | None) -> None:
+        stream = self._connection.add_stream(call.stream_id, call.headers)
+        assert isinstance(stream, Call)
+        stream.take_over(call.message, call.began, call.user, rest)
+
+    def abandon(self, stream_ids: Iterable[int]) -> None:
+        """Drop those of the given calls that are here, since their client has left."""
+        for call in filter(None, map(self._remove, stream_ids)):
+            self._tally(call.method.path).record(None, 0.0)
+            if call.pending is not None:
+                call.pending.cancel()
+        while self._waits and not self.waiting:
+            self._waits.pop().cancel()
+        if self._expiry is not None and not self.waiting:
+            self._expiry.cancel()
+            self._expiry = None
+
+
+def _known(outcome: bytes | Failure, _: object) -> Pending[bytes]:
+    """Return the rest of a call whose response or failure is already known."""
+    return Pending(is_done=True, outcome=outcome)

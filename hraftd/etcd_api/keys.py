@@ -1,0 +1,196 @@
+"""etcd's key-value service, and the checks of its limits and rights."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from hraftd.common.steps import run_in_steps
+from hraftd.etcd_api import wire
+from hraftd.etcd_api.execution import TRY_SECONDS, level_of
+from hraftd.etcd_api.reading import Reader
+from hraftd.etcd_api.response_sizes import etcd_size
+from hraftd.etcd_api.rights import require, writable_by
+from hraftd.kv.etcd.checks import check_no_duplicates, check_part, parts_of
+from hraftd.kv.etcd.errors import future_revision, revision_compacted
+from hraftd.kv.etcd.layout import name_of, shared_prefix
+from hraftd.kv.etcd.requests import DeleteRange, Put, Range, Txn
+from hraftd.kv.etcd.shortcuts import MAX_PARTS, only_put
+from hraftd.web.parsing.target import check_key
+from hraftd.web.responses import KeysAndRanges
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from hraftd.etcd_api.backend import Backend
+    from hraftd.etcd_api.wire import Answer, Methods
+    from hraftd.gateway.pending import Pending
+    from hraftd.interfaces import Applied
+    from hraftd.kv.etcd import requests
+    from hraftd.kv.etcd.requests import Compare
+    from hraftd.kv.etcd.view import Steps
+    from hraftd.security.users import User
+    from hraftd.web.any_request import AnyRequest
+    from hraftd.web.context import SiteContext
+
+#: The largest value that a shortcut reads. Its response fits into one HTTP/2 frame.
+SMALL_BYTES = 16_000
+
+#: How many parts of a request are checked before yielding to the reactor.
+_AT_ONCE = 200
+
+_T = TypeVar("_T")
+
+
+class KeyService:
+    """Serves ``/v3/kv/...`` on one node."""
+
+    def __init__(self, backend: Backend, parts: SiteContext) -> None:
+        self._backend = backend
+        self._small_bytes = parts.requests.tuning.small_response_bytes
+        self._clock = parts.clock
+        serve = partial(self._execute, Reader(backend, parts.clock).answer)
+        self.methods: Methods = {
+            "kv/range": (Range, serve),
+            "kv/put": (Put, serve),
+            "kv/deleterange": (DeleteRange, serve),
+            "kv/txn": (Txn, serve),
+            "kv/compaction": (wire.Compaction, self._compact),
+        }
+
+    async def execute(self, request: AnyRequest, fields: requests.KeyRequest) -> Answer:
+        """Execute a request for another service, and send nothing to the client."""
+        return await self._execute(self._read, request, fields)
+
+    async def _execute(
+        self,
+        read: Callable[[AnyRequest, Any], Awaitable[_T]],
+        request: AnyRequest,
+        fields: requests.KeyRequest,
+    ) -> Answer | _T:
+        """Check a request, and then write, or pass it to ``read``."""
+        named = KeysAndRanges([], [])
+        try:
+            if isinstance(fields, Txn):
+                checking = self._check_txn(request, fields, named)
+                may_write = await run_in_steps(checking, self._clock.callLater)
+            else:
+                may_write = self._check(request, fields, named)
+        finally:
+            request.record_target(named)
+        execute: Callable[..., Awaitable[Answer | _T]] = self._backend.write
+        if not may_write:
+            execute, request.only_reads = read, True
+        size = etcd_size(self._backend.store, fields)
+        # A large request would hold too much memory while it waited.
+        if size <= self._small_bytes or len(request.body) > self._small_bytes:
+            return await execute(request, fields)
+        return await request.output.build(size, partial(execute, request, fields))
+
+    async def _read(self, request: AnyRequest, fields: Any) -> Answer:
+        return wire.answer_of(
+            request, await self._backend.requests.read(fields, None, level_of(fields))
+        )
+
+    def _check_txn(
+        self, request: AnyRequest, txn: Txn, named: KeysAndRanges
+    ) -> Steps[bool]:
+        """Like :meth:`_check`, for all parts of a transaction."""
+        may_write = False
+        for number, part in enumerate(parts_of(txn), 1):
+            if number > self._backend.limits.max_operations:
+                raise wire.etcd_refusal(400, wire.TOO_MANY_OPERATIONS)
+            may_write |= self._check(request, part, named)
+            if number % _AT_ONCE == 0:
+                yield
+        yield from check_no_duplicates(txn)
+        return may_write
+
+    def _check(
+        self,
+        request: AnyRequest,
+        part: Compare | Range | Put | DeleteRange,
+        named: KeysAndRanges,
+    ) -> bool:
+        """
+        Check a comparison or an operation against the limits and the user's rights.
+
+        :param named: collects the keys and ranges for the audit log.
+        :return: whether it is a put or a delete.
+        """
+        limits = self._backend.limits
+        check_part(part)
+        name = prefix = name_of(part.key)
+        check_key(name, limits)
+        if isinstance(part, Put) and len(part.value) > limits.max_value_bytes:
+            raise wire.etcd_refusal(400, "etcdserver: request is too large")
+        if not isinstance(part, Put) and part.range_end:
+            check_key(name_of(part.range_end)[:-1], limits)
+            prefix = shared_prefix(part.key, part.range_end)
+            end = None if part.range_end == b"\0" else name_of(part.range_end)
+            # The audit log names only the first few, so deletes go first.
+            position = 0 if isinstance(part, DeleteRange) else len(named.ranges)
+            named.ranges.insert(position, (name, end))
+        else:
+            named.keys.append(name)
+        is_write = isinstance(part, (Put, DeleteRange))
+        require(request.as_user, prefix, is_write=is_write)
+        return is_write
+
+    async def _compact(self, request: AnyRequest, fields: wire.Compaction) -> Answer:
+        """
+        Respond to a compaction request, after checking only that its revision is valid.
+
+        There is nothing to compact, because nodes forget old values by themselves.
+        """
+        await self._backend.until_fresh()
+        if fields.revision > self._backend.revision:
+            raise future_revision()
+        if fields.revision < 0:
+            raise revision_compacted()
+        return self._backend.respond({})
+
+    # For shortcuts. These accept only what :meth:`execute` would serve without a wait.
+
+    def may_read_at_once(self, name: str, user: User | None) -> bool:
+        """Return whether a stored name is valid, readable, and has no large value."""
+        return (
+            # A character of a name takes at most two bytes.
+            2 * len(name) <= self._backend.limits.max_key_bytes
+            and (user is None or user.may_read(name))
+            and len(self._backend.store.record(name) or b"") <= SMALL_BYTES
+        )
+
+    def write_at_once(
+        self, fields: Put | Txn, user: User | None
+    ) -> Pending[Applied] | None:
+        """
+        Submit a write of one key, if it is certainly valid and allowed.
+
+        :return: the first attempt. If that fails, call :meth:`finish_write`.
+        """
+        if (put := only_put(fields)) is None:
+            return None
+        name, limits = name_of(put.key), self._backend.limits
+        is_allowed = (
+            put.key
+            and len(put.value) <= limits.max_value_bytes
+            and limits.max_operations >= MAX_PARTS
+            and (user is None or user.may_write(name))
+            and self.may_read_at_once(name, user)
+        )
+        return (
+            self._backend.requests.submit(fields, writable_by(user))
+            if is_allowed
+            else None
+        )
+
+    async def finish_write(
+        self, fields: Put | Txn, first: Pending[Applied], request: AnyRequest
+    ) -> Answer:
+        """Return the response to a write whose first attempt has been made."""
+        assert request.complete_at is not None
+        writable, end = writable_by(request.as_user), request.complete_at + TRY_SECONDS
+        return wire.answer_of(
+            request, await self._backend.requests.complete(fields, writable, end, first)
+        )

@@ -1,0 +1,96 @@
+"""etcd's lease service."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hraftd.common.parsing import MAX_TTL_SECONDS, ReadLevel
+from hraftd.etcd_api import wire
+from hraftd.etcd_api.renewals import Renewals
+from hraftd.etcd_api.rights import narrowed, require, writable_by
+from hraftd.gateway.reads import is_former_member, not_a_member
+from hraftd.kv.etcd import requests
+from hraftd.kv.etcd.errors import OUT_OF_RANGE, EtcdError, lease_not_found
+from hraftd.kv.etcd.layout import LEASES, omit_defaults
+from hraftd.web.responses import KeysAndRanges
+
+if TYPE_CHECKING:
+    from hraftd.etcd_api.backend import Backend
+    from hraftd.etcd_api.renewals import Outcomes
+    from hraftd.etcd_api.wire import Answer, Methods
+    from hraftd.web.any_request import AnyRequest
+    from hraftd.web.context import SiteContext
+
+
+class LeaseService:
+    """Serves ``/v3/lease/...`` on one node."""
+
+    def __init__(self, backend: Backend, parts: SiteContext) -> None:
+        self._backend, self._server = backend, parts.server
+        self._renewals = Renewals(parts.requests, backend.requests, parts.clock)
+        self._rng = parts.requests.rng
+        for_leases: Methods = {
+            "grant": (wire.Grant, self._grant),
+            "keepalive": (wire.Lease, self._keep_alive),
+            "revoke": (wire.Lease, self._revoke),
+            "timetolive": (wire.TimeToLive, self._time_to_live),
+            "leases": (requests.ListLeases, self._read_leases),
+        }
+        self.methods: Methods = {}
+        for name, method in for_leases.items():
+            # Some clients use these paths under "kv".
+            self.methods[f"lease/{name}"] = self.methods[f"kv/lease/{name}"] = method
+
+    async def _grant(self, request: AnyRequest, fields: wire.Grant) -> Answer:
+        if fields.ID < 0:
+            raise wire.etcd_refusal(400, "the lease ID must not be negative")
+        if fields.TTL > MAX_TTL_SECONDS:
+            raise EtcdError(400, "too large lease TTL", OUT_OF_RANGE)
+        lease = fields.ID or self._rng.getrandbits(62) + 1
+        grant = requests.Grant(lease, max(fields.TTL, 1))
+        await self._renewals.throttle_grant()
+        return await self._write_lease(request, grant)
+
+    async def _keep_alive(self, request: AnyRequest, fields: wire.Lease) -> Answer:
+        outcomes = await self.renew(request, [fields.ID])
+        return wire.answer_of(request, outcomes[fields.ID])
+
+    async def renew(self, request: AnyRequest, leases: list[int]) -> Outcomes:
+        """Renew leases, if this node is a member and the user may manage leases."""
+        if not self._server.is_member or is_former_member(self._server):
+            raise not_a_member(self._server)
+        require(request.as_user, LEASES, is_write=True)
+        request.record_target(KeysAndRanges([f"{LEASES}{it}" for it in leases], []))
+        writable, since = writable_by(request.as_user), request.complete_at or 0.0
+        return await self._renewals.renew(leases, writable, since)
+
+    async def _revoke(self, request: AnyRequest, fields: wire.Lease) -> Answer:
+        if fields.ID < 0:
+            raise lease_not_found()
+        return await self._write_lease(request, requests.Revoke(fields.ID))
+
+    async def _time_to_live(
+        self, request: AnyRequest, fields: wire.TimeToLive
+    ) -> Answer:
+        if fields.ID < 0:
+            # The revision must be current, as it is for any other missing lease.
+            await self._backend.until_fresh()
+            return self._backend.respond(omit_defaults(ID=fields.ID, TTL=-1))
+        read = requests.TimeToLive(fields.ID, fields.keys)
+        return await self._read_leases(request, read)
+
+    async def _write_lease(
+        self, request: AnyRequest, fields: requests.Grant | requests.Revoke
+    ) -> Answer:
+        request.record_target(KeysAndRanges([f"{LEASES}{fields.ID}"], []))
+        return await self._backend.write(request, fields)
+
+    async def _read_leases(
+        self, request: AnyRequest, fields: requests.TimeToLive | requests.ListLeases
+    ) -> Answer:
+        user = request.as_user
+        readable = narrowed(user.read if user else None)
+        outcome = await self._backend.requests.read(
+            fields, readable, ReadLevel.LINEARIZABLE
+        )
+        return wire.answer_of(request, outcome)

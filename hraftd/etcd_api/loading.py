@@ -1,0 +1,23 @@
+"""Imports etcd's API on first use, because it is slow and many nodes never need it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from hraftd.etcd_api.api import EtcdAPI
+    from hraftd.web.context import SiteContext
+
+
+def load_etcd_api(context: SiteContext) -> EtcdAPI:
+    """Create a site's etcd API."""
+    from hraftd.etcd_api.api import EtcdAPI
+
+    def load_grpc() -> object:
+        # JSON clients do not need protobuf, which is the slowest part.
+        from hraftd.etcd_api.grpc.service import GrpcService
+
+        return GrpcService(api, context.server, context.clock)
+
+    api = EtcdAPI(context, load_grpc)
+    return api

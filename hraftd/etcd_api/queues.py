@@ -1,0 +1,223 @@
+"""
+The queue of keys behind each of etcd's locks and elections.
+
+A client joins the queue ``NAME`` by putting ``NAME/LEASE``, with its lease's id in
+hexadecimal, and the key that was created first is the holder. Go's client builds its
+own locks from the same keys, so both kinds of client exclude each other.
+
+A call that is cancelled while it waits deletes its key. That delete can be late, and by
+then a retry with the same lease may hold the lock. So unlike in etcd, every call writes
+the key, and deletes it only if no other call can have reported it as the holder.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from hraftd.common.keepalive import enable_keepalive
+from hraftd.common.parsing import ReadLevel
+from hraftd.etcd_api import wire
+from hraftd.etcd_api.rights import require, writable_by
+from hraftd.gateway.pending import Pending
+from hraftd.kv.etcd.layout import name_of, span_of
+from hraftd.kv.etcd.requests import (
+    Compare,
+    DeleteRange,
+    Keys,
+    Operation,
+    Put,
+    Range,
+    Txn,
+)
+from hraftd.server.refusals import Refusal
+from hraftd.web.output import Output
+from hraftd.web.parsing.target import check_key
+from hraftd.web.watchers import Watcher
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from hraftd.etcd_api.backend import Backend
+    from hraftd.etcd_api.keys import KeyService
+    from hraftd.etcd_api.wire import Answer
+    from hraftd.kv.etcd.layout import Response, Span
+    from hraftd.kv.history import Change
+    from hraftd.web.any_request import AnyRequest
+    from hraftd.web.watchers import Watchers
+
+#: Roughly how much memory a waiting call takes.
+_WAIT_BYTES = 8192
+
+
+class Place(NamedTuple):
+    """A key in a queue, and the revisions of its creation and of one call's write."""
+
+    key: bytes
+    created: int
+    written: int
+
+
+class Queue:
+    """One request's access to a queue."""
+
+    def __init__(self, backend: Backend, request: AnyRequest, name: bytes) -> None:
+        self._backend = backend
+        self._request = request
+        self._keys = Keys(name + b"/", name + b"0")
+        self._prefix = request.watched_prefix = name_of(self._keys.key)
+        check_key(self._prefix, backend.limits)
+
+    def _first(self, order: str = "ASCEND", **options: Any) -> Range:
+        """Return a request for the first key in order of creation."""
+        ends = self._keys.key, self._keys.range_end
+        return Range(*ends, limit=1, sort_order=order, sort_target="CREATE", **options)
+
+    async def head(self) -> tuple[Response, int]:
+        """Return the holder's key-value pair, which may be empty, and the revision."""
+        [found], revision = await self._read(self._first())
+        return found, revision
+
+    async def acquire(
+        self, keys: KeyService, lease: int, value: bytes
+    ) -> tuple[Place, int]:
+        """Join the queue, and return the place and the revision once it is first."""
+        key = b"%b%x" % (self._keys.key, lease)
+        require(self._request.as_user, self._prefix, is_write=False)
+        waiters = self._backend.waiters
+        waiters.check_not_stopping()
+        put = Put(key, value, lease, prev_kv=True)
+        joined: Pending[Answer] = Pending()
+
+        def written(outcome: Answer | Failure) -> None:
+            # The write outlives a cancelled call, so that it can be undone.
+            if joined.is_done and not isinstance(outcome, Failure):
+                self._leave(_place_of(key, outcome))
+            joined.resolve(outcome)
+
+        waiters.write(keys.execute(self._request, put), written)
+        place = _place_of(key, await joined)
+        try:
+            return place, await waiters.wait(self._until_first(key, place.created))
+        except (CancelledError, Refusal) as error:
+            self._leave(place)
+            if isinstance(error, Refusal) and error.status == 503:
+                # That status would claim that nothing was written.
+                raise wire.etcd_refusal(504, error.message) from None
+            raise
+
+    async def _until_first(self, key: bytes, created: int) -> int:
+        """Wait until all older keys have gone, and return the current revision."""
+        # Each waiter watches only its predecessor, so a release wakes just one of them.
+        before = self._first("DESCEND", keys_only=True, max_create_revision=created - 1)
+        while True:
+            found, revision = await self._read(Range(key, keys_only=True), before)
+            own, ahead = found
+            if own.get("create_revision") != str(created):
+                raise wire.etcd_refusal(500, "mutex: session is expired")
+            if not ahead:
+                return revision
+            await self.next_change(ahead, revision)
+
+    def _leave(self, place: Place) -> None:
+        """Try to delete a key. If that fails, the key stays until its lease ends."""
+        key, created, written = place
+        delete = Operation(request_delete_range=DeleteRange(key))
+        if written != created:
+            # An earlier call may have found the key at the head.
+            ends = self._keys.key, self._keys.range_end
+            is_first = Compare(*ends, "CREATE", "GREATER", create_revision=created - 1)
+            delete = Operation(request_txn=Txn([is_first], [], [delete]))
+        txn = Txn([Compare(key, target="MOD", mod_revision=written)], [delete])
+        if not self._backend.watchers.is_stopped:
+            writable = writable_by(self._request.as_user)
+            self._backend.waiters.write(self._backend.requests.write(txn, writable))
+
+    def _check_rights(self) -> None:
+        """Check the user's current rights, which may have changed during a wait."""
+        if self._backend.permissions is not None:
+            self._backend.permissions.check_again(self._request)
+        require(self._request.as_user, self._prefix, is_write=False)
+
+    async def _read(self, *ranges: Range) -> tuple[list[Response], int]:
+        self._check_rights()
+        txn = Txn([], [*map(Operation, ranges)])
+        outcome = await self._backend.requests.read(txn, None, ReadLevel.LINEARIZABLE)
+        text, revision = wire.answer_of(self._request, outcome)
+        return _found_by(text), revision
+
+    async def next_change(self, pair: Response, after: int) -> Change | None:
+        """
+        Wait for the first change after a revision.
+
+        :param pair: has the key to watch; if it is empty, any key of the queue counts.
+        :return: the change, or ``None`` if it is unknown, so that the caller must read.
+        :raises Refusal: if this node cannot serve a watch.
+        """
+        watchers = self._backend.watchers
+        self._check_rights()
+        watchers.check_capacity(is_shared=self._request.channel.is_multiplexed)
+        watchers.check_not_cut_off()
+        if after < watchers.complete_after():
+            return None
+        keys = Keys(b64decode(pair["key"])) if pair else self._keys
+        span = span_of(keys.key, keys.range_end)
+        return await _OneChange(watchers, self._request, span, after).found
+
+
+class _OneChange(Watcher):
+    """A watcher that sends nothing, and passes its first change to :attr:`found`."""
+
+    __slots__ = ("_span", "found", "shared_bytes")
+
+    announces_catching_up = False
+
+    def __init__(
+        self, watchers: Watchers, request: Any, span: Span, after: int
+    ) -> None:
+        self._span = span
+        self.shared_bytes = _WAIT_BYTES if request.channel.is_multiplexed else 0
+        self.found: Deferred[Change | None] = Deferred(lambda _: self.stopProducing())
+        super().__init__(watchers, request, span.prefix, after)
+
+    def connect(self) -> Output:
+        channel: Any = self.request.channel
+        enable_keepalive(channel.transport, idle=15, interval=15, count=3)
+        return Output(channel.site.output_budget, None)
+
+    def write(self, data: bytes) -> None:
+        """Discard the messages of an ordinary watch."""
+
+    def size_of(self, changes: Sequence[tuple[Change, bool]], rest: int | None) -> int:
+        return 0
+
+    def encode_changes(self, changes: Sequence[tuple[Change, bool]]) -> list[bytes]:
+        for change, _ in changes:
+            if change[1] in self._span:
+                self._finish(change)
+                break
+        return []
+
+    def end(self, last_words: bytes = b"") -> None:
+        self._finish(None)
+
+    def _finish(self, change: Change | None) -> None:
+        self.stopProducing()
+        if not self.found.called:
+            self.found.callback(change)
+
+
+def _place_of(key: bytes, put: Answer) -> Place:
+    text, written = put
+    before = msgspec.json.decode(text).get("prev_kv", {})
+    return Place(key, int(before.get("create_revision", written)), written)
+
+
+def _found_by(text: str) -> list[Response]:
+    """Return the pair that each of a transaction's operations has found, or ``{}``."""
+    responses = msgspec.json.decode(text).get("responses", [])
+    return [each.get("response_range", {}).get("kvs", [{}])[0] for each in responses]

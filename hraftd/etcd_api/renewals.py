@@ -1,0 +1,200 @@
+"""
+Renews many etcd leases with few log entries.
+
+An etcd command needs an entry of its own. So when many renewals are in progress, they
+are written as ordinary transactions instead, which :mod:`hraftd.gateway.batching`
+merges. A transaction is planned on this node's state, which may be stale. It either
+fails, or sets the deadlines that a ``KeepAlive`` command for each lease would.
+
+There is one exception. On an overloaded cluster, every entry may count as an outage
+(:mod:`hraftd.kv.etcd.leases`), so only the first attempt fails because of an outage. An
+outage during a later attempt extends the leases, as if it had followed their renewal.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING, TypeAlias
+
+import msgspec
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from hraftd.etcd_api.execution import TRY_SECONDS
+from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.pending import Pending
+from hraftd.interfaces import Applied
+from hraftd.kv.commands import ETCD_VERSION, Expire, Set, Transaction
+from hraftd.kv.conditions import Absent, ChangedAt
+from hraftd.kv.etcd.commands import Evaluated
+from hraftd.kv.etcd.layout import LEASES, PAUSED, omit_defaults, parse_numbers
+from hraftd.kv.etcd.leases import all_keys_permitted, lease_value
+from hraftd.kv.etcd.requests import KeepAlive
+from hraftd.kv.etcd.view import View
+from hraftd.kv.results import TransactionResult
+from hraftd.kv.ttl import MAX_MILLISECONDS
+from hraftd.server.refusals import Refusal
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.etcd_api.execution import EtcdRequests
+    from hraftd.gateway.client_requests import Gateway
+    from hraftd.kv.commands import Operation
+    from hraftd.kv.etcd.layout import Stored
+    from hraftd.kv.etcd.leases import Prefixes
+
+#: The result and the revision of each lease's renewal.
+Outcomes: TypeAlias = dict[int, tuple[Evaluated, int]]
+
+#: How many leases share a transaction, which fails if any of them has changed.
+_GROUP_LEASES = 50
+
+#: How many transactions may fail for a lease before a command renews it.
+_ATTEMPTS = 3
+
+#: The approximate size of one lease's part of a transaction.
+_LEASE_BYTES = 100
+
+#: A renewal is late if it takes this many seconds among many others. Grants then pause
+#: for several times as long, but each waits less than clients allow for a call.
+LATE_SECONDS = 0.5
+_PAUSE_FACTOR = 4
+MAX_GRANT_DELAY = 4.0
+
+
+class Renewals:
+    """Renews leases on one node, and delays grants while renewals are late."""
+
+    def __init__(
+        self, gateway: Gateway, etcd: EtcdRequests, clock: IReactorTime
+    ) -> None:
+        self._gateway, self._etcd, self._clock = gateway, etcd, clock
+        #: How many leases are being renewed.
+        self._in_progress = 0
+        self._grants_resume_at = 0.0
+
+    async def throttle_grant(self) -> None:
+        """Wait if renewals are late, so that new leases do not crowd out held ones."""
+        end = self._clock.seconds() + MAX_GRANT_DELAY
+        while self._clock.seconds() < min(self._grants_resume_at, end):
+            await deferLater(self._clock, LATE_SECONDS)
+
+    async def renew(
+        self, leases: list[int], writable: Prefixes, since: float
+    ) -> Outcomes:
+        """
+        Renew leases on behalf of a user who may write the given prefixes.
+
+        :param since: when the oldest of these renewals arrived.
+        :raises Refusal: if any lease has no result.
+        """
+        end = self._clock.seconds() + TRY_SECONDS
+        outcomes: Outcomes = {}
+        self._in_progress += len(leases)
+        try:
+            is_busy = self._in_progress > self._gateway.tuning.few_leases
+            if is_busy and self._gateway.gate.allows(ETCD_VERSION):
+                outcomes = await self._renew_together(leases, writable, end)
+            if rest := [lease for lease in leases if lease not in outcomes]:
+                outcomes |= await self._renew_separately(rest, writable, end)
+            return outcomes
+        finally:
+            now = self._clock.seconds()
+            if self._in_progress > _GROUP_LEASES and now - since > LATE_SECONDS:
+                pause = _PAUSE_FACTOR * min(now - since, MAX_GRANT_DELAY)
+                self._grants_resume_at = max(self._grants_resume_at, now + pause)
+            self._in_progress -= len(leases)
+
+    async def _renew_together(
+        self, leases: list[int], writable: Prefixes, end: float
+    ) -> Outcomes:
+        """Renew leases in transactions, and omit those for which that fails."""
+        if writable is not None:
+            await self._etcd.until_fresh()
+            view = View(self._gateway.store.etcd_state, 0, 0, inf, 1)
+            leases = [
+                it for it in leases if all_keys_permitted(view, str(it), writable)
+            ]
+        outcomes: Outcomes = {}
+        for attempt in range(_ATTEMPTS):
+            if not (leases := [it for it in leases if it >= 0 and it not in outcomes]):
+                break
+            if attempt:
+                await self._etcd.until_fresh()
+            groups = [
+                self._submit(leases[at : at + _GROUP_LEASES], checks_outage=not attempt)
+                for at in range(0, len(leases), _GROUP_LEASES)
+            ]
+            try:
+                for pending, ttls in groups:
+                    outcomes |= _outcomes_of(await pending, ttls)
+            except Refusal:
+                # One command waits for a leader, or fails as any other write would.
+                failed = Pending[Applied](is_done=True, outcome=Failure())
+                outcomes[leases[-1]] = await self._etcd.complete(
+                    KeepAlive(leases[-1]), writable, end, failed
+                )
+            finally:
+                for pending, _ in groups:
+                    pending.cancel()
+        return outcomes
+
+    def _submit(
+        self, leases: list[int], *, checks_outage: bool
+    ) -> tuple[Pending[Applied], dict[int, int]]:
+        """Submit one transaction; also return each lease's TTL, or 0 if it is gone."""
+        gateway, ttls = self._gateway, {}
+        paused, _ = parse_numbers(stored := gateway.store.stored(PAUSED))
+        conditions = [_unchanged(PAUSED, stored)] if checks_outage else []
+        operations: list[Operation] = []
+        for lease in leases:
+            stored = gateway.store.stored(name := f"{LEASES}{lease}")
+            conditions.append(_unchanged(name, stored))
+            seconds, paused_before = parse_numbers(stored)
+            ttls[lease] = seconds
+            # hraftd's own API can store a TTL that is out of range.
+            ttl = min(seconds * 1000, MAX_MILLISECONDS)
+            if seconds and paused == paused_before:
+                # This changes no key, so it pushes nothing out of the history.
+                operations.append(Expire(name, ttl))
+            elif seconds:
+                operations.append(Set(((name, lease_value(seconds, paused)),), ttl))
+        write = Transaction(tuple(conditions), tuple(operations))
+        policy = OnFollower.ERROR if gateway.leads else OnFollower.FORWARD
+        size = _LEASE_BYTES * len(leases)
+        return gateway.write_batched(write, None, size, policy), ttls
+
+    async def _renew_separately(
+        self, leases: list[int], writable: Prefixes, end: float
+    ) -> Outcomes:
+        """Renew leases concurrently, with a command for each."""
+
+        async def renew(lease: int) -> tuple[Evaluated, int]:
+            if lease >= 0:
+                return await self._etcd.complete(KeepAlive(lease), writable, end)
+            await self._etcd.until_fresh()
+            return _result(lease, 0), self._gateway.applied_index
+
+        running = {lease: Pending.run(renew(lease)) for lease in dict.fromkeys(leases)}
+        try:
+            return {lease: await pending for lease, pending in running.items()}
+        finally:
+            # The newest first, so that cancelling one does not start another.
+            for pending in reversed(running.values()):
+                pending.cancel()
+
+
+def _unchanged(name: str, stored: Stored | None) -> ChangedAt | Absent:
+    return ChangedAt(name, (stored[0],)) if stored else Absent(name)
+
+
+def _outcomes_of(applied: Applied, ttls: dict[int, int]) -> Outcomes:
+    if not (isinstance(applied.result, TransactionResult) and applied.result.succeeded):
+        return {}
+    return {lease: (_result(lease, ttl), applied.index) for lease, ttl in ttls.items()}
+
+
+def _result(lease: int, seconds: int) -> Evaluated:
+    text = msgspec.json.encode(omit_defaults(ID=lease, TTL=seconds)).decode()
+    return Evaluated(200, 0, text, ran_else=False)

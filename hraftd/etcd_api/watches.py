@@ -1,0 +1,113 @@
+"""etcd's watch service, which admits the watches that :mod:`.watching` streams."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hraftd.common.parsing import ReadLevel
+from hraftd.etcd_api import wire
+from hraftd.etcd_api.rights import require
+from hraftd.etcd_api.watching import EtcdWatcher
+from hraftd.gateway.reads import not_a_member
+from hraftd.kv.etcd.layout import name_of, shared_prefix
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import unavailable
+from hraftd.web.parsing.target import check_key
+from hraftd.web.responses import KeysAndRanges, json_answer, unbuffered
+
+if TYPE_CHECKING:
+    from hraftd.etcd_api.backend import Backend
+    from hraftd.etcd_api.wire import Methods
+    from hraftd.web.any_request import AnyRequest
+    from hraftd.web.context import SiteContext
+    from hraftd.web.request import Request
+
+#: etcd's response to a watch on an empty range.
+_EMPTY_WATCH = {
+    "watch_id": "-1",
+    "created": True,
+    "canceled": True,
+    "cancel_reason": wire.EMPTY_RANGE,
+}
+
+
+class WatchService:
+    """Serves ``/v3/watch`` on one node."""
+
+    def __init__(self, backend: Backend, parts: SiteContext) -> None:
+        self._backend = backend
+        self._server = parts.server
+        self.methods: Methods = {"watch": (wire.Watch, self._watch)}
+
+    async def _watch(self, request: Request, fields: wire.Watch) -> bytes:
+        create = fields.create_request
+        if create is None:
+            raise wire.etcd_refusal(
+                501, "a watch request must contain a create_request"
+            )
+        if not await self.admit(request, create):
+            header = self._backend.header(self._backend.revision)
+            result = wire.encode(header, msgspec.json.encode(_EMPTY_WATCH).decode())
+            return json_answer(request, 200, b'{"result":%b}\n' % result)
+        json_answer(request, 200, b"")
+        request.responseHeaders.removeHeader(b"Content-Length")
+        unbuffered(request)
+        watcher = EtcdWatcher(
+            self._backend.watchers,
+            request,
+            create,
+            self._backend.header,
+            self._backend.store,
+        )
+        return await watcher.over
+
+    async def admit(
+        self,
+        request: AnyRequest,
+        create: wire.WatchCreation,
+        *,
+        is_shared: bool = False,
+    ) -> bool:
+        """
+        Check a new watch, and wait until this node can serve it.
+
+        :param is_shared: whether it will share its connection with other watches.
+        :return: whether to start it, which is pointless if its range is empty.
+        """
+        if not self._server.is_member:
+            raise not_a_member(self._server)
+        check_key(name_of(create.key), self._backend.limits)
+        prefix = shared_prefix(create.key, create.range_end)
+        request.record_target(KeysAndRanges([name_of(create.key)], []))
+        require(request.as_user, prefix, is_write=False)
+        if create.range_end not in (b"", b"\0") and create.range_end <= create.key:
+            return False
+        check = partial(self._check_can_watch, create, is_shared=is_shared)
+        # Patroni does not pause after a refused watch, so the node has to.
+        await self._backend.requests.until_passes(check)
+        complete_after = self._backend.watchers.complete_after()
+        is_compacted = 0 < create.start_revision <= complete_after
+        if is_compacted and complete_after >= self._backend.watchers.applied:
+            # Patroni watches from the revision that it has just read, and immediately
+            # reads again if that is too old. So a later revision has to exist.
+            await self._backend.until_fresh(ReadLevel.STRONG)
+            check()
+        if self._backend.permissions is not None:
+            # The user's rights may have changed during these waits.
+            self._backend.permissions.check_again(request)
+            require(request.as_user, prefix, is_write=False)
+        request.watched_prefix = prefix
+        return True
+
+    def _check_can_watch(self, create: wire.WatchCreation, *, is_shared: bool) -> None:
+        self._backend.watchers.check_capacity(is_shared=is_shared)
+        self._backend.watchers.check_not_cut_off()
+        if not create.start_revision and self._server.staleness is None:
+            # The watch would report the old entries of the log as new events.
+            raise unavailable(
+                ErrorCode.STALE,
+                "this node has not caught up since it started; try another node",
+            )

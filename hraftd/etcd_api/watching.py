@@ -1,0 +1,249 @@
+"""
+Streams changes in the format of ``/v3/watch``: one line of JSON per revision.
+
+Each line is a separate HTTP chunk, because some clients parse each chunk as a message.
+
+As in etcd, an idle watch is silent unless it has asked for progress notifications.
+Clients misread any other message, and even whitespace would keep their read timeouts
+from expiring. So TCP keepalive has to detect the clients that have vanished.
+
+A watch is cancelled only if it may have missed an event
+(:mod:`hraftd.kv.etcd.resuming`). Clients resume after the revision in the header of
+events or of a progress notification, so that is always a revision which this node has
+reached, and has sent everything up to.
+
+A node that has no leader or lags behind ends its watches. Such a node, or one that has
+too many watchers, holds a new watch for up to 7 seconds, and responds with a 503 if it
+still cannot serve the watch.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from hraftd.common.keepalive import enable_keepalive
+from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.etcd_api.wire import HEADER
+from hraftd.kv.etcd.layout import KeyValue, key_of, omit_defaults, span_of
+from hraftd.kv.etcd.resuming import unchanged_until
+from hraftd.kv.etcd.undo import Forgotten
+from hraftd.kv.records import INDEX_BYTES
+from hraftd.web.watchers import Watcher
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from hraftd.etcd_api.wire import Header, WatchCreation
+    from hraftd.kv.etcd.layout import Response, Stored
+    from hraftd.kv.etcd.view import Steps
+    from hraftd.kv.history import Change
+    from hraftd.kv.store import KeyValueStore
+    from hraftd.web.request import Request
+    from hraftd.web.watchers import Watchers
+
+#: Roughly how many bytes an event has besides its key and value.
+_EVENT_BYTES = 100
+
+
+class EtcdWatcher(Watcher):
+    """A watcher for etcd's API, scheduled alongside hraftd's native watchers."""
+
+    __slots__ = (
+        "_created_at",
+        "_events",
+        "_filters",
+        "_forgotten",
+        "_header",
+        "_search",
+        "_span",
+        "_store",
+        "_undo",
+        "_wants_fragments",
+        "_wants_progress",
+        "likeness",
+    )
+
+    # etcd sends no such message.
+    announces_catching_up = False
+
+    # Nor does it send "Connection: close". That makes Python's http.client let go of
+    # the socket, which Patroni has to shut down to restart its watch in a new term.
+    announces_closing = False
+
+    #: Revisions that are ready together share a message, up to this many bytes.
+    batch_bytes = 0
+
+    def __init__(
+        self,
+        watchers: Watchers,
+        request: Request,
+        fields: WatchCreation,
+        header: Callable[[int], Header],
+        store: KeyValueStore,
+    ) -> None:
+        """Start streaming; ``header`` returns the response header for a revision."""
+        self._header = header
+        self._store = store
+        self._created_at = watchers.applied
+        #: The search for its first change, while the history does not reach back to it.
+        self._search: Steps[int] | None = None
+        #: Has the previous values, if the client has asked for them.
+        self._undo = store.undo if fields.prev_kv else None
+        #: The revision whose previous values turned out to be unknown, if any.
+        self._forgotten = 0
+        #: The events of a revision that is not complete yet. Clients resume after the
+        #: last revision they saw, so only a client that asks gets one in fragments.
+        self._events: list[bytes] = []
+        self._filters = set(fields.filters)
+        self._wants_fragments = fields.fragment
+        self._wants_progress = fields.progress_notify
+        enable_keepalive(request.channel.transport, idle=15, interval=15, count=3)
+        self._span = span_of(fields.key, fields.range_end)
+        options = fields.prev_kv, fields.fragment, *sorted(self._filters)
+        self.likeness = type(self), fields.key, fields.range_end, *options
+        after = fields.start_revision - 1 if fields.start_revision else watchers.applied
+        super().__init__(watchers, request, self._span.prefix, after)
+        if after < watchers.complete_after():
+            self.lose_position()
+
+    def lose_position(self) -> None:
+        self._search = None
+        super().lose_position()
+
+    def skip_ahead(self) -> bool:
+        if self.after < self._watchers.recovered_at:
+            # The client may have seen changes that the recovery has undone.
+            return False
+        if self._search is None:
+            self._search = unchanged_until(
+                self._store,
+                self._span,
+                self.after,
+                self._watchers.applied,
+                wants_puts="NOPUT" not in self._filters,
+            )
+        try:
+            next(self._search)
+        except StopIteration as end:
+            self._search = None
+            if end.value <= self.after:
+                return False
+            self.after = end.value
+        return True
+
+    def encode_event(self, event: Response) -> bytes:
+        """Encode one event, for :meth:`encode_message`."""
+        return msgspec.json.encode(event)
+
+    def encode_message(
+        self, header: Header, fields: Response, events: list[bytes]
+    ) -> bytes:
+        """Encode a message that has these fields and any number of events."""
+        result = {"header": msgspec.Raw(HEADER % header), **fields}
+        if events:
+            result["events"] = [*map(msgspec.Raw, events)]
+        return msgspec.json.encode({"result": result}) + b"\n"
+
+    def _line(self, revision: int, **fields: Any) -> bytes:
+        events = fields.pop("events", [])
+        return self.encode_message(self._header(revision), fields, events)
+
+    def greeting(self, after: int) -> bytes:
+        return self._line(self._watchers.applied, created=True)
+
+    def progress(self, index: int) -> bytes:
+        # A watch may start at a revision that does not exist yet.
+        is_due = self._wants_progress and index <= self._watchers.caught_up_to
+        return self._line(index) if is_due else b""
+
+    def encode_changes(self, changes: Sequence[tuple[Change, bool]]) -> list[bytes]:
+        lines: list[bytes] = []
+        batch: list[bytes] = []
+        latest = batch_size = 0
+        for index, events in self._revisions(changes):
+            size = sum(map(len, events))
+            if batch and batch_size + size > self.batch_bytes:
+                lines += self._messages(latest, batch)
+                batch, batch_size = [], 0
+            batch += events
+            latest, batch_size = index, batch_size + size
+        if self.position is None:
+            # As in etcd, a replay of past events ends with the store's revision.
+            latest = max(latest, self._created_at)
+        if batch:
+            lines += self._messages(latest, batch)
+        return lines
+
+    def _messages(self, revision: int, events: list[bytes]) -> Iterator[bytes]:
+        """Yield one message with these events, or fragments if the client allows."""
+        start = size = 0
+        if self._wants_fragments:
+            fragment_bytes = self._watchers.tuning.fragment_bytes
+            for end, event in enumerate(events):
+                if size and size + len(event) > fragment_bytes:
+                    yield self._line(revision, fragment=True, events=events[start:end])
+                    start, size = end, 0
+                size += len(event)
+        yield self._line(revision, events=events[start:])
+
+    def _revisions(
+        self, changes: Sequence[tuple[Change, bool]]
+    ) -> Iterator[tuple[int, list[bytes]]]:
+        """Yield each revision that these changes complete, with its encoded events."""
+        for (index, name, record, _), is_last in changes:
+            excluding_filter = "NODELETE" if record is None else "NOPUT"
+            if name in self._span and excluding_filter not in self._filters:
+                try:
+                    before = self._undo.before(index, name) if self._undo else None
+                except Forgotten:
+                    # An event without its previous value would look like a creation.
+                    self._events, self._forgotten = [], index
+                    self.miss()
+                    break
+                event = _event(index, name, record, before)
+                self._events.append(self.encode_event(event))
+            if is_last and self._events:
+                events, self._events = self._events, []
+                yield index, events
+
+    @property
+    def is_assembling(self) -> bool:
+        return bool(self._events)
+
+    def size_of(self, changes: Sequence[tuple[Change, bool]], rest: int | None) -> int:
+        if self.is_assembling:
+            # The revision was measured when it began.
+            return 0
+        if rest is not None and changes and not changes[-1][1]:
+            history = self._watchers.history
+            more, _ = history.read(
+                rest, self.prefix, self.after, 1, DEFAULT_TUNING.history_bytes
+            )
+            changes = [*changes, *more]
+        watched = [each for each in changes if each[0][1] in self._span]
+        size = super().size_of(watched, rest)
+        if self._undo is not None:
+            for (index, name, _, _), _ in watched:
+                size += len(name) + self._undo.size_before(index, name) + _EVENT_BYTES
+        return size * 4 // 3 + _EVENT_BYTES * len(watched)
+
+    def missed(self, first: int) -> bytes:
+        first = max(first, self._forgotten + 1)
+        reason = {"canceled": True, "compact_revision": str(first)}
+        return self._line(self._watchers.applied, **reason)
+
+
+def _event(
+    index: int, name: str, record: bytes | None, before: Stored | None
+) -> Response:
+    event: Response
+    if record is not None:
+        event = {"kv": KeyValue.read(name, (index, record[INDEX_BYTES:])).shown()}
+    else:
+        deleted = omit_defaults(key=key_of(name), mod_revision=index)
+        event = {"type": "DELETE", "kv": deleted}
+    if before is not None:
+        event["prev_kv"] = KeyValue.read(name, before).shown()
+    return event

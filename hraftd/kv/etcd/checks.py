@@ -1,0 +1,112 @@
+"""The checks on etcd key requests that can be made without the stored state."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from typing import TYPE_CHECKING, TypeAlias
+
+from hraftd.kv.etcd.errors import EtcdError
+from hraftd.kv.etcd.requests import DeleteRange, Put, Txn
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from hraftd.kv.etcd.requests import Compare, KeyRequest, Operation, Range
+    from hraftd.kv.etcd.view import Steps
+
+    #: The sorted keys that some operations may put, and the ranges that they may
+    #: delete.
+    _Writes: TypeAlias = tuple[list[bytes], list[DeleteRange]]
+
+#: Each transaction adds three levels of JSON, so this is within hraftd's usual limit.
+MAX_NESTING = 32
+NESTED_TOO_DEEPLY = f"transactions are nested more than {MAX_NESTING} levels deep"
+
+#: How many operations are checked before yielding.
+_AT_ONCE = 500
+
+
+def parts_of(
+    request: KeyRequest, depth: int = 1
+) -> Iterator[Compare | Range | Put | DeleteRange]:
+    """
+    Yield every comparison and operation in a request, from both branches.
+
+    :raises EtcdError: if transactions are nested too deeply.
+    """
+    if not isinstance(request, Txn):
+        yield request
+        return
+    if depth > MAX_NESTING:
+        raise EtcdError(400, NESTED_TOO_DEEPLY)
+    yield from request.compare
+    for operation in request.success + request.failure:
+        if isinstance(inner := operation.request, Txn):
+            yield from parts_of(inner, depth + 1)
+        else:
+            yield inner
+
+
+def check_part(part: Compare | Range | Put | DeleteRange) -> None:
+    """Raise ``EtcdError`` if a comparison or an operation is invalid."""
+    if not part.key:
+        raise EtcdError(400, "key is not provided")
+    if isinstance(part, Put):
+        if part.ignore_value and part.value:
+            raise EtcdError(400, "value is provided")
+        if part.ignore_lease and part.lease:
+            raise EtcdError(400, "lease is provided")
+
+
+def check_no_duplicates(txn: Txn) -> Steps[None]:
+    """
+    Raise ``EtcdError`` if a branch of a transaction has conflicting writes.
+
+    A branch may not put the same key twice, or both put and delete it.
+    """
+    for operations in (txn.success, txn.failure):
+        if len(operations) > 1 or (operations and operations[0].request_txn):
+            yield from _writes_of(operations)
+
+
+def _writes_of(operations: Sequence[Operation]) -> Steps[_Writes]:
+    """
+    Return the keys that ``operations`` may put and the ranges that they may delete.
+
+    :raises EtcdError: if any two of these writes conflict.
+    """
+    each: list[_Writes] = []
+    for number, operation in enumerate(operations, 1):
+        request = operation.request
+        if isinstance(request, Put):
+            each.append(([request.key], []))
+        elif isinstance(request, DeleteRange):
+            each.append(([], [request]))
+        elif isinstance(request, Txn):
+            # Only one branch runs, so the two may write the same keys.
+            puts, deletes = yield from _writes_of(request.success)
+            more_puts, more_deletes = yield from _writes_of(request.failure)
+            each.append((sorted({*puts, *more_puts}), deletes + more_deletes))
+        if number % _AT_ONCE == 0:
+            yield
+    all_puts = sorted(key for puts, _ in each for key in puts)
+    is_duplicate = len(set(all_puts)) < len(all_puts)
+    all_deletes: list[DeleteRange] = []
+    for own_puts, deletes in each:
+        for delete in deletes:
+            is_duplicate |= _count(all_puts, delete) > _count(own_puts, delete)
+            all_deletes.append(delete)
+            if len(all_deletes) % _AT_ONCE == 0:
+                yield
+    if is_duplicate:
+        raise EtcdError(400, "duplicate key given in txn request")
+    if len(all_puts) >= _AT_ONCE:
+        yield
+    return all_puts, all_deletes
+
+
+def _count(keys: list[bytes], delete: DeleteRange) -> int:
+    """Return how many of ``keys``, which must be sorted, ``delete`` would remove."""
+    end = delete.range_end or delete.key + b"\0"
+    last = len(keys) if end == b"\0" else bisect_left(keys, end)
+    return max(last - bisect_left(keys, delete.key), 0)

@@ -1,0 +1,127 @@
+"""
+When etcd's keys were deleted, which nodes remember for longer than other changes.
+
+A key that exists has the index of its last change. With the deletions, that shows
+whether a range has changed since a revision (:mod:`hraftd.kv.etcd.resuming`).
+
+Snapshots carry this record, so that it survives a restart and reaches a follower that
+has fallen behind. A backup is a snapshot too, so the record must never hold a value.
+Nodes remember different amounts, so no command in the log may depend on it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from itertools import groupby
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hraftd.kv.etcd.layout import KEYS, LAST_CHARACTER, common_prefix
+
+if TYPE_CHECKING:
+    from hraftd.kv.etcd.layout import Span
+
+#: Begins the encoded record, followed by the number of its format.
+MARK = b"\0etcd deletions "
+_FORMAT = MARK + b"1\n"
+
+#: The bytes that a deletion takes besides its key, at most.
+_OVERHEAD = 16
+
+#: The oldest deletions are summarised by this many prefixes, of at most this length.
+_MAX_PREFIXES, _PREFIX_LENGTH = 128, len(KEYS) + 48
+
+_Encoded = tuple[int, list[tuple[str, int]], dict[str, int]]
+
+
+class Deletions:
+    """
+    A bounded record of deletions.
+
+    :ivar start: the index after which every deletion was added, and no restore or
+        recovery has happened; ``None`` if it is not known yet.
+    """
+
+    def __init__(self, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
+        self.start: int | None = 0
+        #: Each deleted key with the index of its deletion, sorted.
+        self._recent: list[tuple[str, int]] = []
+        self._bytes = 0
+        #: Every other deletion has a prefix here, with its index or a later one. So
+        #: constant deletions under one prefix cast no doubt on the other keys.
+        self._older: dict[str, int] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._recent or self._older)
+
+    def add(self, name: str, index: int) -> None:
+        """Record the deletion of an etcd key."""
+        insort(self._recent, (name, index))
+        self._bytes += _size(name)
+        while self._bytes > self._max_bytes:
+            self._summarise_oldest()
+
+    def _summarise_oldest(self) -> None:
+        """Reduce at least a quarter of the recent deletions to prefixes."""
+        last = sorted(index for _, index in self._recent)[len(self._recent) // 4]
+        dropped = [each for each in self._recent if each[1] <= last]
+        self._recent = [each for each in self._recent if each[1] > last]
+        self._bytes -= sum(_size(name) for name, _ in dropped)
+        older = [(name[:_PREFIX_LENGTH], index) for name, index in dropped]
+        self._older = _merged(sorted([*self._older.items(), *older]), _MAX_PREFIXES)
+
+    def since(self, span: Span, after: int) -> list[tuple[str, int]]:
+        """Return the known deletions in a span after an index, each with its index."""
+        bounds = span.first, span.end or span.prefix + LAST_CHARACTER
+        start, end = (bisect_left(self._recent, (name,)) for name in bounds)
+        return [each for each in self._recent[start:end] if each[1] > after]
+
+    def is_complete(self, span: Span, after: int) -> bool:
+        """Return whether :meth:`since` is certain to omit nothing."""
+        if self.start is None or after < self.start:
+            return False
+        return not any(
+            index > after and (prefix in span or span.first.startswith(prefix))
+            for prefix, index in self._older.items()
+        )
+
+    def forget(self) -> None:
+        """Drop everything, because the state was replaced."""
+        self.start, self._recent, self._older, self._bytes = None, [], {}, 0
+
+    def encode(self) -> bytes:
+        """Encode the record for a snapshot. :attr:`start` must be known."""
+        return _FORMAT + msgspec.msgpack.encode((self.start, self._recent, self._older))
+
+    def load(self, encoded: bytes) -> None:
+        """Replace the record with an encoded one, unless its format is unknown."""
+        try:
+            parts = msgspec.msgpack.decode(encoded.removeprefix(_FORMAT), type=_Encoded)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return
+        self.start, self._recent, self._older = parts
+        self._bytes = sum(_size(name) for name, _ in self._recent)
+
+
+def _merged(items: list[tuple[str, int]], most: int) -> dict[str, int]:
+    """
+    Reduce sorted deletions to a number of prefixes, each with its latest index.
+
+    Branches get equal shares, so that one with many names does not blur the others.
+    """
+    first, last = items[0][0], items[-1][0]
+    prefix = common_prefix(first, last)
+    end = len(prefix) + 1
+    branches = [[*branch] for _, branch in groupby(items, lambda it: it[0][:end])]
+    if first == last or len(branches) > most:
+        return {prefix: max(index for _, index in items)}
+    merged: dict[str, int] = {}
+    for done, branch in enumerate(sorted(branches, key=len)):
+        merged |= _merged(branch, (most - len(merged)) // (len(branches) - done))
+    return merged
+
+
+def _size(name: str) -> int:
+    return len(name.encode()) + _OVERHEAD

@@ -1,0 +1,110 @@
+"""
+Evaluates the most common writes several times as fast as :func:`.commands.evaluate`.
+
+They concern one key: a put, or a put that depends on a comparison, with or without a
+read if the comparison fails. Kubernetes makes nearly all its writes that way.
+
+The result is exactly that of the general evaluation, to which every other request and
+every error is left. So nodes need not agree on when they take the shortcut.
+``tests/kv/test_etcd_shortcuts.py`` compares the two.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypeAlias
+
+import msgspec
+
+from hraftd.kv.etcd.commands import Evaluated
+from hraftd.kv.etcd.keys import MISSING, satisfies
+from hraftd.kv.etcd.layout import (
+    CREATED,
+    LEASES,
+    TRACKS_ALL,
+    KeyValue,
+    marker_of,
+    name_of,
+)
+from hraftd.kv.etcd.requests import Put, Range
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hraftd.kv.etcd.commands import EtcdCommand
+    from hraftd.kv.etcd.layout import Response, Stored
+    from hraftd.kv.etcd.requests import Txn
+
+    _Get: TypeAlias = Callable[[str], Stored | None]
+    #: A command's result, and the new value of each name that it changes, beginning
+    #: with the etcd key.
+    _Plan: TypeAlias = tuple[Evaluated, dict[str, str | None]]
+
+#: Larger values and commands take no shortcut. This is far below every limit.
+MAX_BYTES = 64 << 10
+
+#: The most comparisons and operations in a request that :func:`only_put` accepts.
+MAX_PARTS = 3
+
+#: The results of a put and of a transaction that does nothing, and the response to a
+#: transaction that has run one put.
+_FAILED = Evaluated(200, 0, "{}", ran_else=True)
+_PUT = Evaluated(200, 0, "{}", ran_else=False)
+_SWAPPED = (
+    '{"succeeded":true,"responses":[{"response_put":{"header":{"revision":"%d"}}}]}'
+)
+
+
+def only_put(request: Put | Txn) -> Put | None:
+    """Return a request's put, if the request has the usual form and only one key."""
+    put: Put | None
+    if isinstance(request, Put):
+        put = request
+    elif len(request.compare) == len(request.success) == 1:
+        put, [compare] = request.success[0].request_put, request.compare
+        if put is None or compare.key != put.key or compare.range_end:
+            return None
+        reads = [each.request_range for each in request.failure]
+        if reads and reads != [Range(put.key)]:
+            return None
+    else:
+        return None
+    return None if put.prev_kv or put.ignore_value or put.ignore_lease else put
+
+
+def plan_put(get: _Get, index: int, command: EtcdCommand) -> _Plan | None:
+    """Evaluate a command for which :func:`only_put` finds a put."""
+    txn = command.txn
+    if (request := txn or command.put) is None or (put := only_put(request)) is None:
+        return None
+    name = name_of(put.key)
+    stored = get(name)
+    before = None if stored is None else KeyValue.read(name, stored)
+    result = _PUT
+    if txn is not None:
+        if not satisfies(before, txn.compare[0]):
+            return _plan_else(stored, name, index) if txn.failure else (_FAILED, {})
+        result = Evaluated(200, 0, _SWAPPED % index, ran_else=False)
+    old, lease = before or MISSING, put.lease
+    created = old.create_revision or index
+    after = KeyValue(put.key, put.value, created, index, old.version + 1, lease)
+    changes: dict[str, str | None] = {name: after.written()}
+    if old.lease and old.lease != lease:
+        changes[marker_of(old.lease, name)] = None
+    if lease:
+        if command.writable is not None or get(f"{LEASES}{lease}") is None:
+            return None
+        changes[marker_of(lease, name)] = ""
+    changes[CREATED] = TRACKS_ALL
+    return result, changes
+
+
+def _plan_else(stored: Stored | None, name: str, index: int) -> _Plan | None:
+    """Evaluate a transaction whose comparison has failed, so that it reads its key."""
+    found: Response = {}
+    if stored is not None:
+        if len(stored[1]) > MAX_BYTES:
+            return None
+        found = {"kvs": [KeyValue.read(name, stored).shown()], "count": "1"}
+    found["header"] = {"revision": str(index - 1)}
+    text = msgspec.json.encode({"responses": [{"response_range": found}]}).decode()
+    return Evaluated(200, 0, text, ran_else=True), {}

@@ -1,0 +1,161 @@
+"""
+Connects :mod:`hraftd.kv.etcd` to the store's state.
+
+Where this module changes the behaviour of a command that predates wire version 4, the
+change takes effect only once the cluster has reached that version. Until then, some
+members may still run hraftd 0.3.0, and all members must apply each command identically.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from math import inf
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hraftd.kv.etcd import leases
+from hraftd.kv.etcd.commands import Evaluated, evaluate
+from hraftd.kv.etcd.layout import CREATED, TRACKS_ALL
+from hraftd.kv.etcd.view import MAX_EXAMINED_BY_WRITE, View
+from hraftd.kv.records import INDEX_BYTES, index_in, record_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from hraftd.kv.etcd.commands import EtcdCommand
+    from hraftd.kv.etcd.layout import Stored
+    from hraftd.kv.etcd.view import Changes as EtcdChanges
+    from hraftd.kv.etcd.view import Steps
+    from hraftd.kv.records import OrderedRecords
+    from hraftd.kv.state import Changes, StoreState
+
+
+def stored_in(record: bytes | None) -> Stored | None:
+    """Return the index and the value in a record, if there is one."""
+    return None if record is None else (index_in(record), record[INDEX_BYTES:])
+
+
+class EtcdState(msgspec.Struct, frozen=True):
+    """The store's keys and expiry times, as a :class:`hraftd.kv.etcd.view.State`."""
+
+    records: OrderedRecords
+    deadlines: OrderedRecords
+    clock: int
+
+    @classmethod
+    def of(cls, contents: StoreState) -> EtcdState:
+        """Return a view of the store's state, valid until that state changes."""
+        ttl_table = contents.ttl_table
+        return cls(contents.records, ttl_table.deadlines, ttl_table.clock)
+
+    def freeze(self) -> EtcdState:
+        """Return a read-only copy that later commands do not affect."""
+        return EtcdState(self.records.freeze(), self.deadlines.freeze(), self.clock)
+
+    def get(self, name: str) -> Stored | None:
+        return stored_in(self.records.get(name))
+
+    def names(self, prefix: str, first: str) -> Iterator[str]:
+        if first.startswith(prefix) and self.records.get(first) is not None:
+            yield first
+        for name, _ in self.records.items(prefix, first):
+            yield name
+
+    def deadline(self, name: str) -> int | None:
+        written = self.deadlines.get(name)
+        return None if written is None else int.from_bytes(written, "big")
+
+
+def plan_pause(contents: StoreState, index: int, now: int) -> Changes:
+    """
+    Return the changes that extend etcd leases to make up for a cluster outage.
+
+    An outage shows up as a large gap between the cluster clock and ``now``.
+    """
+    return _as_records(index, leases.pause_until(EtcdState.of(contents), now))
+
+
+def plan_command(
+    contents: StoreState, index: int, now: int, command: EtcdCommand
+) -> Steps[tuple[Evaluated, Changes]]:
+    """Compute an etcd command's result and its changes, without applying them."""
+    view = _view_at(contents, index, now, MAX_EXAMINED_BY_WRITE)
+    result = yield from evaluate(view, command.request, command.writable)
+    changes = view.finish(tracks_all=True)
+    if len(changes) < view.step:
+        return result, _as_records(index, changes)
+    return result, (yield from _in_steps(index, changes, view.step))
+
+
+def plan_expiry(
+    contents: StoreState, index: int, now: int, due: Sequence[str]
+) -> Steps[Changes]:
+    """Compute, without applying, the changes that remove expired keys and leases."""
+    view = _view_at(contents, index, now, inf)
+    yield from leases.expire(view, due, now)
+    return (yield from _in_steps(index, view.finish(tracks_all=True), view.step))
+
+
+def keep_live_leases(
+    live: StoreState, restored: StoreState, index: int, now: int
+) -> Steps[None]:
+    """
+    Carry the cluster's current etcd leases over into a backup being restored.
+
+    They and their attached keys replace the backup's own leases and leased keys.
+    """
+    step = live.tuning.etcd_step_keys
+    dropped = []
+    for number, name in enumerate(leases.leased_names(EtcdState.of(restored)), 1):
+        dropped.append(name)
+        if number % step == 0:
+            yield
+    # No reader sees this state yet, so its changes are not recorded in the history.
+    for number, name in enumerate(dropped, 1):
+        restored.records.remove(name)
+        restored.ttl_table.clear_ttl((name,))
+        if number % step == 0:
+            yield
+    for number, name in enumerate(leases.leased_names(EtcdState.of(live)), 1):
+        if (record := live.records.get(name)) is not None:
+            restored.records.put_all((name,), (record,))
+            restored.ttl_table.clear_ttl((name,))
+            if (deadline := live.ttl_table.deadlines.get(name)) is not None:
+                restored.ttl_table.load(name, deadline)
+        if number % step == 0:
+            yield
+    for name, change in plan_pause(live, index, now).items():
+        assert change is not None
+        restored.records.put_all((name,), (change[0],))
+    if restored.records.get(CREATED) or live.records.get(CREATED):
+        restored.records.put_all((CREATED,), (record_of(index, TRACKS_ALL),))
+
+
+def _view_at(contents: StoreState, index: int, now: int, limit: float) -> View:
+    state = EtcdState.of(contents)
+    view = View(state, index - 1, index, limit, contents.tuning.etcd_step_keys)
+    view.changes.update(leases.pause_until(state, now))
+    return view
+
+
+def _as_records(index: int, changes: EtcdChanges) -> Changes:
+    return {
+        name: None if change is None else (record_of(index, change[0]), change[1])
+        for name, change in changes.items()
+    }
+
+
+def _in_steps(index: int, changes: EtcdChanges, step: int) -> Steps[Changes]:
+    """
+    Convert etcd changes to stored records, yielding between short steps.
+
+    This is the incremental form of :func:`_as_records`.
+    """
+    converted: Changes = {}
+    items = iter(changes.items())
+    while some := dict(islice(items, 10 * step)):
+        if converted:
+            yield
+        converted |= _as_records(index, some)
+    return converted

@@ -1,0 +1,259 @@
+"""
+One request's view of the state, with its own changes and resource limits.
+
+A request may examine only so many keys. This limit bounds the work per request, so
+expensive steps are weighted, as ``docs/etcd.rst`` describes.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar
+
+from hraftd.kv.etcd.errors import EtcdError
+from hraftd.kv.etcd.layout import (
+    CREATED,
+    LAST_CHARACTER,
+    TRACKS_ALL,
+    KeyValue,
+    marker_of,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hraftd.kv.etcd.layout import Span, Stored
+
+_T = TypeVar("_T")
+
+#: An evaluation: a generator that yields to let other work run, and returns its result.
+Steps: TypeAlias = Generator[None, None, _T]
+
+#: Maps each name to its new value and TTL in milliseconds (``None`` if it does not
+#: expire), or to ``None`` if the key is removed.
+Changes: TypeAlias = dict[str, tuple[str, int | None] | None]
+
+# These limits affect the outcome of a command, so they must be the same on all nodes
+# and in all versions.
+
+#: How many keys a request may examine; each kilobyte of a value counts as one more. The
+#: limit is lower for a request that may write, because it blocks other writes.
+MAX_EXAMINED_BY_READ = 1_000_000
+MAX_EXAMINED_BY_WRITE = 200_000
+
+#: The maximum size of the keys and values in a response, and the overhead per key.
+#: Reads of keys have a higher limit; see :mod:`hraftd.kv.etcd.read_view`.
+MAX_RESPONSE_BYTES = 8 << 20
+_KEY_OVERHEAD = 50
+
+#: The cost of finding the start of a range, and of changing a key.
+_RANGE_WORK = 20
+_CHANGE_WORK = 3
+
+
+class KeyState(Protocol):
+    """A read-only view of hraftd's keys that stays the same during an evaluation."""
+
+    def get(self, name: str) -> Stored | None:
+        """Return the record stored under a hraftd key name, if any."""
+
+    def names(self, prefix: str, first: str) -> Iterator[str]:
+        """
+        Yield the key names that start with ``prefix``, in sorted order.
+
+        Names that sort before ``first`` are skipped.
+        """
+
+
+class State(KeyState, Protocol):
+    """The current keys, and their expiry times."""
+
+    @property
+    def clock(self) -> int:
+        """The cluster's clock, in milliseconds."""
+
+    def deadline(self, name: str) -> int | None:
+        """Return when a key expires, by the cluster's clock."""
+
+
+class Past(Protocol):
+    """The earlier states that one node remembers."""
+
+    def rewind(self, view: View, revision: int, span: Span) -> Steps[KeyState]:
+        """
+        Return the keys in a span as they were at a revision, up to the view's own.
+
+        :raises EtcdError: if the node no longer knows them.
+        """
+
+
+class View:
+    """
+    The state as seen by one request, including the changes it has made.
+
+    :ivar revision: the revision of the state before this request's changes.
+    :ivar index: the revision assigned to this request's changes.
+    :ivar changes: everything that the request has changed so far.
+    :ivar has_changed_keys: whether the changes include any etcd key.
+    """
+
+    def __init__(
+        self,
+        state: State,
+        revision: int,
+        index: int,
+        limit: float,
+        step: int,
+        past: Past | None = None,
+    ) -> None:
+        """
+        Start with no pending writes; the request may scan up to ``limit`` keys.
+
+        :param step: the work after which to yield, in units of examined keys.
+        :param past: given if only this node evaluates the request. A command in the log
+            has none, so that every node and every release applies the command alike.
+        """
+        self.past = past
+        self.state = state
+        self.revision = revision
+        self.index = index
+        self.changes: Changes = {}
+        self.has_changed_keys = False
+        self.limit = limit
+        self.step = step
+        #: The keys that the request has created, in order.
+        self._created: list[str] = []
+        self._examined = self._paused_at = 0
+        self._response_bytes = 0
+
+    def should_yield(self) -> bool:
+        """Return whether the evaluation should pause now to let other work run."""
+        if self._examined - self._paused_at < self.step:
+            return False
+        self._paused_at = self._examined
+        return True
+
+    def count(self, work: int) -> None:
+        """Add to the request's cost; raise ``EtcdError`` if it exceeds the limit."""
+        self._examined += work
+        if self._examined > self.limit:
+            raise EtcdError(413, f"the request examines more than {self.limit} keys")
+
+    def count_bytes(self, size: int) -> None:
+        """Add to the response's size; raise ``EtcdError`` if it exceeds the limit."""
+        self._response_bytes += size + _KEY_OVERHEAD
+        if self._response_bytes > MAX_RESPONSE_BYTES:
+            raise response_too_large(MAX_RESPONSE_BYTES)
+
+    def ends_page(self, found: KeyValue, *, keys_only: bool) -> bool:
+        """Return whether a page must end before this key. A write fails instead."""
+        return False
+
+    # Reading. With ``at``, that state is read, without the request's own changes.
+
+    def get(self, name: str, *, at: KeyState | None = None) -> Stored | None:
+        if at is not None:
+            return at.get(name)
+        if name not in self.changes:
+            return self.state.get(name)
+        change = self.changes[name]
+        return None if change is None else (self.index, change[0].encode())
+
+    def key_value(self, name: str, *, at: KeyState | None = None) -> KeyValue | None:
+        stored = self.get(name, at=at)
+        self.count(1 if stored is None else 1 + (len(stored[1]) >> 10))
+        return None if stored is None else KeyValue.read(name, stored)
+
+    def names(self, span: Span, *, at: KeyState | None = None) -> Steps[list[str]]:
+        """Return the sorted names of the stored keys in ``span``."""
+        if span.end == span.first + "\0":
+            self.count(1)
+            return [span.first] if self.get(span.first, at=at) else []
+        self.count(_RANGE_WORK)
+        state, changes = (self.state, self.changes) if at is None else (at, {})
+        created: list[str] = []
+        if at is None and self._created:
+            first = bisect_left(self._created, span.first)
+            last = bisect_left(self._created, span.end or span.prefix + LAST_CHARACTER)
+            created = self._created[first:last]
+            self.count(len(created))
+        found = []
+        for name in state.names(span.prefix, span.first):
+            if span.end is not None and name >= span.end:
+                break
+            if changes.get(name, name) is not None:
+                found.append(name)
+            self.count(1)
+            if self.should_yield():
+                yield
+        return sorted(found + created) if created else found
+
+    def show(self, found: KeyValue, *, keys_only: bool = False) -> object:
+        """
+        Format a key-value pair for the response.
+
+        This counts towards the limits on the request's cost and the response's size.
+        """
+        self.count_bytes(shown_size(found, keys_only))
+        self.count(_CHANGE_WORK)
+        return found.shown(keys_only=keys_only)
+
+    def is_unchanged_since(self, revision: int) -> bool:
+        """
+        Return whether no etcd request has changed a key since a revision.
+
+        This decides whether a command in the log may read that revision. Only nodes of
+        0.5.0 and earlier submit such commands; see :mod:`hraftd.kv.etcd.past_ranges`.
+        """
+        marker = self.state.get(CREATED)
+        if marker is None:
+            # No key was ever created.
+            return True
+        if marker[1] != TRACKS_ALL.encode():
+            return revision == self.revision
+        return revision >= marker[0]
+
+    # Writing.
+
+    def replace(
+        self, name: str, before: KeyValue | None, after: KeyValue | None
+    ) -> None:
+        """Set or delete an etcd key, and update the marker key for its lease."""
+        self.count(_CHANGE_WORK)
+        self.has_changed_keys = True
+        self.changes[name] = None if after is None else (after.written(), None)
+        if before is None:
+            insort(self._created, name)
+        old, new = before.lease if before else 0, after.lease if after else 0
+        if old and old != new:
+            self.changes[marker_of(old, name)] = None
+        if new:
+            self.changes[marker_of(new, name)] = "", None
+
+    def discard(self, keeping: Changes) -> None:
+        """Roll back to ``keeping``, the changes that preceded this request."""
+        self.changes, self._created, self.has_changed_keys = keeping, [], False
+
+    def finish(self, *, tracks_all: bool) -> Changes:
+        """
+        Return the changes, after updating the ``etcd/created`` key if necessary.
+
+        :param tracks_all: whether every node updates ``etcd/created`` whenever a key
+            changes, rather than only when a key is created.
+        """
+        if self.has_changed_keys and tracks_all:
+            self.changes[CREATED] = TRACKS_ALL, None
+        elif self._created:
+            self.changes[CREATED] = "", None
+        return self.changes
+
+
+def response_too_large(limit: int) -> EtcdError:
+    message = f"the response exceeds {limit} bytes; set a limit in the request"
+    return EtcdError(413, message)
+
+
+def shown_size(found: KeyValue, keys_only: bool) -> int:
+    """Return how many bytes of a key and its value a response contains."""
+    return len(found.key) + (0 if keys_only else len(found.value))

@@ -1,0 +1,118 @@
+"""Many renewals share log entries, and still mean what each would mean alone."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from hraftd.etcd_api.renewals import LATE_SECONDS, MAX_GRANT_DELAY
+from hraftd.gateway.expiry import Expiry
+from hraftd.security.users import basic_authorization
+from tests.etcd_api.grpc import WithClient, framed, message
+from tests.grpc_codes import Code
+from tests.web.secure import SECRET, Directory
+
+#: The numbers of fields in the responses about a lease.
+ID, TTL = 2, 3
+
+
+class RenewalTests(WithClient):
+    def setUp(self):
+        super().setUp()
+        Expiry(self.node.server, self.node.store, self.node.clock).startService()
+        self.stream = self.client.begin("Lease/LeaseKeepAlive")
+
+    def queue(self, method, *fields):
+        """Queue a call, so that it arrives together with what follows."""
+        call = self.client.begin(f"Lease/Lease{method}")
+        self.client.h2.send_data(call.id, framed(message(*fields)), end_stream=True)
+        return call
+
+    def renew(self, leases):
+        """Send renewals, and return the id and the TTL of each response."""
+        self.stream.data.clear()
+        rng, data = Random(0), b""
+        for lease in leases:
+            data += framed(message((1, lease)))
+            # Most frames are one message, but some are more or less.
+            size = rng.choice([len(data)] * 5 + [1, 6])
+            self.client.h2.send_data(self.stream.id, data[:size])
+            data = data[size:]
+        self.client.h2.send_data(self.stream.id, data)
+        self.client.settle()
+        self.client.wait(0.2)
+        return [(it[ID][0], sum(it[TTL])) for it in self.stream.messages]
+
+    def test_renewals_and_their_repeats_share_entries_and_keep_their_order(self):
+        for lease in range(1, 121):
+            self.client.call("Lease/LeaseGrant", message((1, 60), (2, lease)))
+        index, leases = self.node.requests.applied_index, [*range(1, 121)] * 12
+        assert self.renew(leases) == [(lease, 60) for lease in leases]
+        # The first renewal, all the others, and the clock.
+        assert self.node.requests.applied_index - index <= 4
+        self.assert_released()
+
+    @pytest.mark.medium
+    def test_renewals_match_a_model_despite_concurrent_changes_and_outages(self):
+        """The node plans each transaction before it applies the changes ahead of it."""
+        rng, client, ttls = Random(0), self.client, {}
+        client.put(b"a")
+        for _ in range(40):
+            client.wait(rng.choice([0, 2]))
+            for lease in rng.sample(range(1, 9), rng.choice([0, 0, 1, 3])):
+                self.queue("Revoke", (1, lease))
+                ttls[lease] = rng.choice([0, 300, 600, 900])
+                if ttls[lease]:
+                    self.queue("Grant", (1, ttls[lease]), (2, lease))
+            streams = {}
+            for lease in rng.sample([-1, *range(1, 9)], 6):
+                streams[lease] = self.queue("KeepAlive", (1, lease))
+            client.clock.rightNow += rng.choice([0, 0, 5])
+            client.settle()
+            client.wait(0.2)
+            for lease, stream in streams.items():
+                ttl = ttls.get(lease, 0)
+                assert sum(stream.response[TTL]) == ttl
+                left = client.call("Lease/LeaseTimeToLive", message((1, lease)))
+                assert left.response[TTL][0] in (ttl - 1, ttl)
+        self.assert_released()
+
+    def test_repeat_is_never_answered_by_an_earlier_renewal(self):
+        self.client.call("Lease/LeaseGrant", message((1, 60), (2, 7)))
+        self.client.h2.send_data(self.stream.id, framed(message((1, 7))))
+        self.queue("Revoke", (1, 7))
+        assert self.renew([7]) == [(7, 60), (7, 0)]
+
+    def test_grants_wait_only_after_many_renewals_were_late(self):
+        client = self.client
+        for count, is_late, waits in ((3, 1, False), (99, 0, False), (99, 1, True)):
+            for lease in range(1, count + 1):
+                client.h2.send_data(self.stream.id, framed(message((1, lease))))
+            client.connection.channel.dataReceived(client.h2.data_to_send())
+            client.clock.rightNow += 2 * LATE_SECONDS if is_late else 0
+            client.wait(0.1)
+            grant = client.call("Lease/LeaseGrant", message((1, 60)))
+            assert (grant.status is None) == waits
+        client.wait(MAX_GRANT_DELAY + LATE_SECONDS)
+        assert grant.response[TTL] == [60]
+
+    def test_restricted_user_renews_in_bulk_but_not_the_leases_of_others(self):
+        self.start(security=Directory(ann="write:etcd/lease/ write:etcd/key/a", bob=""))
+        client = self.client
+        admin, ann, bob = (
+            basic_authorization(f"{name}:{name}{SECRET}").decode()
+            for name in ("admin", "ann", "bob")
+        )
+        for lease in range(1, 10):
+            key = b"b" if lease == 9 else b"a%d" % lease
+            client.call("Lease/LeaseGrant", message((1, 60), (2, lease)), token=admin)
+            client.call("KV/Put", message((1, key), (3, lease)), token=admin)
+        index = self.node.requests.applied_index
+        for token, allowed in ((ann, range(1, 9)), (bob, [])):
+            self.stream = client.begin("Lease/LeaseKeepAlive", token=token)
+            assert self.renew(range(1, 10)) == [(lease, 60) for lease in allowed]
+            assert self.stream.status[0] == Code.PERMISSION_DENIED
+        # The first renewal, the other allowed ones, and the refused one.
+        assert self.node.requests.applied_index - index == 3
+        self.assert_released()

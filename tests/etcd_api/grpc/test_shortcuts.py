@@ -1,0 +1,254 @@
+"""Two nodes get the same frames, and only one of them takes shortcuts."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from twisted.internet.defer import fail
+from twisted.internet.task import Clock
+
+from hraftd.common.tuning import Tuning
+from hraftd.errors import LeadershipLost, LeaderUnreachable, Overloaded
+from hraftd.etcd_api.grpc import connection, shortcuts, streams
+from hraftd.etcd_api.loading import load_etcd_api
+from hraftd.gateway.limits import Limits
+from hraftd.kv.commands import Set
+from hraftd.raft.errors import NotLeader
+from hraftd.security.users import basic_authorization
+from hraftd.web.audit import AuditLog
+from hraftd.web.site import HttpSite
+from tests.etcd_api.grpc import Client, WithClient, framed, message
+from tests.grpc_codes import Code
+from tests.web import OneNode
+from tests.web.secure import SECRET, Directory
+
+KEYS = [b"a", b"a", b"ab", b"b", b"\xff", b"", *(b"a" * n for n in (127, 128, 200))]
+VALUES = [b"", b"v", b"\xfe", bytes(300), bytes(11_000), b"v" * 16_300, bytes(70_000)]
+RIGHTS = ["write:etcd/key/a", "read:etcd/key/ab", "write", "read", "read:other"]
+
+#: The settings of each run, which also seed it, and its limits.
+CASES = {
+    **{case: {} for case in ("open", "open again", "audit", "users", "users again")},
+    **{case: {} for case in ("users and audit", "users, and insecure too")},
+    "short keys": {"max_key_bytes": 12},
+    "short values": {"max_value_bytes": 200},
+    "few operations": {"max_operations": 2},
+}
+
+
+class Run:
+    """One node, and a client whose every choice comes from a seed."""
+
+    def __init__(self, case: str, *, has_shortcuts: bool) -> None:
+        self.rng = Random(case)
+        limits = Limits(**CASES[case])
+        node = self.node = OneNode(
+            Clock(), Tuning(shortcuts=has_shortcuts), limits=limits
+        )
+        is_secure = "users" in case
+        self.directory = Directory(insecure_too="too" in case) if is_secure else None
+        self.audited: list[str] = []
+        node.site = HttpSite(
+            node.requests,
+            node.server,
+            node.clock,
+            load_etcd_api,
+            security=self.directory,
+            audit=AuditLog(self.audited.append, int) if "audit" in case else None,
+        )
+        self.change_rights()
+        self.clients: list[Client] = []
+        self.connect()
+        self.client.call(
+            "Lease/LeaseGrant", message((1, 999), (2, 7)), **self.login("admin")
+        )
+
+    def rarely(self) -> bool:
+        return self.rng.random() < 0.04
+
+    def change_rights(self) -> None:
+        if self.directory is not None:
+            anyone = {"anyone": "read:etcd/key/b"} if self.rng.random() < 0.5 else {}
+            self.directory.change(ann=self.rng.choice(RIGHTS), **anyone)
+
+    def connect(self) -> None:
+        self.client = Client(self.node, self.rng.choice([None, None, 400]))
+        self.clients.append(self.client)
+        self.write()
+
+    def login(self, name: str) -> dict[str, str]:
+        password = "wrong" if self.rarely() else name + SECRET
+        header = self.rng.choice(["token", "authorization"])
+        return {header: basic_authorization(f"{name}:{password}").decode()}
+
+    def write(self) -> None:
+        key, value = self.rng.choice(KEYS), self.rng.choice(VALUES)
+        self.client.put(key, value, **self.login("admin"))
+        if self.rarely():
+            # A revision that no message can hold.
+            odd = Set((("etcd/key/b", "9" * 19 + " 1 0 text\n"),))
+            self.node.requests.write(odd)
+            self.client.wait()
+
+    def range(self, key: bytes) -> bytes:
+        fields = [(1, key), *self.rng.choice([[], [], [(7, 1)]])]
+        if self.rarely():
+            fields.append(
+                self.rng.choice([(2, b"\0"), (4, 1), (8, 1), (9, 1), (1, b"b")])
+            )
+        return message(*fields)
+
+    def put(self, key: bytes) -> bytes:
+        value, lease = (
+            self.rng.choice(VALUES[:4]),
+            self.rng.choice([0, 0, 0, 7, 7, 8, -1]),
+        )
+        options = [(number, 1) for number in (4, 5, 6) if self.rarely()]
+        return message((1, key), (2, value), (3, lease), *options)
+
+    def txn(self, key: bytes) -> bytes:
+        """Return a transaction that is usually like those of Kubernetes."""
+        rng = self.rng
+        keys = [rng.choice(KEYS) if self.rarely() else key for _ in range(3)]
+        end = [(64, b"\0")] if self.rarely() else []
+        compare = message((1, rng.randrange(4)), (2, 2), (3, keys[0]), *end)
+        put, read = message((2, self.put(keys[1]))), message((1, self.range(keys[2])))
+        parts = [(1, compare), (2, put), *rng.choice([[], [(3, read)]])]
+        return message(*parts, *([rng.choice(parts)] if self.rarely() else []))
+
+    def data(self, method: str) -> bytes:
+        """Return the data of a call, which can usually take a shortcut."""
+        rng = self.rng
+        data = bytearray(framed(getattr(self, method.lower())(rng.choice(KEYS))))
+        if self.rarely():
+            data[rng.randrange(7)] ^= 1 << rng.randrange(8)
+        return bytes(data[: rng.randrange(len(data))] if self.rarely() else data)
+
+    def send(self) -> None:
+        """Send several calls together, and maybe abandon some while they wait."""
+        rng, client, ends = self.rng, self.client, []
+        for _ in range(rng.randint(1, 8)):
+            metadata = {} if self.rarely() else self.login("ann")
+            for name, value in {"content-type": "x", ":method": "PUT"}.items():
+                metadata |= {name: value} if self.rarely() else {}
+            metadata |= self.login("admin") if self.rarely() else {}
+            method = rng.choice(["Range", "Range", "Put", "Txn"])
+            ends.append(
+                (client.begin(f"KV/{method}", **metadata).id, self.data(method))
+            )
+            while ends and rng.random() < 0.7:
+                stream_id, data = ends.pop(0)
+                client.h2.send_data(stream_id, data, end_stream=not self.rarely())
+        for stream_id, data in ends:
+            client.h2.send_data(stream_id, data, end_stream=True)
+        deliver = client.connection.channel.dataReceived
+        deliver(client.h2.data_to_send())
+        if self.rarely():
+            client.connection.lose()
+            self.connect()
+        elif rng.random() < 0.1:
+            client.h2.reset_stream(max(client.calls))
+            deliver(client.h2.data_to_send())
+
+    def fail_proposals(self) -> None:
+        """Make writes fail for a while, so that they are retried or have no outcome."""
+        error = self.rng.choice([Overloaded(), NotLeader(None), LeadershipLost("lost")])
+
+        def propose_for(proposer, command):
+            raise error
+
+        self.node.server.propose_for = propose_for
+        self.send()
+        self.client.wait(self.rng.choice([0.05, 6]))
+        del self.node.server.propose_for
+        self.client.wait(0.5)
+
+    def step(self) -> None:
+        if self.rng.random() < 0.3:
+            self.write()
+        if self.rng.random() < 0.15:
+            self.change_rights()
+        if self.rarely():
+            self.node.server.read_barrier = lambda _: fail(LeaderUnreachable())
+            self.send()
+            self.client.wait(10)
+            del self.node.server.read_barrier
+        elif self.rarely() or self.rarely():
+            self.fail_proposals()
+        else:
+            self.send()
+            self.client.wait()
+
+    def observe(self):
+        site = self.node.site
+        tallies = site.traffic.tallies
+        return (
+            [client.calls for client in self.clients],
+            {route: dict(tally.codes) for route, tally in tallies.items()},
+            sorted(self.audited),
+            [*self.node.store.records("etcd/key/", None)],
+            (site.arriving_bytes, site.output_budget.used),
+        )
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("case", CASES)
+def test_shortcuts_give_the_same_responses_metrics_and_audit_lines(case, monkeypatch):
+    answered = []
+
+    def respond(*arguments):
+        answered.append(streams.respond_at_once(*arguments))
+        return answered[-1]
+
+    monkeypatch.setattr(shortcuts, "respond_at_once", respond)
+    quick, general = Run(case, has_shortcuts=True), Run(case, has_shortcuts=False)
+    for _ in range(40):
+        quick.step()
+        before = len(answered)
+        general.step()
+        assert len(answered) == before
+        assert quick.observe() == general.observe()
+    assert sum(answered) > 5 or case in ("short keys", "users, and insecure too")
+
+
+class LimitTests(WithClient):
+    def look_up(self, count: int) -> list:
+        """Send lookups together, without letting the node answer them."""
+        calls = []
+        for _ in range(count):
+            calls.append(self.client.begin("KV/Range"))
+            self.client.h2.send_data(calls[-1].id, framed(message((1, b"a"))), True)
+        self.client.connection.channel.dataReceived(self.client.h2.data_to_send())
+        return calls
+
+    def test_waiting_lookups_count_as_open_calls(self):
+        self.client.put(b"a")
+        self.patch(connection, "_MAX_SHORTCUTS", 4)
+        calls = self.look_up(2)
+        assert len(self.client.connection.channel._grpc.shortcut.waiting) == 2
+        assert not self.client.connection.channel.is_idle
+        calls += self.look_up(3)
+        assert len(self.client.connection.channel._grpc.shortcut.waiting) == 2
+        self.client.wait()
+        assert [call.status for call in calls] == [(Code.OK, "")] * 5
+        assert self.client.connection.channel.is_idle
+
+    def test_lookups_are_refused_when_the_node_holds_too_many_requests(self):
+        self.client.put(b"a")
+        self.site.arriving_bytes = shortcuts.ARRIVING_BYTES
+        [call] = self.look_up(1)
+        self.client.wait()
+        assert call.status[0] == Code.UNAVAILABLE
+
+    def test_stalled_stream_delays_no_other_on_its_connection(self):
+        self.client.put(b"a")
+        self.client.put(b"large", bytes(200_000))
+        client = self.client = Client(self.node, window=1000)
+        watch = client.begin("Watch/Watch")
+        client.send(watch, framed(message((1, message((1, b"large"))))))
+        read = client.call("KV/Range", message((1, b"large")))
+        self.client.call("KV/Put", message((1, b"large"), (2, bytes(200_000))))
+        assert (len(watch.data), len(read.data), read.status) == (1000, 1000, None)
+        calls = [*self.look_up(2), client.put(b"b")]
+        assert [call.status for call in calls] == [(Code.OK, "")] * 3

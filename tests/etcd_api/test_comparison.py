@@ -1,0 +1,44 @@
+"""hraftd gives the same responses as etcd."""
+
+from __future__ import annotations
+
+import json
+
+from hraftd.gateway.version_gate import VersionGate
+from tests.etcd_api import WithNode
+from tests.etcd_api.comparison import EVERYTHING, REQUESTS, WAIT, comparable, recorded
+
+
+class ComparisonTests(WithNode):
+    def test_responses_match_those_recorded_from_etcd(self) -> None:
+        """Only IDs, terms and revision numbers may differ."""
+        stream = self.watch(**EVERYTHING["create_request"])
+        answers = []
+        for request in REQUESTS:
+            if request == WAIT:
+                self.clock.pump([0.1] * 50)
+                continue
+            answer = self.ask(request[0], **request[1])
+            answers.append((answer.code, answer.json))
+        events = [
+            event
+            for line in stream.text.splitlines()
+            for event in json.loads(line)["result"].get("events", [])
+        ]
+        asked = [*(request for request in REQUESTS if request != WAIT), EVERYTHING]
+        ours = comparable(answers, events)
+        for request, answer, theirs in zip(asked, ours, recorded(), strict=True):
+            assert answer == theirs, request
+
+
+class MixedVersionTests(ComparisonTests):
+    """The same comparison, using only the commands that hraftd 0.3.0 supports."""
+
+    def setUp(self) -> None:
+        self.patch(
+            VersionGate, "outdated_members", lambda _, version: ["c"] * (version > 3)
+        )
+        super().setUp()
+
+    def tearDown(self) -> None:
+        assert self.node.store.version == 1

@@ -1,0 +1,119 @@
+"""A page is short only at the end, and large responses stay within the budget."""
+
+from __future__ import annotations
+
+from random import Random
+
+from twisted.internet.task import Clock
+from twisted.logger import capturedLogs, formatEvent
+
+from hraftd.common.steps import PAUSE_SECONDS
+from hraftd.common.tuning import Tuning
+from hraftd.etcd_api import execution
+from hraftd.kv.etcd import keys
+from hraftd.web.output import STALLED_TICKS, TICK_SECONDS
+from tests.etcd_api import WithNode, b64, kv
+from tests.etcd_api.grpc import Client, framed, message, parse
+from tests.grpc_codes import Code
+from tests.web import Browser, OneNode
+
+BUDGET = 200_000
+ALL = {"key": b64("\0"), "range_end": b64("\0")}
+EVERYTHING = message((1, b"\0"), (2, b"\0"))
+KVS, VALUE = 2, 5
+
+
+class LargeReadTests(WithNode):
+    def setUp(self):
+        self.clock = Clock()
+        tuning = Tuning(output_bytes=BUDGET, small_response_bytes=2000)
+        self.node = OneNode(self.clock, tuning)
+        self.browser = Browser(self.node.site, self.clock)
+        self.budget = self.node.site.output_budget
+        # Together, these fill more than half of the budget, in either encoding.
+        self.values = [Random(number).randbytes(5000) for number in range(21)]
+        self.revisions = {
+            number: self.put(f"{number:02}", self.values[number])
+            for number in Random(0).sample(range(21), 21)
+        }
+
+    def put(self, key, value):
+        return int(self.ask("kv/put", **kv(key, value)).json["header"]["revision"])
+
+    def assert_complete(self, response):
+        assert [parse(each)[VALUE][0] for each in response[KVS]] == self.values
+
+    def test_filtered_page_is_full_however_many_keys_its_range_has(self):
+        self.patch(keys, "MAX_SORTED", 2)
+        self.patch(execution, "MAX_EXAMINED_BY_READ", 2)
+        random = Random(1)
+        for _ in range(40):
+            oldest = random.choice([*self.revisions.values()])
+            limit, order = random.randrange(15), random.choice(["NONE", "DESCEND"])
+            passing = [it for it in range(21) if self.revisions[it] >= oldest]
+            passing.sort(reverse=order == "DESCEND")
+            expected = [b64(self.values[it]) for it in passing[: limit or None]]
+            page = self.response_to(
+                "kv/range",
+                **ALL,
+                limit=limit,
+                sort_order=order,
+                min_mod_revision=oldest,
+            )
+            assert [each["value"] for each in page["kvs"]] == expected
+            assert ("more" in page) == (len(expected) < len(passing))
+            assert self.budget.used == 0
+
+    def test_filter_in_a_logged_command_keeps_the_limit_of_earlier_releases(self):
+        self.patch(keys, "MAX_SORTED", 2)
+        page = {"request_range": ALL | {"min_mod_revision": 1, "limit": 1}}
+        answer = self.ask("kv/txn", success=[page, {"request_put": kv("a")}])
+        assert "cannot sort" in answer.json["error"]
+
+    def test_nested_transaction_over_grpc(self):
+        inner = message((2, message((1, EVERYTHING))))
+        call = Client(self.node).call("KV/Txn", message((2, message((4, inner)))))
+        nested = parse(parse(call.response[3][0])[4][0])
+        self.assert_complete(parse(parse(nested[3][0])[1][0]))
+        assert self.budget.used == 0
+
+    def test_only_a_page_that_could_never_fit_ends_early_with_a_warning(self):
+        self.put("last", bytes(50_000))
+        with capturedLogs() as events:
+            for _ in range(2):
+                page = self.response_to("kv/range", **ALL, limit=100)
+        assert (len(page["kvs"]), page["more"], page["count"]) == (21, True, "22")
+        assert sum("ended early" in formatEvent(each) for each in events) == 1
+        assert self.ask("kv/range", **ALL).code == 413
+        assert self.budget.used == 0
+
+    def test_read_waits_for_the_room_of_a_stalled_client(self):
+        stalled, client = Client(self.node, window=10), Client(self.node)
+        stalled.call("KV/Range", EVERYTHING)
+        call = client.call("KV/Range", EVERYTHING)
+        assert call.status is None
+        assert BUDGET / 2 < self.budget.used < BUDGET
+        client.wait((STALLED_TICKS + 5) * TICK_SECONDS)
+        self.assert_complete(call.response)
+        assert (self.budget.used, self.budget.dropped) == (0, 1)
+
+    def test_read_that_never_gets_room_fails(self):
+        self.budget.add(BUDGET // 2)
+        client = Client(self.node)
+        call = client.call("KV/Range", EVERYTHING)
+        client.wait(40)
+        assert call.status[0] == Code.UNAVAILABLE
+        assert self.budget.used == BUDGET // 2
+
+    def test_room_is_returned_whenever_the_client_leaves(self):
+        client, held = Client(self.node), set()
+        for steps in range(60):
+            call = client.begin("KV/Range")
+            client.h2.send_data(call.id, framed(EVERYTHING), end_stream=True)
+            client.connection.channel.dataReceived(client.h2.data_to_send())
+            self.clock.pump([PAUSE_SECONDS] * steps)
+            held.add(self.budget.used)
+            client.h2.reset_stream(call.id)
+            client.settle()
+            assert self.budget.used == 0
+        assert len(held) > 10

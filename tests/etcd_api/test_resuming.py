@@ -1,0 +1,166 @@
+"""Watches that start before the history does."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+
+from hraftd.common.steps import run_to_completion
+from hraftd.common.tuning import Tuning
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Delete, Set, Timestamped
+from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.deletions import Deletions
+from hraftd.kv.etcd.layout import KEYS, span_of
+from hraftd.kv.etcd.requests import DeleteRange, Put
+from hraftd.kv.etcd.resuming import unchanged_until
+from hraftd.kv.store import KeyValueStore
+from hraftd.web.watchers import ALIVE_SECONDS, Watchers
+from tests.etcd_api import WithNode, b64, kv
+from tests.etcd_api.test_watching import results
+
+
+def load(store: KeyValueStore, chunks: list[bytes]) -> None:
+    restoration = store.restore()
+    for chunk in chunks:
+        restoration.add(chunk)
+    restoration.finish()
+
+
+class ResumingTests(WithNode):
+    def put(self, key: str) -> int:
+        return int(self.ask("kv/put", **kv(key)).json["header"]["revision"])
+
+    def reload(self) -> None:
+        """Load the node's own snapshot, as if the leader had sent it."""
+        self.put("other")
+        load(self.node.store, list(self.node.store.snapshot()))
+
+    def seen(self, stream: Any) -> list[str]:
+        self.clock.pump([0.0] * 20)
+        return [
+            event.get("type", "PUT")
+            for line in results(stream)[1:]
+            for event in line.get("events", [{"type": "cancelled"}])
+        ]
+
+    def test_idle_watch_resumes_and_gets_the_later_events(self) -> None:
+        start = self.put("a") + 1
+        self.reload()
+        self.put("a")
+        self.response_to("kv/deleterange", key=b64("a"))
+        stream = self.watch(key=b64("a"), range_end=b64("b"), start_revision=start)
+        assert self.seen(stream) == ["PUT", "DELETE"]
+
+    def test_snapshot_has_no_value_that_was_replaced_or_deleted(self) -> None:
+        for key in "ab":
+            self.response_to("kv/put", **kv(key, "secret"))
+        assert b"secret" in b"".join(self.node.store.snapshot())
+        self.put("a")
+        self.response_to("kv/deleterange", key=b64("b"))
+        assert b"secret" not in b"".join(self.node.store.snapshot())
+
+    def test_open_watches_survive_a_snapshot_without_repeating_events(self) -> None:
+        streams = [self.watch(key=b64("a")) for _ in range(3)]
+        for count in range(1, 4):
+            self.put("a")
+            assert [*map(self.seen, streams)] == [["PUT"] * count] * 3
+            self.reload()
+
+    def test_only_an_existing_key_resumes_from_a_snapshot_of_0_6_0(self) -> None:
+        start = self.put("a") + 1
+        self.put("other")
+        self.node.store.history.forget()
+        for key, expected in (("a", []), ("absent", ["cancelled"])):
+            assert self.seen(self.watch(key=b64(key), start_revision=start)) == expected
+        self.patch(Watchers, "recovered_at", start)
+        stream = self.watch(key=b64("a"), start_revision=start)
+        assert self.seen(stream) == ["cancelled"]
+
+    def test_progress_never_names_a_future_revision(self) -> None:
+        start = self.put("a") + 1000
+        stream = self.watch(key=b64("a"), start_revision=start, progress_notify=True)
+        self.clock.pump([ALIVE_SECONDS, 0])
+        assert len(results(stream)) == 1
+
+    def test_watch_is_cancelled_if_a_key_came_and_went(self) -> None:
+        start = self.put("a")
+        self.response_to("kv/deleterange", key=b64("a"))
+        self.reload()
+        self.put("a")
+        assert self.seen(self.watch(key=b64("a"), start_revision=start)) == [
+            "cancelled"
+        ]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("seed", range(30))
+def test_no_change_is_skipped_whatever_has_been_forgotten(seed: int) -> None:
+    """Keys change and snapshots are loaded at random, even during the search."""
+    rng = random.Random(seed)
+    tuning = Tuning(
+        history_changes=rng.choice((4, 32)),
+        undo_bytes=rng.choice((1000, 1 << 20)),
+        deletion_bytes=rng.choice((100, 1 << 20)),
+        etcd_step_keys=rng.choice((1, 3)),
+    )
+    store, changes, applied = KeyValueStore(tuning), [], 1
+    # Only the snapshots of a cluster that uses etcd's keys carry deletions.
+    store.apply(1, encode_command(Set(((f"{KEYS}0", ""),))))
+    keys, weights = "abcdef", [rng.random() ** 4 for _ in range(6)]
+
+    def change() -> None:
+        nonlocal applied
+        applied += 1
+        [key] = rng.choices(keys, weights)
+        name, luck = KEYS + key, rng.random()
+        before = store.record(name)
+        if luck < 0.05:
+            command: Any = rng.choice((Delete(name), Set(((name, ""),))))
+        else:
+            request = rng.choice((Put, DeleteRange))(key.encode())
+            command = Timestamped(0, EtcdCommand.of(request))
+        store.apply(applied, encode_command(command))
+        if store.record(name) != before:
+            changes.append((applied, name, store.record(name) is None))
+        if luck > 0.9:
+            load(store, list(store.snapshot()))
+        store.history.complete_after(applied)
+
+    for _ in range(200):
+        change()
+        key = rng.choice(keys).encode()
+        span = span_of(key, rng.choice((b"", b"\0", bytes([key[0] + 2]))))
+        after = rng.randint(max(applied - 40, 0), applied)
+        began, wants_puts = applied, rng.random() < 0.8
+        steps = unchanged_until(store, span, after, applied, wants_puts=wants_puts)
+        due = [
+            at
+            for at, name, is_gone in changes
+            if at > after and name in span and (wants_puts or is_gone)
+        ]
+        if not due and tuning.deletion_bytes > 100:
+            assert run_to_completion(steps) == applied
+            continue
+        try:
+            while True:
+                next(steps)
+                if applied < began + 5:
+                    change()
+        except StopIteration as end:
+            until = end.value
+        assert until < min(due, default=began + 1)
+
+
+def test_many_deletions_stay_bounded_and_cast_no_doubt_on_other_prefixes() -> None:
+    rng, deletions = random.Random(0), Deletions(10_000)
+    names = [f"locks/{rng.getrandbits(64):x}" for _ in range(2000)]
+    for index, name in enumerate(names, 1):
+        deletions.add(KEYS + name, index)
+    assert len(deletions.encode()) < 20_000
+    assert deletions.is_complete(span_of(b"config/", b"config0"), 0)
+    for after, name in enumerate(names):
+        span = span_of(name.encode(), b"")
+        assert deletions.since(span, after) or not deletions.is_complete(span, after)
