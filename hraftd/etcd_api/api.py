@@ -65,15 +65,15 @@ _READS = (
 class EtcdAPI:
     """Serves ``/version``, ``/health`` and ``/v3/...`` on one node."""
 
-    def __init__(self, parts: SiteContext, load_grpc: Callable[[], Any]) -> None:
+    def __init__(self, context: SiteContext, load_grpc: Callable[[], Any]) -> None:
         self._load_grpc = load_grpc
-        self._server, self._clock = parts.server, parts.clock
-        self.backend = backend = Backend(parts)
-        self.keys = KeyService(backend, parts)
-        self.leases = LeaseService(backend, parts)
-        self.locks = LockService(backend, self.keys, self.leases, parts.clock)
-        self.watches = WatchService(backend, parts)
-        self.cluster = ClusterService(backend, parts)
+        self._server, self._clock = context.server, context.clock
+        self.backend = backend = Backend(context)
+        self.keys = KeyService(backend, context)
+        self.leases = LeaseService(backend, context)
+        self.locks = LockService(backend, self.keys, self.leases, context.clock)
+        self.watches = WatchService(backend, context)
+        self.cluster = ClusterService(backend, context)
         self.methods: Methods = {
             "auth/authenticate": (wire.Authenticate, self._authenticate),
             **self.keys.methods,
@@ -83,7 +83,7 @@ class EtcdAPI:
             **self.cluster.methods,
         }
         paths = map("/v3/{}".format, self.methods)
-        parts.traffic.register_paths(["/version", "/health", *paths])
+        context.traffic.register_paths(["/version", "/health", *paths])
 
     @property
     def plain_routes(self) -> dict[bytes, Callable[[AnyRequest], PendingResponse]]:

@@ -21,20 +21,20 @@ if TYPE_CHECKING:
 class Backend:
     """One node's state, limits and path to the log, as etcd's services use them."""
 
-    def __init__(self, parts: SiteContext) -> None:
-        self._parts = parts
-        self._server = parts.server
-        self.limits, self.store = parts.requests.limits, parts.requests.store
-        self.watchers = parts.watchers
+    def __init__(self, context: SiteContext) -> None:
+        self._context = context
+        self._server = context.server
+        self.limits, self.store = context.gateway.limits, context.gateway.store
+        self.watchers = context.watchers
         self.waiters = Waiters()
-        self.permissions = parts.permissions
-        self.requests = EtcdRequests(parts.requests, parts.clock)
+        self.permissions = context.permissions
+        self.requests = EtcdRequests(context.gateway, context.clock)
         self.until_fresh = self.requests.until_fresh
 
     @property
     def revision(self) -> int:
         """The revision that this node has applied."""
-        return self._parts.requests.applied_index
+        return self._context.gateway.applied_index
 
     def header(self, revision: int) -> wire.Header:
         """Return the header that every response has."""

@@ -30,13 +30,13 @@ _PAGE_BYTES = 4096
 class ClusterService:
     """Serves the member list, the status, the alarms and ``/health`` on one node."""
 
-    def __init__(self, backend: Backend, parts: SiteContext) -> None:
+    def __init__(self, backend: Backend, context: SiteContext) -> None:
         self._backend = backend
-        self._server = parts.server
-        self._quota = parts.requests.quota
-        self._id = wire.numeric_id(parts.server.server_id)
+        self._server = context.server
+        self._quota = context.gateway.quota
+        self._id = wire.numeric_id(context.server.server_id)
         self._readiness = Readiness(
-            parts.server, parts.requests, parts.clock, parts.hosted
+            context.server, context.gateway, context.clock, context.hosted
         )
         self.methods: Methods = {
             "maintenance/alarm": (wire.Alarm, self._alarms),

@@ -82,14 +82,14 @@ def level_of(request: KeyRequest) -> ReadLevel:
 class EtcdRequests:
     """Serves etcd clients on one node."""
 
-    def __init__(self, requests: Gateway, clock: IReactorTime) -> None:
-        self._requests = requests
+    def __init__(self, gateway: Gateway, clock: IReactorTime) -> None:
+        self._gateway = gateway
         self._clock = clock
         #: Long reads run one at a time, because each holds a response and a view.
         self._long_read = DeferredLock()
-        self._fallback = OptimisticWrites(requests, clock, self._submit)
+        self._fallback = OptimisticWrites(gateway, clock, self._submit)
         self._freshness = {
-            level: requests.freshness(Consistency(level)) for level in ReadLevel
+            level: gateway.freshness(Consistency(level)) for level in ReadLevel
         }
 
     async def until_fresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
@@ -100,7 +100,7 @@ class EtcdRequests:
             try:
                 return await freshness.wait()
             except Refusal:
-                if self._clock.seconds() >= end or self._requests.is_outvoted:
+                if self._clock.seconds() >= end or self._gateway.is_outvoted:
                     raise
             await deferLater(self._clock, _RETRY_SECONDS)
 
@@ -150,16 +150,16 @@ class EtcdRequests:
         limit: float = MAX_EXAMINED_BY_READ,
     ) -> tuple[_T, int]:
         """Run an evaluation on one state of this node, and return its revision too."""
-        requests = self._requests
+        gateway = self._gateway
 
         def begin(state: State) -> tuple[Steps[_T], int]:
-            revision = requests.applied_index
-            past = requests.store.undo.past(revision)
-            step = requests.tuning.etcd_step_keys
+            revision = gateway.applied_index
+            past = gateway.store.undo.past(revision)
+            step = gateway.tuning.etcd_step_keys
             view = new_view(state, revision, revision, limit, step, past)
             return evaluation(view), revision
 
-        steps, revision = begin(requests.store.etcd_state)
+        steps, revision = begin(gateway.store.etcd_state)
         try:
             next(steps)
         except StopIteration as end:
@@ -167,7 +167,7 @@ class EtcdRequests:
         # The state may change while the evaluation yields, so restart on a frozen copy.
         steps.close()
         async with self._long_read:
-            steps, revision = begin(requests.store.etcd_state.freeze())
+            steps, revision = begin(gateway.store.etcd_state.freeze())
             await pause(self._clock.callLater)
             return await run_in_steps(steps, self._clock.callLater), revision
 
@@ -194,10 +194,10 @@ class EtcdRequests:
         self, request: WriteRequest, writable: Prefixes
     ) -> Pending[Applied] | None:
         """Make one attempt; return ``None`` if a member is too old for the command."""
-        if not self._requests.gate.allows(ETCD_VERSION):
+        if not self._gateway.gate.allows(ETCD_VERSION):
             return None
         command = EtcdCommand.of(request, writable)
-        return self._requests.write_etcd(command, self._policy())
+        return self._gateway.write_etcd(command, self._policy())
 
     async def complete(
         self,
@@ -240,9 +240,9 @@ class EtcdRequests:
                 raise unavailable(ErrorCode.OVERLOADED, TIMED_OUT)
 
     def _submit(self, command: Command) -> Deferred[Applied]:
-        return self._requests.write(command, self._policy())
+        return self._gateway.write(command, self._policy())
 
     def _policy(self) -> OnFollower:
         """Return the policy for a write: forward it unless this node is the leader."""
         # Forwarding has a cost even on the leader, and `write` does its own retries.
-        return _ERROR if self._requests.leads else _FORWARD
+        return _ERROR if self._gateway.leads else _FORWARD

@@ -45,11 +45,11 @@ _T = TypeVar("_T")
 class KeyService:
     """Serves ``/v3/kv/...`` on one node."""
 
-    def __init__(self, backend: Backend, parts: SiteContext) -> None:
+    def __init__(self, backend: Backend, context: SiteContext) -> None:
         self._backend = backend
-        self._small_bytes = parts.requests.tuning.small_response_bytes
-        self._clock = parts.clock
-        serve = partial(self._execute, Reader(backend, parts.clock).answer)
+        self._small_bytes = context.gateway.tuning.small_response_bytes
+        self._clock = context.clock
+        serve = partial(self._execute, Reader(backend, context.clock).answer)
         self.methods: Methods = {
             "kv/range": (Range, serve),
             "kv/put": (Put, serve),

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 class LeaseService:
     """Serves ``/v3/lease/...`` on one node."""
 
-    def __init__(self, backend: Backend, parts: SiteContext) -> None:
-        self._backend, self._server = backend, parts.server
-        self._renewals = Renewals(parts.requests, backend.requests, parts.clock)
-        self._rng = parts.requests.rng
+    def __init__(self, backend: Backend, context: SiteContext) -> None:
+        self._backend, self._server = backend, context.server
+        self._renewals = Renewals(context.gateway, backend.requests, context.clock)
+        self._rng = context.gateway.rng
         for_leases: Methods = {
             "grant": (wire.Grant, self._grant),
             "keepalive": (wire.Lease, self._keep_alive),

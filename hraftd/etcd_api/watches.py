@@ -37,9 +37,9 @@ _EMPTY_WATCH = {
 class WatchService:
     """Serves ``/v3/watch`` on one node."""
 
-    def __init__(self, backend: Backend, parts: SiteContext) -> None:
+    def __init__(self, backend: Backend, context: SiteContext) -> None:
         self._backend = backend
-        self._server = parts.server
+        self._server = context.server
         self.methods: Methods = {"watch": (wire.Watch, self._watch)}
 
     async def _watch(self, request: Request, fields: wire.Watch) -> bytes:

@@ -118,7 +118,7 @@ class Backup:
 class Backups:
     """Makes backups of one node's state, and restores them into its cluster."""
 
-    requests: Gateway
+    gateway: Gateway
     server: RaftServer
     clock: IReactorTime
 
@@ -133,14 +133,14 @@ class Backups:
             old data without anyone noticing.
         :raises Refusal: if the node cannot catch up or take a snapshot now.
         """
-        await self.requests.until_fresh(consistency)
+        await self.gateway.until_fresh(consistency)
         if is_default and is_former_member(self.server):
             raise unavailable(
                 ErrorCode.STALE,
                 "this node is no longer a member of the cluster, so its data is out of "
                 "date; try another node, or use level=none to back it up anyway",
             )
-        store = self.requests.store
+        store = self.gateway.store
         while True:
             index_offset = store.index_offset
             reading = await self.server.read_snapshot().addErrback(snapshot_refusal)
@@ -177,7 +177,7 @@ class RestoreUpload:
         self._on_follower = on_follower
         self._bump_index = bump_index
         self.warnings: list[str] = []
-        self._name = backups.requests.rng.randbytes(16).hex()
+        self._name = backups.gateway.rng.randbytes(16).hex()
         self._number = 0
         self._has_leases = False
         #: The restored keys get a higher index than this one, if indexes can jump.
@@ -191,12 +191,12 @@ class RestoreUpload:
 
         :raises Refusal: if the backup does not fit.
         """
-        requests = self._backups.requests
-        requests.check_write(self._on_follower)
+        gateway = self._backups.gateway
+        gateway.check_write(self._on_follower)
         try:
-            requests.quota.check_restore(least_data_bytes(header.size, first_chunk))
+            gateway.quota.check_restore(least_data_bytes(header.size, first_chunk))
         except Overloaded as error:
-            raise requests.refusal(error) from None
+            raise gateway.refusal(error) from None
         server = self._backups.server
         room = await server.disk_room_for(header.size).addErrback(snapshot_refusal)
         if header.size > room:
@@ -218,13 +218,13 @@ class RestoreUpload:
             indexes, from writes made after the backup was taken.
         :raises Refusal: if this node cannot carry out the restore now.
         """
-        requests = self._backups.requests
-        requests.check_write(self._on_follower)
+        gateway = self._backups.gateway
+        gateway.check_write(self._on_follower)
         # The offset is the distance from the end of the log, which a follower may lack.
-        await requests.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
-        index_offset = requests.store.index_offset
-        if requests.all_peers_support_user_tokens():
-            known = max(index, requests.applied_index + MIN_JUMP)
+        await gateway.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
+        index_offset = gateway.store.index_offset
+        if gateway.all_peers_support_user_tokens():
+            known = max(index, gateway.applied_index + MIN_JUMP)
             self._jumps_to = await self._choose_index(known)
             index_offset = self._jumps_to - self._backups.server.last_applied
         elif self._bump_index:
@@ -251,7 +251,7 @@ class RestoreUpload:
 
     async def _time_after(self, index: int) -> float:
         """Return the time of day, after waiting briefly for it to pass an index."""
-        now = self._backups.requests.time_of_day()
+        now = self._backups.gateway.time_of_day()
         ahead = seconds_ahead(index, now)
         if -PAUSE_SECONDS < ahead <= CLOCK_WAIT_SECONDS:
             wait = ahead + PAUSE_SECONDS
@@ -267,12 +267,12 @@ class RestoreUpload:
             the backup to replace the cluster's state.
         :raises Refusal: if the chunk was not applied, or its outcome is unknown.
         """
-        requests = self._backups.requests
+        gateway = self._backups.gateway
         if self._number == 0:
             await self._require(version_of_snapshot(chunk))
         self._has_leases |= LEASES.encode() in chunk
-        involves_leases = self._has_leases or has_leases(requests.store.etcd_state)
-        if not chunk and involves_leases and requests.gate.allows(ETCD_VERSION):
+        involves_leases = self._has_leases or has_leases(gateway.store.etcd_state)
+        if not chunk and involves_leases and gateway.gate.allows(ETCD_VERSION):
             # Earlier versions do not preserve etcd leases across a restore.
             await self._require(ETCD_VERSION)
         if not chunk:
@@ -288,7 +288,7 @@ class RestoreUpload:
     def _check_jump(self) -> None:
         """Check that no write before the last chunk can reach the keys' new index."""
         # The store drops the upload unless the last chunk arrives by this index.
-        stale_entries = self._backups.requests.tuning.shared.stale_upload_entries
+        stale_entries = self._backups.gateway.tuning.shared.stale_upload_entries
         latest = self._uploaded_at + stale_entries
         if self._jumps_to is not None and latest > self._jumps_to:
             raise Refusal(
@@ -299,17 +299,17 @@ class RestoreUpload:
 
     async def _require(self, version: int) -> None:
         """Make the cluster require a wire version; fails if a member is too old."""
-        if version > self._backups.requests.store.version:
+        if version > self._backups.gateway.store.version:
             await self._write(RequireVersion(version), is_last=False)
 
     async def _write(self, command: Command, *, is_last: bool) -> Applied:
         """Replicate an idempotent command, retrying if the leader changes."""
-        requests, clock = self._backups.requests, self._backups.clock
+        gateway, clock = self._backups.gateway, self._backups.clock
         until = clock.seconds() + LEADER_WAIT_SECONDS
         may_have_happened = False
         while True:
             try:
-                applied = await requests.write(command, self._on_follower)
+                applied = await gateway.write(command, self._on_follower)
             except Refusal as refusal:
                 if self._number == 0 and not refusal.is_unknown:
                     raise

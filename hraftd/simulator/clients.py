@@ -271,13 +271,13 @@ class Clients:
         if operation.command is None:
             assert isinstance(operation.request, ReadLevel)
             level = Consistency(operation.request)
-            return running.requests.read(operation.key, level).addCallback(Read)
+            return running.gateway.read(operation.key, level).addCallback(Read)
         forwards = self.rng.random() < self.forwarded
         on_follower = OnFollower.FORWARD if forwards else OnFollower.ERROR
         if not self.is_burst:
-            return running.requests.write(operation.command, on_follower)
+            return running.gateway.write(operation.command, on_follower)
         assert isinstance(operation.request, Set | Delete | Transaction)
-        return running.requests.write_batched(
+        return running.gateway.write_batched(
             operation.request, operation.idempotency_key, self.value_length, on_follower
         ).as_deferred()
 

@@ -240,7 +240,7 @@ class Machine:
             leases=cluster.leases,
             tuning=cluster.tuning,
         )
-        requests = Gateway(
+        gateway = Gateway(
             server,
             store,
             clock,
@@ -249,7 +249,7 @@ class Machine:
             read_timeout=CLIENT_SECONDS,
             snapshot_timeout=CLIENT_SECONDS,
         )
-        requests.batcher.result_bytes = cluster.batch_result_bytes
+        gateway.batcher.result_bytes = cluster.batch_result_bytes
         expiry = Expiry(server, store, clock)
         server.stamp_with(cluster.stamps.recorded(process, expiry.stamp))
         self.running = Running(
@@ -259,7 +259,7 @@ class Machine:
             store,
             peers,
             server,
-            requests,
+            gateway,
             expiry,
             record_questions(server),
         )
@@ -370,7 +370,7 @@ class Running:
     store: MonitoredStore
     peers: SimulatedPeers
     server: RaftServer
-    requests: Gateway
+    gateway: Gateway
     expiry: Expiry
     #: The requests that the server has not answered yet (:func:`.record_questions`).
     unanswered: dict[Deferred[Any], str]

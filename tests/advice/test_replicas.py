@@ -24,7 +24,7 @@ COMPACTING = "--snapshot-trailing", "1"
 
 def corrupt(hosts: Hosts, host: Host, value: str = "wrong") -> None:
     """Change a value at rest, and spare the test the wait for the next round."""
-    store = host.node.requests.store
+    store = host.node.gateway.store
     found = hosts.until(lambda: store.get("kept"), "the node has the key")
     store._contents.records.put_all(["kept"], [record_of(found.index, value)])
     hurry(hosts)
@@ -78,7 +78,7 @@ def test_difference_in_an_idle_cluster_is_found_within_a_minute(hosts: Hosts) ->
     leader, _, odd = hosts.cluster()
     wait(hosts, 3)
     began = hosts.world.now
-    odd.node.requests.store._contents.ttl_table.deadlines.put_all(["kept"], [bytes(8)])
+    odd.node.gateway.store._contents.ttl_table.deadlines.put_all(["kept"], [bytes(8)])
     odd.logs(ADVICE)
     assert hosts.world.now - began < 60
     assert leader.logs("the replicas differ at entry")

@@ -58,7 +58,7 @@ class ServedNode:
         if directory is not None:
             security = NodeSecurity(directory, [], reactor)
             site = HttpSite(
-                node.requests, node.server, clock, load_etcd_api, security=security
+                node.gateway, node.server, clock, load_etcd_api, security=security
             )
             self.factory = Counted(
                 site,

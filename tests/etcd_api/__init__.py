@@ -33,7 +33,7 @@ class WithNode(SynchronousTestCase):
         self.node = OneNode(self.clock)
         expiry = Expiry(self.node.server, self.node.store, self.clock)
         expiry.startService()
-        LeaseSweeper(self.node.requests, self.clock).startService()
+        LeaseSweeper(self.node.gateway, self.clock).startService()
         self.browser = Browser(self.node.site, self.clock)
 
     def begin(self, method: str, **fields: object) -> Any:

@@ -168,7 +168,7 @@ class KeyTests(WithNode):
         assert a["version"] == "1"
 
     def test_oversized_or_invalid_requests_are_rejected_with_400(self) -> None:
-        limits = self.node.requests.limits
+        limits = self.node.gateway.limits
         put = {"request_put": kv("a")}
         for method, fields, problem in (
             ("kv/put", kv("a" * limits.max_key_bytes), "the key is longer than"),
@@ -311,7 +311,7 @@ class OutcomeTests(WithNode):
         self,
     ) -> None:
         """The outcome stays unknown even if the node cannot confirm its state."""
-        requests = self.node.requests
+        requests = self.node.gateway
         self.patch(requests, "write_etcd", lambda *_: fail(unknown("no answer")))
         self.patch(
             requests,

@@ -83,7 +83,7 @@ class LeaseTests(WithNode):
         """The TTL of an ordinary key does keep running."""
         self.response_to("lease/grant", TTL=10, ID=1)
         self.response_to("kv/put", **kv("a", lease=1))
-        self.node.requests.write(Set((("plain", ""),), 10_000))
+        self.node.gateway.write(Set((("plain", ""),), 10_000))
         self.clock.pump([0.1] * 30)
         self.clock.advance(60)
         self.clock.pump([0.1] * 5)

@@ -42,7 +42,7 @@ class PastTestCase(WithNode):
         pending = self.browser.start(method, f"/key/etcd/key/{key}", body)
         self.browser.network.settle(0.0, 0.025, 0.025)
         assert self.successResultOf(pending).code == 200
-        return self.node.requests.applied_index
+        return self.node.gateway.applied_index
 
     def install_snapshot(self):
         restore(self.node.store, list(self.node.store.snapshot()))

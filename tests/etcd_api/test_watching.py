@@ -122,7 +122,7 @@ class WatchTests(WithNode):
         assert stream.is_over
 
     def test_watch_survives_the_loss_of_changes_before_its_start(self) -> None:
-        start = self.node.requests.applied_index + 2
+        start = self.node.gateway.applied_index + 2
         stream = self.watch(key=A, range_end=Z, start_revision=start)
         self.node.store.history._max_changes = 4
         many = [{"request_put": kv(f"m{n}")} for n in range(10)]

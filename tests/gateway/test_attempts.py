@@ -45,7 +45,7 @@ class Attempts:
         self._fillers = 0
 
     def index(self, member):
-        return self.cluster.machines[member].running.requests.applied_index
+        return self.cluster.machines[member].running.gateway.applied_index
 
     def send(self, member, name, since):
         """Make an attempt; return a list that will hold ``"ran"`` or a refusal."""
@@ -94,7 +94,7 @@ class Writes(Attempts):
     def submit(self, running, name, since):
         first, second = Set(((f"1/{name}", ""),)), Set(((f"2/{name}", ""),))
         write = Transaction((Absent(f"1/{name}"),), (first,), (second,))
-        return running.requests.write_batched(write, name, 0, OnFollower.FORWARD, since)
+        return running.gateway.write_batched(write, name, 0, OnFollower.FORWARD, since)
 
     def runs(self):
         keys = self.cluster.machines["a"].store.records("", None)
@@ -274,11 +274,11 @@ def test_large_results_cannot_push_a_key_out_before_its_retry_is_applied():
     value = "x" * 1000
     shared = SharedTuning(idempotency_bytes=4 * len(value), idempotency_chunk_keys=1)
     writes = Writes("a", Tuning(shared=shared))
-    requests, since = writes.cluster.machines["a"].running.requests, writes.index("a")
-    requests.write(Set((("large", value),)))
+    gateway, since = writes.cluster.machines["a"].running.gateway, writes.index("a")
+    gateway.write(Set((("large", value),)))
     assert writes.ask("a", "retried", since) == "ran"
     for number in range(5):
-        requests.write(Idempotent(str(number), Transaction((), (Get("large"),))))
+        gateway.write(Idempotent(str(number), Transaction((), (Get("large"),))))
     assert writes.ask("a", "retried", since) == "ran"
     assert writes.runs()["retried"] == 1
 

@@ -47,7 +47,7 @@ class Scripted(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.server = ScriptedServer()
-        self.requests = self.new_gateway()
+        self.gateway = self.new_gateway()
 
     def new_gateway(self, **options: object) -> Gateway:
         return Gateway(self.server, KeyValueStore(), self.clock, **options)
@@ -61,7 +61,7 @@ class WriteTests(Scripted):
 
     def test_write_is_proposed_unchanged_and_returns_its_index(self) -> None:
         self.server.outcome = Applied(42, None)
-        written = self.requests.write(SET)
+        written = self.gateway.write(SET)
         assert self.successResultOf(written) == Applied(42, None)
         [(command, _)] = self.server.proposed
         assert decode_command(command) == SET
@@ -72,7 +72,7 @@ class WriteTests(Scripted):
         self.server.outcome = Applied(
             42, {"first": 7, "result": {"succeeded": True, "results": [["v", 3]]}}
         )
-        outcome = self.successResultOf(self.requests.write(command))
+        outcome = self.successResultOf(self.gateway.write(command))
         assert outcome == Applied(7, TransactionResult(True, (Versioned("v", 3),)))
         [(encoded, _)] = self.server.proposed
         assert decode_command(encoded) == command
@@ -88,12 +88,12 @@ class ForwardTests(Scripted):
 
     def setUp(self) -> None:
         super().setUp()
-        self.requests = self.new_gateway(on_follower=OnFollower.FORWARD)
+        self.gateway = self.new_gateway(on_follower=OnFollower.FORWARD)
         self.server.outcome = NotLeader(LEADER)
 
     def test_write_is_forwarded_unchanged_with_its_remaining_timeout(self) -> None:
         self.server.leaders_outcome = Applied(42, False, index_offset=0)
-        outcome = self.successResultOf(self.requests.write(SET))
+        outcome = self.successResultOf(self.gateway.write(SET))
         assert outcome == Applied(42, False)
         [(_, (request, seconds), _)] = self.server.asked
         assert request == ClientRequest(encode_command(SET))
@@ -105,7 +105,7 @@ class ForwardTests(Scripted):
             "t", Set(tuple((str(n), "") for n in range(DEFAULT_TUNING.many_parts + 1)))
         )
         self.server.leaders_outcome = Applied(42, None, index_offset=0)
-        written = self.requests.write(command)
+        written = self.gateway.write(command)
         steps = 0
         while not self.server.asked and steps < 99:
             self.clock.advance(GAP_SECONDS)
@@ -140,7 +140,7 @@ class ForwardTests(Scripted):
         self.server.leaders_outcome = Applied(42, {"keys": 1}, index_offset=0)
         piece = BackupChunk("r", 0, b"piece")
         for command in (piece, Timestamped(0, piece)):
-            self.successResultOf(self.requests.write(command))
+            self.successResultOf(self.gateway.write(command))
             _, (request, _), _ = self.server.asked[-1]
             assert request == ClientRequest(encode_command(Timestamped(0, piece)))
 
@@ -151,7 +151,7 @@ class ForwardTests(Scripted):
         for error in (Stopped("this server is stopping"), Overloaded("too many wait")):
             seen = Deferred()
             self.server.until_applied = {42: seen}.__getitem__
-            outcome = self.requests.write(SET)
+            outcome = self.gateway.write(SET)
             self.assertNoResult(outcome)
             seen.errback(error)
             assert self.successResultOf(outcome) == Applied(42, False)
@@ -162,7 +162,7 @@ class ForwardTests(Scripted):
         seen, never_seen = Deferred(), Deferred()
         waits = iter((seen, never_seen))
         self.server.until_applied = lambda _: next(waits)
-        first, second = self.requests.write(SET), self.requests.write(SET)
+        first, second = self.gateway.write(SET), self.gateway.write(SET)
         self.clock.advance(WRITE_TIMEOUT / 2)
         self.assertNoResult(first)
         seen.callback(None)
@@ -174,7 +174,7 @@ class ForwardTests(Scripted):
         self,
     ) -> None:
         self.server.outcome = None
-        outcome = self.requests.write(SET)
+        outcome = self.gateway.write(SET)
         self.clock.advance(4)
         [(_, here)] = self.server.proposed
         here.errback(NotLeader(LEADER))
@@ -192,7 +192,7 @@ class ForwardTests(Scripted):
             Stopped("the leader stops"),
         ):
             self.server.leaders_outcome = outcome
-            pending = self.requests.write(SET)
+            pending = self.gateway.write(SET)
             self.clock.pump([0.05] * 30)
             self.assertNoResult(pending)
             self.server.leaders_outcome = Applied(42, None, index_offset=0)
@@ -203,7 +203,7 @@ class ForwardTests(Scripted):
     def test_write_is_not_resent_if_the_leader_may_have_received_it(self) -> None:
         """A leader that received the write but did not respond may have applied it."""
         self.server.leaders_outcome = ConnectionError("the link broke")
-        pending = self.requests.write(SET)
+        pending = self.gateway.write(SET)
         self.clock.pump([0.05] * 41)
         assert self.refusal(pending).is_unknown
         assert len(self.server.asked) == 1
@@ -211,14 +211,14 @@ class ForwardTests(Scripted):
     def test_retries_end_after_two_seconds_without_a_leader(self) -> None:
         """The client is told that the write had no effect."""
         self.server.leaders_outcome = LeaderUnreachable("no link")
-        pending = self.requests.write(SET)
+        pending = self.gateway.write(SET)
         self.clock.pump([0.05] * 41)
         assert self.refusal(pending).status == 503
         assert_quiet(self.clock)
 
     def test_write_that_a_former_leader_declines_late_is_retried(self) -> None:
         self.server.leaders_outcome = LeaderUnreachable("no link")
-        pending = self.requests.write(SET)
+        pending = self.gateway.write(SET)
         self.server.leaders_outcome = None
         self.clock.pump([0.05, ELECTION_SECONDS + 1])
         self.server.leaders_outcome = Applied(42, None, index_offset=0)
@@ -228,7 +228,7 @@ class ForwardTests(Scripted):
 
     def test_forwarded_request_is_never_refused_as_misdirected(self) -> None:
         self.server.leaders_outcome = NotLeader(OTHER)
-        pending = [self.requests.write(SET), self.requests.remove("x")]
+        pending = [self.gateway.write(SET), self.gateway.remove("x")]
         # Retries are 0.05 s apart, and end after ELECTION_SECONDS, which is 40 of them.
         self.clock.pump([0.05] * 41)
         assert [self.refusal(each).status for each in pending] == [503, 503]
@@ -236,7 +236,7 @@ class ForwardTests(Scripted):
     def test_remaining_timeout_is_never_negative(self) -> None:
         """After a stall, the retry is due before the timeout, and both are late."""
         self.server.leaders_outcome = LeaderUnreachable("no link")
-        pending = self.requests.write(SET)
+        pending = self.gateway.write(SET)
         self.clock.advance(WRITE_TIMEOUT + 1)
         self.refusal(pending)
         assert [seconds for _, (_, seconds), _ in self.server.asked] == [
@@ -246,7 +246,7 @@ class ForwardTests(Scripted):
 
     def test_follower_that_becomes_leader_serves_the_write_itself(self) -> None:
         self.server.leaders_outcome = LeaderUnreachable("no leader")
-        pending = self.requests.write(SET)
+        pending = self.gateway.write(SET)
         self.server.outcome = Applied(42, None)
         self.clock.advance(0.05)
         assert self.successResultOf(pending) == Applied(42, None)
@@ -254,14 +254,14 @@ class ForwardTests(Scripted):
 
     def test_cancelling_between_attempts_stops_the_retries(self) -> None:
         self.server.leaders_outcome = LeaderUnreachable("no link")
-        pending = self.requests.write(SET)
+        pending = self.gateway.write(SET)
         pending.cancel()
         self.failureResultOf(pending, CancelledError)
         assert_quiet(self.clock)
         assert len(self.server.asked) == 1
 
     def test_cancelling_a_write_stops_the_wait_for_the_leader(self) -> None:
-        outcome = self.requests.write(SET)
+        outcome = self.gateway.write(SET)
         outcome.cancel()
         self.failureResultOf(outcome, CancelledError)
         [(_, _, asked)] = self.server.asked
@@ -271,10 +271,10 @@ class ForwardTests(Scripted):
     def test_drain_waits_for_forwarded_writes_and_stops_forwarding_new_ones(
         self,
     ) -> None:
-        written = self.requests.write(SET)
-        drained = self.requests.drain(1.0)
+        written = self.gateway.write(SET)
+        drained = self.gateway.drain(1.0)
         self.assertNoResult(drained)
-        assert self.refusal(self.requests.write(SET)).status == 503
+        assert self.refusal(self.gateway.write(SET)).status == 503
         [(_, _, asked)] = self.server.asked
         asked.callback(Applied(7, None))
         assert self.successResultOf(written) == Applied(7, None)
@@ -285,8 +285,8 @@ class ForwardTests(Scripted):
         self,
     ) -> None:
         self.server.leaders_outcome = LeaderUnreachable("no link")
-        pending = self.requests.write(SET)
-        self.successResultOf(self.requests.drain(1.0))
+        pending = self.gateway.write(SET)
+        self.successResultOf(self.gateway.drain(1.0))
         self.clock.advance(0.05)
         assert self.refusal(pending).status == 503
         assert_quiet(self.clock)
@@ -307,7 +307,7 @@ class ReadTests(Scripted):
             ConnectionError("the link broke"),
         ):
             self.server.outcome = failure
-            pending = self.requests.read("foo", self.LINEARIZABLE)
+            pending = self.gateway.read("foo", self.LINEARIZABLE)
             self.clock.pump([0.05] * 30)
             self.assertNoResult(pending)
             self.server.outcome = True
@@ -320,7 +320,7 @@ class LateFailureTests(Scripted):
     """A server whose Deferred fails with its own error when it is cancelled."""
 
     def test_write_that_fails_after_timing_out_logs_the_error(self) -> None:
-        outcome = self.requests.write(SET)
+        outcome = self.gateway.write(SET)
         [(_, answer)] = self.server.proposed
         answer._canceller = lambda deferred: deferred.errback(RuntimeError("late"))
         self.clock.advance(10)
@@ -334,7 +334,7 @@ class RealServerTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.node = OneNode(self.clock)
-        self.requests = self.node.requests
+        self.gateway = self.node.gateway
 
     def do(self, outcome: object) -> object:
         """Let the server run, and return the result of the request."""
@@ -344,10 +344,10 @@ class RealServerTests(SynchronousTestCase):
     def test_snapshot_covers_all_applied_entries_and_taking_it_again_is_a_no_op(
         self,
     ) -> None:
-        applied = self.do(self.requests.write(SET))
-        taken = self.do(self.requests.take_snapshot())
+        applied = self.do(self.gateway.write(SET))
+        taken = self.do(self.gateway.take_snapshot())
         assert taken.last_index >= applied.index
-        assert self.do(self.requests.take_snapshot()) == taken
+        assert self.do(self.gateway.take_snapshot()) == taken
         assert self.node.server.status().snapshot_index == taken.last_index
 
 

@@ -272,13 +272,13 @@ class ChangeTests(SynchronousTestCase):
             pieces = [*store.snapshot(), b""]
             cluster.pass_time(60)
             assert cluster.has("a") == {False}
-            requests = Gateway(leader, store, cluster.group.clock)
+            gateway = Gateway(leader, store, cluster.group.clock)
             for number, piece in enumerate(pieces):
                 command = BackupChunk("r", number, piece)
                 done = (
                     leader.propose(encode_command(command))
                     if is_old
-                    else requests.write(command)
+                    else gateway.write(command)
                 )
                 cluster.group.until(lambda done=done: bool(done.called))
             restored_at = cluster.now

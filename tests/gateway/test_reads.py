@@ -156,15 +156,15 @@ class FollowerTests(SynchronousTestCase):
         group.first("a")
         follower = group.join("b")
         group.ticks(5)
-        requests = Gateway(follower, group.stores["b"], group.clock)
+        gateway = Gateway(follower, group.stores["b"], group.clock)
         for level in (ReadLevel.LINEARIZABLE, ReadLevel.STRONG):
             group.sent.clear()
-            reads = [requests.read(str(n), Consistency(level)) for n in range(9)]
+            reads = [gateway.read(str(n), Consistency(level)) for n in range(9)]
             group.ticks(2)
             assert len(group.sent_by("b", ReadIndex)) == 1
             for read in reads:
                 assert self.successResultOf(read) is None
         group.cut("a")
-        read = requests.read("k", Consistency(ReadLevel.LINEARIZABLE))
+        read = gateway.read("k", Consistency(ReadLevel.LINEARIZABLE))
         group.until(lambda: bool(read.called))
         assert self.failureResultOf(read, Refusal).value.status == 503

@@ -63,22 +63,22 @@ RELEASED = {
     "kv.commands.Batch": "4 writes result_bytes",
     "kv.commands.RequireVersion": "4 version",
     "kv.commands.JournalEntry": "4 application epoch payload",
-    "etcd.commands.EtcdCommand": "4",
-    "etcd.requests.Put": "4 key value lease prev_kv ignore_value ignore_lease",
-    "etcd.requests.Range": (
+    "kv.etcd.commands.EtcdCommand": "4",
+    "kv.etcd.requests.Put": "4 key value lease prev_kv ignore_value ignore_lease",
+    "kv.etcd.requests.Range": (
         "4 key range_end limit revision sort_order sort_target serializable keys_only "
         "count_only min_mod_revision max_mod_revision min_create_revision "
         "max_create_revision"
     ),
-    "etcd.requests.DeleteRange": "4 key range_end prev_kv",
-    "etcd.requests.Compare": (
+    "kv.etcd.requests.DeleteRange": "4 key range_end prev_kv",
+    "kv.etcd.requests.Compare": (
         "4 key range_end target result version create_revision mod_revision value lease"
     ),
-    "etcd.requests.Txn": "4 compare success failure",
-    "etcd.requests.Grant": "4 ID TTL",
-    "etcd.requests.KeepAlive": "4 ID",
-    "etcd.requests.Revoke": "4 ID",
-    "etcd.requests.Sweep": "4 lease",
+    "kv.etcd.requests.Txn": "4 compare success failure",
+    "kv.etcd.requests.Grant": "4 ID TTL",
+    "kv.etcd.requests.KeepAlive": "4 ID",
+    "kv.etcd.requests.Revoke": "4 ID",
+    "kv.etcd.requests.Sweep": "4 lease",
 }
 
 

@@ -78,8 +78,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a restore does not raise indexes that have passed the backup's",
         "gateway.backups",
-        "if requests.all_peers_support_user_tokens():",
-        "if index >= requests.applied_index:",
+        "if gateway.all_peers_support_user_tokens():",
+        "if index >= gateway.applied_index:",
     ),
     _bug(
         "indexes continue in microseconds since 1970, with 16 digits",
@@ -219,7 +219,7 @@ WHOLE_MUTANTS = (
         "web.routes.keys",
         "            await freshness.wait().as_deferred()\n"
         "            body = self._list(request, requested)\n",
-        "            index = self._client_requests.applied_index\n"
+        "            index = self._gateway.applied_index\n"
         "            await freshness.wait().as_deferred()\n"
         "            body = keys_listed(request, index, self._page(requested), None)\n",
     ),
@@ -258,8 +258,8 @@ WHOLE_MUTANTS = (
     _bug(
         "keys do not expire under a leader that joined as a non-voter",
         "node.node",
-        "yield Expiry(server, self.requests.store, reactor)",
-        "if settings.me.is_voter: yield Expiry(server, self.requests.store, reactor)",
+        "yield Expiry(server, self.gateway.store, reactor)",
+        "if settings.me.is_voter: yield Expiry(server, self.gateway.store, reactor)",
         only="add nonvoter",
     ),
     _bug(
@@ -503,15 +503,15 @@ WHOLE_MUTANTS = (
     _bug(
         "a long read sees the writes that are applied meanwhile",
         "etcd_api.execution",
-        "begin(requests.store.etcd_state.freeze())",
-        "begin(requests.store.etcd_state)",
+        "begin(gateway.store.etcd_state.freeze())",
+        "begin(gateway.store.etcd_state)",
         only="overlaps",
     ),
     _bug(
         "a long read reports the revision at its end",
         "etcd_api.execution",
         "self._clock.callLater), revision",
-        "self._clock.callLater), requests.applied_index",
+        "self._clock.callLater), gateway.applied_index",
         only="overlaps",
     ),
     _bug(

@@ -135,8 +135,8 @@ class Joining(SynchronousTestCase):
     def member(self, me: object = ME, **options: object) -> Member:
         """Start a member, which does not answer joins yet."""
         server = ScriptedServer(server_id=me.id, configuration=BEFORE)
-        requests = Gateway(server, KeyValueStore(), self.clock, **options)
-        site = HttpSite(requests, server, self.clock, load_etcd_api)
+        gateway = Gateway(server, KeyValueStore(), self.clock, **options)
+        site = HttpSite(gateway, server, self.clock, load_etcd_api)
         self.network.sites[me.http] = site
         return Member(server, site)
 
@@ -200,8 +200,8 @@ class BootstrapTests(SynchronousTestCase):
         group, clock, me = self.group, self.group.clock, member_of_group(server_id)
         server = group.start(server_id)
         server.mark_joining()
-        requests = Gateway(server, group.stores[server_id], clock)
-        self.network.sites[me.http] = HttpSite(requests, server, clock, load_etcd_api)
+        gateway = Gateway(server, group.stores[server_id], clock)
+        self.network.sites[me.http] = HttpSite(gateway, server, clock, load_etcd_api)
         joiner = self.joiners[server_id] = Joiner(
             server,
             [f"{one}:11000" for one in "abcd"],
@@ -256,9 +256,9 @@ class BootstrapTests(SynchronousTestCase):
         waits_for = self.group.servers["a"].status().waits_for or ""
         assert waits_for.startswith("d:11000 to respond, for up to 10 s")
         existing, clock = self.group.first("d"), self.group.clock
-        requests = Gateway(existing, self.group.stores["d"], clock)
+        gateway = Gateway(existing, self.group.stores["d"], clock)
         self.network.sites["d:11000"] = HttpSite(
-            requests, existing, clock, load_etcd_api
+            gateway, existing, clock, load_etcd_api
         )
         self.until(lambda: existing.configuration.voter_ids == set("abcd"))
         assert self.clusters() == {existing.cluster_id}
@@ -742,8 +742,8 @@ class MovingTests(Joining):
     def test_node_with_a_new_address_warns_if_it_is_told_to_join_itself(
         self,
     ) -> None:
-        requests = Gateway(self.newcomer, KeyValueStore(), self.clock)
-        site = HttpSite(requests, self.newcomer, self.clock, load_etcd_api)
+        gateway = Gateway(self.newcomer, KeyValueStore(), self.clock)
+        site = HttpSite(gateway, self.newcomer, self.clock, load_etcd_api)
         self.network.sites["127.0.0.1:21002"] = site
         self.joiner("127.0.0.1:21002", me=MOVED)
         [warning] = self.warnings

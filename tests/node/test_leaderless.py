@@ -94,8 +94,8 @@ class DiagnosisTests(SynchronousTestCase):
         self.a, self.b, self.c = a, self.group.join("b"), self.group.join("c")
         for name, server in self.group.servers.items():
             store = self.group.stores[name]
-            requests = Gateway(server, store, self.group.clock)
-            site = HttpSite(requests, server, self.group.clock, load_etcd_api)
+            gateway = Gateway(server, store, self.group.clock)
+            site = HttpSite(gateway, server, self.group.clock, load_etcd_api)
             self.network.sites[member_of_group(name).http] = site
         self.agent: Any = self.network.agent
         self.inquiry = LeaderlessDiagnosis(self.c, self.group.clock, lambda: self.agent)

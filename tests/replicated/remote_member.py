@@ -132,10 +132,10 @@ class Controls:
         will cover.
         """
         self._member._service._sender.wants_checkpoint = True
-        return self._member._node.requests.store.journal.end
+        return self._member._node.gateway.store.journal.end
 
     def checkpoint_position(self):
-        return self._member._node.requests.store.journal.start
+        return self._member._node.gateway.store.journal.start
 
 
 class Server(ThreadingMixIn, SimpleXMLRPCServer):

@@ -52,7 +52,7 @@ class VirtualCluster:
         self.services[name] = service = ReplicatedService(
             Application(self._classes[name]),
             running.server,
-            running.requests,
+            running.gateway,
             running.clock,
             session=next(self._sessions),
             timeout=CALL_SECONDS,

@@ -101,7 +101,7 @@ class Node:
         self.security = NodeSecurity(self.directory, [], self.clock)
         node = OneNode(self.clock)
         self.site = HttpSite(
-            node.requests,
+            node.gateway,
             node.server,
             self.clock,
             load_etcd_api,

@@ -100,13 +100,13 @@ class FormingTests(SynchronousTestCase):
 
     def readiness(self, server_id: str) -> object:
         running = self.group.machines[server_id].running
-        readiness = Readiness(running.server, running.requests, running.clock)
+        readiness = Readiness(running.server, running.gateway, running.clock)
         return outcome(self.group, readiness.until_ready())
 
     def forwarded_write(self) -> object:
-        requests = self.group.machines["b"].running.requests
+        gateway = self.group.machines["b"].running.gateway
         command = Set((("color", "red"),))
-        return outcome(self.group, requests.write(command, OnFollower.FORWARD))
+        return outcome(self.group, gateway.write(command, OnFollower.FORWARD))
 
     def test_forwarded_write_gets_a_503_with_the_reason(self) -> None:
         refusal = self.forwarded_write()

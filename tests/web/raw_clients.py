@@ -39,7 +39,7 @@ class Served:
         self.network.tcp.window = 50_000
         self.node.server.propose(encode_command(Set((("large", LARGE), ("small", "")))))
         self.site = HttpSite(
-            self.node.requests,
+            self.node.gateway,
             self.node.server,
             clock,
             load_etcd_api,

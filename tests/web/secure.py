@@ -90,7 +90,7 @@ class SecureNodes:
         for fast_path in (True, False):
             node = OneNode(Clock())
             node.site = HttpSite(
-                node.requests,
+                node.gateway,
                 node.server,
                 node.clock,
                 load_etcd_api,

@@ -54,10 +54,8 @@ class Cluster:
     def serve(self, name: str) -> None:
         server = self.group.servers[name]
         store, clock = self.group.stores[name], self.group.clock
-        requests = Gateway(server, store, clock, time_of_day=self.time_of_day)
-        site = HttpSite(
-            requests, server, clock, load_etcd_api, fast_path=self.fast_path
-        )
+        gateway = Gateway(server, store, clock, time_of_day=self.time_of_day)
+        site = HttpSite(gateway, server, clock, load_etcd_api, fast_path=self.fast_path)
         self.network.sites[member(name).http] = site
 
     def time_of_day(self) -> float:

@@ -24,7 +24,7 @@ class Audited:
         self.text: list[str] = []
         self.node = OneNode(Clock())
         self.node.site = HttpSite(
-            self.node.requests,
+            self.node.gateway,
             self.node.server,
             self.node.clock,
             load_etcd_api,

@@ -26,7 +26,7 @@ class ClientPool:
         self.clock = Clock()
         node = OneNode(self.clock)
         self.site = HttpSite(
-            node.requests, node.server, self.clock, load_etcd_api, max_connections=LIMIT
+            node.gateway, node.server, self.clock, load_etcd_api, max_connections=LIMIT
         )
 
     def connect(self) -> StringTransport | None:

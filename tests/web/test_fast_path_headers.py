@@ -74,7 +74,7 @@ def new_node(*, fast_path: bool, **options: object) -> OneNode:
 
     node = OneNode(Clock())
     node.site = HttpSite(
-        node.requests,
+        node.gateway,
         node.server,
         node.clock,
         load_etcd_api,
@@ -156,12 +156,15 @@ def test_serving_a_fast_route_through_twisted_web_reads_only_known_headers() -> 
 def test_source_code_names_only_known_headers() -> None:
     """A header may be read in a branch that the test above misses."""
     names = set()
-    package = Path(hraftd.web.__file__).parent
-    for path in package.rglob("[a-z]*.py"):
+    package = Path(hraftd.web.__file__).parents[1]
+    for path in [
+        *package.glob("web/**/[a-z]*.py"),
+        *package.glob("etcd_api/**/[a-z]*.py"),
+    ]:
         module = ".".join(path.relative_to(package).with_suffix("").parts)
-        if module in SLOW_ROUTES:
+        if module.removeprefix("web.") in SLOW_ROUTES:
             continue
-        constants = vars(importlib.import_module(f"hraftd.web.{module}"))
+        constants = vars(importlib.import_module(f"hraftd.{module}"))
         for call in ast.walk(ast.parse(path.read_text("utf-8"))):
             match call:
                 case ast.Call(ast.Attribute(attr=name) | ast.Name(id=name), arguments):

@@ -144,9 +144,9 @@ class ReadLevelTests(SynchronousTestCase):
         assert len(self.assurances) == 3
 
     def test_linearizable_read_waits_for_the_read_barrier(self) -> None:
-        requests = Gateway(self.server, self.store, self.clock)
+        gateway = Gateway(self.server, self.store, self.clock)
         browser = Browser(
-            HttpSite(requests, self.server, self.clock, load_etcd_api), self.clock
+            HttpSite(gateway, self.server, self.clock, load_etcd_api), self.clock
         )
         pending = browser.start("GET", "/key/foo?level=linearizable")
         self.assertNoResult(pending)
@@ -195,9 +195,9 @@ class ReadLevelTests(SynchronousTestCase):
         assert self.assurances == []
 
     def test_read_barrier_is_cancelled_when_the_client_disconnects(self) -> None:
-        requests = Gateway(self.server, self.store, self.clock)
+        gateway = Gateway(self.server, self.store, self.clock)
         browser = Browser(
-            HttpSite(requests, self.server, self.clock, load_etcd_api), self.clock
+            HttpSite(gateway, self.server, self.clock, load_etcd_api), self.clock
         )
         pending = browser.start("GET", "/key/foo?level=strong")
         pending.cancel()

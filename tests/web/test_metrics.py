@@ -35,10 +35,10 @@ def families() -> dict[str, Any]:
     clock = Clock()
     server = ScriptedServer(leader=ME, role="leader")
     server.slow = (SlowPart(Problem.SLOW_LINK, "node1", 7.0, "it is slow"),)
-    requests = Gateway(server, KeyValueStore(), clock)
+    gateway = Gateway(server, KeyValueStore(), clock)
     waiting = {"node1": 1024, "node2": 0}
     site = HttpSite(
-        requests, server, clock, load_etcd_api, unanswered_bytes=lambda: waiting
+        gateway, server, clock, load_etcd_api, unanswered_bytes=lambda: waiting
     )
     browser = Browser(site, clock)
     # The first request is only counted in the response to the second.

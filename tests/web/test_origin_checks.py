@@ -19,7 +19,7 @@ OWN_PAGE = "http://localhost:3000"
 def node() -> OneNode:
     node = OneNode(Clock())
     node.site = HttpSite(
-        node.requests,
+        node.gateway,
         node.server,
         node.clock,
         load_etcd_api,
@@ -133,13 +133,13 @@ def test_host_names_of_members_and_allowed_origins_are_trusted() -> None:
     )
     site, node.site = (
         node.site,
-        HttpSite(node.requests, scripted, node.clock, load_etcd_api),
+        HttpSite(node.gateway, scripted, node.clock, load_etcd_api),
     )
     assert request(node, "GET /key", *browser).code == 200
     node.site = site
     assert request(node, "GET /key", *browser).code == 403
     node.site = HttpSite(
-        node.requests,
+        node.gateway,
         node.server,
         node.clock,
         load_etcd_api,

@@ -109,7 +109,7 @@ class EventTests(SynchronousTestCase):
 
         assert timers() == 0
         page, other = (Stream(self.node.site, "/events") for _ in range(2))
-        self.node.requests.write(Set((("a", "1"), ("b", "2"))))
+        self.node.gateway.write(Set((("a", "1"), ("b", "2"))))
         self.clock.pump([0.1] * 11)
         assert self.told(page)[-1]["rates"]["writes"] == 2.0
         assert self.told(page)[-1] == self.told(other)[-1]

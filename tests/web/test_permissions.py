@@ -615,7 +615,7 @@ def test_idempotency_keys_are_scoped_per_user() -> None:
 
     for owns_tokens in (False, True):
         for node in nodes.nodes:
-            node.requests.all_peers_support_user_tokens = (
+            node.gateway.all_peers_support_user_tokens = (
                 lambda owns_tokens=owns_tokens: owns_tokens
             )
         first = put("one", "1")

@@ -14,7 +14,7 @@ class FullQuotaTests(WithNode):
     def setUp(self) -> None:
         super().setUp()
         self.quota = QUOTA
-        self.node.requests.quota.limit = lambda: self.quota
+        self.node.gateway.quota.limit = lambda: self.quota
         self.response_to("lease/grant", ID=1, TTL=60)
         self.response_to("kv/put", **kv("bulk", "v" * (QUOTA - 2000)))
 
@@ -73,7 +73,7 @@ class FullQuotaTests(WithNode):
         server = self.node.server
 
         def fill_disk(_: bytes) -> None:
-            if self.node.requests.store.is_restoring:
+            if self.node.gateway.store.is_restoring:
                 server.free_disk_bytes = 0
 
         server.check_command = fill_disk

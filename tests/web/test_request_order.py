@@ -134,7 +134,7 @@ class Pipeline:
         self.clock = Clock()
         self.node = node = OneNode(Clock())
         self.site = HttpSite(
-            node.requests, node.server, self.clock, load_etcd_api, fast_path=fast_path
+            node.gateway, node.server, self.clock, load_etcd_api, fast_path=fast_path
         )
         self.site.seconds = self._seconds
         self._slowness = rng.choice([0, 0, TURN_SECONDS / 3, 2 * TURN_SECONDS])

@@ -40,8 +40,8 @@ class Follower:
     def __init__(self, **options: object) -> None:
         self.clock = Clock()
         self.server = ScriptedServer(leader=LEADER, leads=False)
-        requests = Gateway(self.server, KeyValueStore(), self.clock, **options)
-        self.site = HttpSite(requests, self.server, self.clock, load_etcd_api)
+        gateway = Gateway(self.server, KeyValueStore(), self.clock, **options)
+        self.site = HttpSite(gateway, self.server, self.clock, load_etcd_api)
 
 
 def asking(target: bytes, *headers: bytes) -> bytes:

@@ -554,7 +554,7 @@ class NoMemberTests(SynchronousTestCase):
         clock = Clock()
         node = OneNode(clock)
         server = ScriptedServer()
-        site = HttpSite(node.requests, server, clock, load_etcd_api)
+        site = HttpSite(node.gateway, server, clock, load_etcd_api)
         stream = Stream(site)
         assert stream.code == 200
         server.configuration = Configuration((LEADER, OTHER))
@@ -571,7 +571,7 @@ class CutOffTests(SynchronousTestCase):
         self.clock = Clock()
         self.server = ScriptedServer()
         self.site = HttpSite(
-            OneNode(self.clock).requests, self.server, self.clock, load_etcd_api
+            OneNode(self.clock).gateway, self.server, self.clock, load_etcd_api
         )
 
     def lose_leader(self, seconds: float) -> None:

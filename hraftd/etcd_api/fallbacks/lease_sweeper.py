@@ -38,10 +38,10 @@ class LeaseSweeper(Periodic):
 
     _log = Logger()
 
-    def __init__(self, requests: Gateway, clock: IReactorTime) -> None:
+    def __init__(self, gateway: Gateway, clock: IReactorTime) -> None:
         Periodic.__init__(self, clock, _SWEEP_SECONDS, self._poll)
-        self._requests = requests
-        self._etcd = EtcdRequests(requests, clock)
+        self._gateway = gateway
+        self._etcd = EtcdRequests(gateway, clock)
         #: The last lease checked; empty to start from the first.
         self._after = ""
         self._is_sweeping = False
@@ -50,7 +50,7 @@ class LeaseSweeper(Periodic):
         """Check the next few leases, and delete the keys of any that have expired."""
         if self._is_sweeping:
             return
-        state = self._requests.store.etcd_state
+        state = self._gateway.store.etcd_state
         checked = [*islice(leases_with_keys(state, self._after), _SWEPT_AT_ONCE)]
         self._after = checked[-1] if len(checked) == _SWEPT_AT_ONCE else ""
         ended = [lease for lease in checked if state.get(LEASES + lease) is None]

@@ -41,11 +41,11 @@ class OptimisticWrites:
 
     def __init__(
         self,
-        requests: Gateway,
+        gateway: Gateway,
         clock: IReactorTime,
         submit: Callable[[Command], Deferred[Applied]],
     ) -> None:
-        self._requests = requests
+        self._gateway = gateway
         self._clock = clock
         self._submit = submit
         #: Writes run one at a time, because concurrent ones would only conflict.
@@ -68,11 +68,11 @@ class OptimisticWrites:
     ) -> tuple[Evaluated, int] | None:
         if self._clock.seconds() >= end:
             return None
-        await self._requests.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
-        revision = self._requests.applied_index
-        state = self._requests.store.etcd_state.freeze()
+        await self._gateway.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
+        revision = self._gateway.applied_index
+        state = self._gateway.store.etcd_state.freeze()
         reads = _ReadSet(state)
-        step = self._requests.tuning.etcd_step_keys
+        step = self._gateway.tuning.etcd_step_keys
         view = View(reads, revision, revision + 1, MAX_EXAMINED_BY_WRITE, step)
         result = await run_in_steps(
             evaluate(view, request, writable), self._clock.callLater

@@ -35,7 +35,7 @@ class CallAttempts:
     """The checks of one member, both for its own callers and as the leader."""
 
     _replica: Replica[Any]
-    _requests: Gateway
+    _gateway: Gateway
     #: The replica has applied every call up to this index.
     _index: int = field(default=0, init=False)
     #: The next value of that index, and the progress that the replica needs for it.
@@ -43,11 +43,11 @@ class CallAttempts:
 
     def poll(self) -> None:
         """Relate the replica's progress to the log. Call this after it has worked."""
-        self._replica.remote_calls.set_index(self._requests.applied_index)
+        self._replica.remote_calls.set_index(self._gateway.applied_index)
         self._advance()
 
     def _advance(self) -> None:
-        replica, applied = self._replica, self._requests.applied_index
+        replica, applied = self._replica, self._gateway.applied_index
         index, target = self._next
         if replica.progress >= target:
             self._index = applied if replica.progress == replica.target else index
@@ -66,7 +66,7 @@ class CallAttempts:
             return self._index
         if self._replica.remote_calls.find(tag) is not None:
             return since
-        if self._requests.attempts.is_ahead(since) or not self._remembers(since):
+        if self._gateway.attempts.is_ahead(since) or not self._remembers(since):
             return None
         return max(since, self._index)
 
@@ -83,8 +83,8 @@ class CallAttempts:
         """
         # Usually too few entries follow the index to matter. The replica is then not
         # consulted, because a long query may be holding it back.
-        entries = max(0, self._requests.applied_index - since) + len(unapplied) + 1
-        shared = self._requests.tuning.shared
+        entries = max(0, self._gateway.applied_index - since) + len(unapplied) + 1
+        shared = self._gateway.tuning.shared
         if entries * DEFAULT_TUNING.batch_calls <= shared.remembered_calls:
             return
         replica, journal = self._replica, self._replica.journal

@@ -57,14 +57,14 @@ class MemberCallee:
         self.name = interface.name
         self._interface = interface
         self._service = service
-        self._requests, self._server = node.requests, node.server
+        self._gateway, self._server = node.gateway, node.server
         self._rng = rng
         self._clock = clock
         self._time_slicer = TimeSlicer(clock)
 
     @property
     def applied_index(self) -> int:
-        return self._requests.applied_index
+        return self._gateway.applied_index
 
     def call(
         self, name: str, body: bytes, key: str | None, since: int | None = None
@@ -73,7 +73,7 @@ class MemberCallee:
             # The caller may have repeated this call elsewhere in the meantime.
             return self.retry(name, body, key, None, since)
         call = partial(self._call, name, body, key, since)
-        if since is not None and self._requests.attempts.is_ahead(since):
+        if since is not None and self._gateway.attempts.is_ahead(since):
             # Either this member is behind, or the index is from another cluster.
             self._check_served()
             return Pending.run(self._when_fresh(call))
@@ -252,14 +252,14 @@ class MemberCallee:
 
         The caller can then try another member at once.
         """
-        requests = self._requests
-        requests.check_write(OnFollower.FORWARD)
+        gateway = self._gateway
+        gateway.check_write(OnFollower.FORWARD)
         try:
             self._service.current_state()
         except Failed as error:
             raise _refusal(error, ErrorCode.STALE) from None
         if self._server.consensus.leader_id is None:
-            raise requests.refusal(NotLeader(None))
+            raise gateway.refusal(NotLeader(None))
 
 
 def _tag(name: str, body: bytes, key: str) -> bytes:

@@ -82,7 +82,7 @@ class ReplicatedService(Service, Generic[_State]):
         self,
         application: Application[_State],
         server: RaftServer,
-        requests: Gateway,
+        gateway: Gateway,
         clock: IReactorTime,
         *,
         session: int,
@@ -98,7 +98,7 @@ class ReplicatedService(Service, Generic[_State]):
         """
         self.closed: str | None = None
         self._server = server
-        self._requests = requests
+        self._gateway = gateway
         guard_commands(application.cls, is_command)
         self._clock = clock
         self._timeout = timeout
@@ -111,14 +111,14 @@ class ReplicatedService(Service, Generic[_State]):
         )
         self.replica: Replica[_State] = self.replica_class(
             application,
-            requests.store,
+            gateway.store,
             self._comparisons,
             clock.seconds,
             self._lock,
             versions,
         )
-        self.attempts = CallAttempts(self.replica, requests)
-        requests.attempts.check_journal_entry = self.attempts.check_entry
+        self.attempts = CallAttempts(self.replica, gateway)
+        gateway.attempts.check_journal_entry = self.attempts.check_entry
         self._sender = CallSender(
             server,
             self.replica,
@@ -127,7 +127,7 @@ class ReplicatedService(Service, Generic[_State]):
             timeout,
             versions,
             # A batch must not push its own calls out of the table.
-            min(requests.tuning.batch_calls, requests.tuning.shared.remembered_calls),
+            min(gateway.tuning.batch_calls, gateway.tuning.shared.remembered_calls),
             self.until_fresh,
             self.attempts,
         )
@@ -148,7 +148,7 @@ class ReplicatedService(Service, Generic[_State]):
 
     def startService(self) -> None:
         Service.startService(self)
-        self._requests.store.on_journal_change = self._work_soon
+        self._gateway.store.on_journal_change = self._work_soon
         self._server.on_change(self._server_changed)
         self._timer.startService()
 
@@ -311,7 +311,7 @@ class ReplicatedService(Service, Generic[_State]):
         message = (
             f"timed out after {self._timeout:g} s waiting for this member to catch up"
         )
-        if self._requests.is_outvoted:
+        if self._gateway.is_outvoted:
             message += ": its keys differ from the majority's; see its log"
         elif (diagnosis := self._server.leaderless) is not None:
             message += f": {diagnosis.reason}"
@@ -322,7 +322,7 @@ class ReplicatedService(Service, Generic[_State]):
             if self.closed is not None:
                 raise Closed(self.closed)
             try:
-                await self._requests.until_fresh(_LINEARIZABLE)
+                await self._gateway.until_fresh(_LINEARIZABLE)
                 break
             except Refusal:
                 await self.sleep(POLL_SECONDS)
@@ -381,7 +381,7 @@ class ReplicatedService(Service, Generic[_State]):
         self._is_scheduled = False
         if self.closed is not None:
             return
-        stored = self._requests.store.journal.application
+        stored = self._gateway.store.journal.application
         if reason := self.replica.application.name_obstacle(stored):
             self._fail(reason)
             return
@@ -463,7 +463,7 @@ class ReplicatedService(Service, Generic[_State]):
             return False
         if not (self._server.leads and replica.checkpointer.bytes_since):
             return False
-        size = sum(map(len, self._requests.store.journal.checkpoint))
+        size = sum(map(len, self._gateway.store.journal.checkpoint))
         interval = max(CHECKPOINT_SECONDS, size / CHECKPOINT_BYTES_PER_SECOND)
         # Heavy traffic brings it forward, so the entries never outgrow the object much.
         if replica.checkpointer.bytes_since > size:

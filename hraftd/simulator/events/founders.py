@@ -161,5 +161,5 @@ class _Participant:
             self._founders.cluster.world.after(0, process, join)
 
     def _ask_to_join(self, running: Running) -> None:
-        joined = running.requests.join(self._machine.member, OnFollower.FORWARD)
+        joined = running.gateway.join(self._machine.member, OnFollower.FORWARD)
         joined.addErrback(lambda failure: failure.trap(Refusal))

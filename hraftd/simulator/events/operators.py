@@ -108,7 +108,7 @@ class Operators:
             self.cluster.world.after(seconds, None, self._restart, machine)
         self._ask(
             f"{what} {member.id} at {member.raft} as {member.suffrage.value}",
-            lambda running: running.requests.join(member, OnFollower.FORWARD),
+            lambda running: running.gateway.join(member, OnFollower.FORWARD),
         )
 
     def _restart(self, machine: Machine) -> None:
@@ -140,7 +140,7 @@ class Operators:
     ) -> None:
         self._ask(
             f"{what} {server_id}",
-            lambda running: running.requests.remove(
+            lambda running: running.gateway.remove(
                 server_id, OnFollower.FORWARD, force=True
             ),
             then,
@@ -255,11 +255,11 @@ class Operators:
         to = self.rng.choice([None, *members])
         self._ask(
             f"transfer to {to}",
-            lambda running: running.requests.transfer(to, OnFollower.FORWARD),
+            lambda running: running.gateway.transfer(to, OnFollower.FORWARD),
         )
 
     def take_snapshot(self) -> None:
-        self._ask("take snapshot", lambda running: running.requests.take_snapshot())
+        self._ask("take snapshot", lambda running: running.gateway.take_snapshot())
 
     def take_down_member(self) -> None:
         """Take a member down for a long time, and usually add a replacement."""
@@ -344,7 +344,7 @@ class Operators:
 
 
 def _ask_to_join(running: Running, member: Server) -> None:
-    joined = running.requests.join(member, OnFollower.ERROR)
+    joined = running.gateway.join(member, OnFollower.ERROR)
     joined.addErrback(lambda failure: failure.trap(Refusal))
 
 

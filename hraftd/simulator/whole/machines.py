@@ -327,7 +327,7 @@ class Machine:
             return
         index = node.server.last_applied
         expected = self.timeline.at_entry(index).state
-        if difference := State.of(node.requests.store).difference(expected):
+        if difference := State.of(node.gateway.store).difference(expected):
             details = f"at entry {index}, {self.id} has {difference}"
             self.cluster.verdict.fail(Promise.REPLICAS, details)
 

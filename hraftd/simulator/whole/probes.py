@@ -119,7 +119,7 @@ class Probes:
         before(node.server, "read_barrier", lambda _: self._confirming_read(node))
         before(storage, "save", self._saving)
         too_old = Situation.ATTEMPT_TOO_OLD
-        before(node.requests, "_check_again", lambda *_: self._count(too_old))
+        before(node.gateway, "_check_again", lambda *_: self._count(too_old))
 
     def _handling(self, request: object) -> None:
         if isinstance(request, InstallSnapshot) and self._is_in_long_command:

@@ -401,7 +401,7 @@ class WholeSchedule:
         for member in self.cluster.members:
             if member.node is None:
                 return f"{member.id} is not running"
-            state = State.of(member.node.requests.store)
+            state = State.of(member.node.gateway.store)
             if difference := state.difference(latest):
                 return f"{member.id} differs from the others: {difference}"
         return None

@@ -51,15 +51,15 @@ class WatchAPI:
     app = new_app()
 
     def __init__(
-        self, client_requests: Gateway, server: RaftServer, heartbeats: Heartbeats
+        self, gateway: Gateway, server: RaftServer, heartbeats: Heartbeats
     ) -> None:
         """
         Set up the route, which serves watches from this node's change history.
 
         :param heartbeats: schedules the heartbeats of this node's watchers.
         """
-        self._limits = client_requests.limits
-        self._until_fresh = client_requests.until_fresh
+        self._limits = gateway.limits
+        self._until_fresh = gateway.until_fresh
         self._server = server
         self._heartbeats = heartbeats
         self.watchers = heartbeats.watchers

@@ -198,7 +198,7 @@ class WithClient(SynchronousTestCase):
         """Start again with a new node, whose site has these options."""
         node = self.node = OneNode(Clock())
         self.site = node.site = HttpSite(
-            node.requests, node.server, node.clock, load_etcd_api, **options
+            node.gateway, node.server, node.clock, load_etcd_api, **options
         )
         self.client = Client(node)
 

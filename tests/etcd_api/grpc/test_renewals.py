@@ -47,10 +47,10 @@ class RenewalTests(WithClient):
     def test_renewals_and_their_repeats_share_entries_and_keep_their_order(self):
         for lease in range(1, 121):
             self.client.call("Lease/LeaseGrant", message((1, 60), (2, lease)))
-        index, leases = self.node.requests.applied_index, [*range(1, 121)] * 12
+        index, leases = self.node.gateway.applied_index, [*range(1, 121)] * 12
         assert self.renew(leases) == [(lease, 60) for lease in leases]
         # The first renewal, all the others, and the clock.
-        assert self.node.requests.applied_index - index <= 4
+        assert self.node.gateway.applied_index - index <= 4
         self.assert_released()
 
     @pytest.mark.medium
@@ -108,11 +108,11 @@ class RenewalTests(WithClient):
             key = b"b" if lease == 9 else b"a%d" % lease
             client.call("Lease/LeaseGrant", message((1, 60), (2, lease)), token=admin)
             client.call("KV/Put", message((1, key), (3, lease)), token=admin)
-        index = self.node.requests.applied_index
+        index = self.node.gateway.applied_index
         for token, allowed in ((ann, range(1, 9)), (bob, [])):
             self.stream = client.begin("Lease/LeaseKeepAlive", token=token)
             assert self.renew(range(1, 10)) == [(lease, 60) for lease in allowed]
             assert self.stream.status[0] == Code.PERMISSION_DENIED
         # The first renewal, the other allowed ones, and the refused one.
-        assert self.node.requests.applied_index - index == 3
+        assert self.node.gateway.applied_index - index == 3
         self.assert_released()

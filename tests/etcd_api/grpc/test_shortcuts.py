@@ -50,7 +50,7 @@ class Run:
         self.directory = Directory(insecure_too="too" in case) if is_secure else None
         self.audited: list[str] = []
         node.site = HttpSite(
-            node.requests,
+            node.gateway,
             node.server,
             node.clock,
             load_etcd_api,
@@ -88,7 +88,7 @@ class Run:
         if self.rarely():
             # A revision that no message can hold.
             odd = Set((("etcd/key/b", "9" * 19 + " 1 0 text\n"),))
-            self.node.requests.write(odd)
+            self.node.gateway.write(odd)
             self.client.wait()
 
     def range(self, key: bytes) -> bytes:

@@ -78,7 +78,7 @@ class Backups:
         """
         cluster = self._user.cluster
         return cluster.options.application is None or any(
-            each.node.requests.store.journal.application
+            each.node.gateway.store.journal.application
             for each in cluster.members
             if each.node is not None
         )

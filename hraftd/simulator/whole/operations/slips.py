@@ -164,7 +164,7 @@ class Recovery:
         assert self._wanted is not None
         for machine in self.survivors:
             assert machine.running is not None
-            state = State.of(machine.running.node.requests.store)
+            state = State.of(machine.running.node.gateway.store)
             for key in state.changed_since(self._wanted):
                 if key.startswith(OWN) and key not in self._wanted.deadlines:
                     details = f"{machine.id} lacks the source's version of {key}"

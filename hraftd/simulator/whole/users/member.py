@@ -48,7 +48,7 @@ class HostedMember(TwistedMember[Any]):
         self.service = self._service = ReplicatedService(
             self._application,
             node.server,
-            node.requests,
+            node.gateway,
             self.reactor,
             session=rng.getrandbits(63),
             timeout=TIMEOUT,

@@ -71,8 +71,8 @@ def _lag(user: User, watched: Watched, time: float) -> str | None:
     reached = watched.changes[-1].index - 1 if watched.changes else watched.after
     for member in user.cluster.members:
         if time < inf and member.node is not None:
-            requests = member.node.requests
-            if requests.history.complete_after(requests.applied_index) > reached:
+            gateway = member.node.gateway
+            if gateway.history.complete_after(gateway.applied_index) > reached:
                 return None
     return watched.lag(user.history.timeline, time)
 
@@ -121,9 +121,9 @@ def _judge_compaction(user: User, who: str, watch: Watch, error: Compacted) -> N
         return
     for member in user.cluster.members:
         if member.node is not None:
-            requests = member.node.requests
-            applied = requests.applied_index
-            if requests.history.complete_after(applied) <= watch.index <= applied:
+            gateway = member.node.gateway
+            applied = gateway.applied_index
+            if gateway.history.complete_after(applied) <= watch.index <= applied:
                 call = Call(who, "resume a watch", user.now, error, host=member.host)
                 user.judge(call)
 
