@@ -128,7 +128,7 @@ class Attempts:
     # On the leader.
 
     def admit(self, command: bytes, since: int | None) -> Deferred[Applied] | None:
-        """See :attr:`hraftd.server.raft_server.RaftServer.admit_command`."""
+        """See :meth:`hraftd.server.raft_server.RaftServer.guard_commands`."""
         if (kind := kind_of(command)) is EtcdCommand:
             return None
         keys = idempotency_keys_in(command)

@@ -54,11 +54,12 @@ def disk_space_monitor(
     if storage.reserve == 0:
         # The disk was full when the node stopped. Do not let anything fill it again
         # before the first check has finished.
-        server.free_disk_bytes, was_full = 0, None
+        server.record_disk_space(0)
+        was_full = None
 
     def checked(free_bytes: int | None) -> None:
         nonlocal was_full, problem
-        server.free_disk_bytes = free_bytes
+        server.record_disk_space(free_bytes)
         if storage.reserve_problem not in (None, problem):
             _log.warn(_NO_RESERVE, reason=storage.reserve_problem)
         problem = storage.reserve_problem

@@ -137,7 +137,8 @@ def test_failure_to_reserve_disk_space_is_logged_once() -> None:
         reserve=None, reserve_problem="of ZFS", check_free_space=lambda: succeed(None)
     )
     with capturedLogs() as events:
-        disk_space_monitor(SimpleNamespace(), storage, clock).startService()
+        server = SimpleNamespace(record_disk_space=lambda _: None)
+        disk_space_monitor(server, storage, clock).startService()
         clock.pump([1] * 70)
     [event] = events
     assert "could not reserve disk space, because of ZFS" in formatEvent(event)
@@ -155,11 +156,12 @@ def test_large_save_finds_a_full_disk_before_the_next_periodic_check(
     storage = SqliteStorage(tmp_path, "a", None, lambda _: thread)
     storage.load()
     disk.file.touch()
-    server = SimpleNamespace()
+    reports = []
+    server = SimpleNamespace(record_disk_space=reports.append)
     disk_space_monitor(server, storage, Clock()).startService()
-    assert server.free_disk_bytes is None
+    assert reports[-1] is None
     disk.others = 730
     storage.save(None, [Entry(index=1, term=1, payload=bytes(MB))])
     storage.close()
     assert storage.reserve == 0
-    assert server.free_disk_bytes is not None
+    assert reports[-1] is not None

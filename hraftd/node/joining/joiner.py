@@ -427,7 +427,7 @@ class Joiner(Service):
                 self._server.founder or "", promises, silent if is_held else ()
             )
             why = (f"{target} is missing ({text})" for target, text in missing.items())
-            self._server.join_status = "; ".join([what, *why])
+            self._server.record_join_status("; ".join([what, *why]))
             await self._sleep(self._rng.uniform(SHORTEST_PAUSE, 3 * SHORTEST_PAUSE))
         return False
 

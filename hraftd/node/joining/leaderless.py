@@ -110,7 +110,7 @@ class LeaderlessDiagnosis(Service):
         if self._server.consensus.leader_id is not None or not self._server.is_member:
             self._last_leader_at = now
             self._due = now + QUERY_SECONDS
-            self._server.leaderless = None
+            self._server.record_leaderless(None)
             self._logged = ""
         elif now >= self._due and self._querying.called:
             self._querying = Deferred.fromCoroutine(self._diagnose())
@@ -170,7 +170,7 @@ class LeaderlessDiagnosis(Service):
         if earlier and earlier.is_former_member and not diagnosis.others_lead:
             # Losing touch with the others does not make this node a member again.
             diagnosis = earlier
-        server.leaderless = diagnosis
+        server.record_leaderless(diagnosis)
         is_long = self._clock.seconds() - self._last_leader_at >= LONG
         is_certain = (
             diagnosis.others_lead or is_pending or (apart and not server.forming)
