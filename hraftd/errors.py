@@ -11,6 +11,8 @@ The messages of these errors are written to be shown to users.
 
 from __future__ import annotations
 
+from hraftd.common.causes import Cause, read_cause
+
 __all__ = [
     "DiskStalled",
     "LeaderUnreachable",
@@ -42,9 +44,12 @@ class Overloaded(Exception):
     """
 
     def __init__(
-        self, sentence: str = "too many requests are already waiting; try again"
+        self,
+        sentence: str = "too many requests are already waiting; try again",
+        cause: Cause | None = None,
     ) -> None:
         super().__init__(sentence)
+        self.cause = read_cause(cause, sentence)
 
 
 class Stopped(Exception):
@@ -85,6 +90,10 @@ class NoResponse(Exception):
 
 class SnapshotImpossible(Exception):
     """No snapshot can be taken at the moment."""
+
+    def __init__(self, *args: object, cause: Cause | None = None) -> None:
+        super().__init__(*args)
+        self.cause = cause
 
 
 # Names from earlier releases; docs/upgrading.rst lists them.

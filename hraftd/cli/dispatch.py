@@ -35,6 +35,7 @@ from hraftd.client import (
 from hraftd.client.messages.fallbacks import requires_tls
 from hraftd.client.responses import InvalidResponse
 from hraftd.client.transport.transport_errors import lacks_tls
+from hraftd.common.causes import Cause
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -169,9 +170,8 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
                 "the cluster does not use TLS; omit --secure and https://, and unset "
                 "HRAFTD_SECURE, HRAFTD_CA and HRAFTD_USER"
             )
-        case Unavailable() if text.endswith("--help"):
+        case Unavailable(cause=Cause.NO_MAJORITY):
             # The node has diagnosed the problem, and its message includes advice.
-            # Nodes send the same code with and without a diagnosis.
             return UNAVAILABLE, text
         case Unavailable():
             return (

@@ -25,6 +25,7 @@ from hraftd.client.responses import read as read_as
 from hraftd.client.transport.bodies import ResponseBody
 from hraftd.client.transport.connections import NotSent, ResponseLost
 from hraftd.client.transport.waiters import sleep
+from hraftd.common.causes import Cause
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -44,10 +45,6 @@ Read: TypeAlias = Callable[[int], Awaitable[bytes] | bytes]
 
 #: Bytes to read from the program at a time.
 _CHUNK_BYTES = 64 * 1024
-
-#: Nodes send the same code whether they are busy or have no room for a snapshot, so
-#: only the message shows that waiting will help.
-_BUSY = "this node is busy"
 
 #: Seconds before a busy node is asked again.
 _BUSY_PAUSE = 0.5
@@ -95,10 +92,16 @@ async def back_up_with_failover(
             pending += [node for node in await healthy_nodes() if node != first]
             healthy_nodes = None
         if not pending:
-            pending += [node for node, why in refusals.items() if _BUSY in str(why)]
+            pending += [
+                node
+                for node, why in refusals.items()
+                if why.cause is Cause.SNAPSHOT_BUSY
+            ]
             if not pending or session.seconds() >= deadline:
                 reasons = "; ".join(map(str, refusals.values()))
-                raise Unavailable(reasons, last.retry_after, code=last.code)
+                raise Unavailable(
+                    reasons, last.retry_after, code=last.code, cause=last.cause
+                )
             await sleep(session.reactor, _BUSY_PAUSE)
 
 
@@ -211,7 +214,7 @@ def _raise_for_status(address: str, reply: Reply) -> NoReturn:
     text = f"{address}: {reply.message}"
     if reply.is_proxy_rejection and not reply.is_temporary:
         raise refusal(text, reply.status) from InvalidResponse(NOT_HRAFTD)
-    raise Unavailable(text, retry_after(reply), code=reply.code)
+    raise Unavailable(text, retry_after(reply), code=reply.code, cause=reply.cause)
 
 
 @implementer(IBodyProducer)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from hraftd.client.responses import VersionedValue
+    from hraftd.common.causes import Cause
 
 __all__ = [
     "Closed",
@@ -117,10 +118,16 @@ class Unavailable(Failed):
     """
 
     def __init__(
-        self, text: str, retry_after: float | None = None, *, code: str | None = None
+        self,
+        text: str,
+        retry_after: float | None = None,
+        *,
+        code: str | None = None,
+        cause: Cause | None = None,
     ) -> None:
         super().__init__(text, code=code)
         self.retry_after = retry_after
+        self.cause = cause
 
 
 class Compacted(Failed):

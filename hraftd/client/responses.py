@@ -16,6 +16,7 @@ import msgspec
 from attrs import field, frozen
 
 from hraftd.client.messages.node_errors import is_from_node
+from hraftd.common.causes import Cause, read_cause
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -180,6 +181,11 @@ class Reply:
         """The error's stable code. Proxies and nodes older than 0.5.0 send none."""
         code = self.content.get("code")
         return code if self.is_error and isinstance(code, str) else None
+
+    @property
+    def cause(self) -> Cause | None:
+        """What distinguishes the error from others with its code, if anything does."""
+        return read_cause(self.content.get("cause"), self.message)
 
     @property
     def message(self) -> str:

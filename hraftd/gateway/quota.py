@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field
 
+from hraftd.common.causes import Cause
 from hraftd.common.parsing import format_size
 from hraftd.errors import Overloaded
 from hraftd.kv.codec import decode_command, kind_of
@@ -106,12 +107,16 @@ class Quota:
             if size and used + size > allowed:
                 if not self._server.is_established_leader:
                     # The entries of earlier terms may yet delete data.
-                    raise Overloaded("the leader is still applying its log; try again")
+                    raise Overloaded(
+                        "the leader is still applying its log; try again",
+                        Cause.NOT_READY,
+                    )
                 # Releases up to 0.7.0 derive the code disk_full from ", is full".
                 raise Overloaded(
                     f"the quota of the leader, {self._server.server_id}, is full: the "
                     f"data takes {format_size(used)} of {format_size(limit)}, and this "
-                    f"write would add {format_size(size)}; delete keys, or {RAISE_IT}"
+                    f"write would add {format_size(size)}; delete keys, or {RAISE_IT}",
+                    Cause.QUOTA_EXCEEDED,
                 )
         if not is_restoring:
             self._credit = limit - used - size
@@ -160,7 +165,8 @@ class Quota:
             raise Overloaded(
                 f"the backup needs at least {format_size(size)}, but the quota of "
                 f"{self._server.server_id} is {format_size(limit)}; nothing was "
-                f"changed, so {RAISE_IT}"
+                f"changed, so {RAISE_IT}",
+                Cause.QUOTA_EXCEEDED,
             )
 
     def fits_on_full_disk(self, command: bytes) -> bool:

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field
 
+from hraftd.common.causes import Cause
 from hraftd.errors import Overloaded
 from hraftd.kv.codec import version_of
 from hraftd.kv.commands import FIRST_VERSION, NEWEST_VERSION
@@ -88,7 +89,7 @@ class VersionGate:
         """
         version = version_of(command)
         if version > FIRST_VERSION and not self.allows(version):
-            raise Overloaded(self.why_not(version))
+            raise Overloaded(self.why_not(version), Cause.MEMBER_OUTDATED)
         return version
 
     def why_not(self, version: int) -> str:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from hraftd.common.causes import Cause
 from hraftd.errors import (
     DiskStalled,
     LeadershipLost,
@@ -55,6 +56,7 @@ class Refusal(Exception):
         is not being sent to the leader.
     :ivar retry_after: how many seconds the client should wait before retrying, or
         ``None``.
+    :ivar cause: a finer distinction than ``code``, if hraftd's own client needs one.
     :ivar more: additional fields for the response.
     """
 
@@ -66,6 +68,7 @@ class Refusal(Exception):
         status: int | None = None,
         leader: Server | None = None,
         retry_after: int | None = None,
+        cause: Cause | None = None,
         **more: object,
     ) -> None:
         super().__init__(message)
@@ -74,6 +77,7 @@ class Refusal(Exception):
         self.message = message
         self.leader = leader
         self.retry_after = retry_after
+        self.cause = cause
         self.more = {"outcome": "unknown", **more} if self.is_unknown else more
 
     @property
@@ -87,10 +91,10 @@ def invalid(message: str) -> Refusal:
     return Refusal(ErrorCode.INVALID_REQUEST, message)
 
 
-def unavailable(code: ErrorCode, message: str) -> Refusal:
+def unavailable(code: ErrorCode, message: str, cause: Cause | None = None) -> Refusal:
     """Return a 503 refusal: nothing was done, and the client should retry."""
     assert code.statuses[0] == 503
-    return Refusal(code, message, retry_after=1)
+    return Refusal(code, message, retry_after=1, cause=cause)
 
 
 def unknown(message: str) -> Refusal:
@@ -126,7 +130,7 @@ ERROR_MAPPINGS: dict[type[Exception], ErrorMapping] = {
         "the leader lost its leadership before the request was committed; the "
         "request may or may not take effect",
     ),
-    # Most of these have a more specific code; see _OVERLOAD_CAUSES.
+    # Most of these have a more specific code; see _OVERLOAD_CODES.
     Overloaded: ErrorMapping(b"OVERLOADED", ErrorCode.NOT_READY),
     Stopped: ErrorMapping(
         b"STOPPED", ErrorCode.STOPPING, "this node or the leader is stopping; try again"
@@ -159,14 +163,13 @@ ERROR_MAPPINGS: dict[type[Exception], ErrorMapping] = {
     SnapshotImpossible: ErrorMapping(None, ErrorCode.NOT_READY),
 }
 
-#: A leader sends the same wire code for all of these causes, and followers of earlier
-#: releases know no others. So only the message tells them apart. Each phrase occurs in
-#: the messages of every release that has the cause.
-_OVERLOAD_CAUSES = {
-    "a larger --quota": ErrorCode.QUOTA_EXCEEDED,
-    "too many ": ErrorCode.OVERLOADED,
-    ", is full": ErrorCode.DISK_FULL,
-    "requires every member to support": ErrorCode.MEMBER_OUTDATED,
+#: A leader sends one wire code for all of these causes, because followers of earlier
+#: releases know no others.
+_OVERLOAD_CODES: dict[Cause | None, ErrorCode] = {
+    Cause.QUOTA_EXCEEDED: ErrorCode.QUOTA_EXCEEDED,
+    Cause.OVERLOADED: ErrorCode.OVERLOADED,
+    Cause.DISK_FULL: ErrorCode.DISK_FULL,
+    Cause.MEMBER_OUTDATED: ErrorCode.MEMBER_OUTDATED,
 }
 
 
@@ -179,9 +182,10 @@ def refusal_of(error: BaseException | None) -> Refusal | None:
             if kind is LeadershipLost:
                 # Programs may compare the documented message, so it stays the same.
                 return Refusal(code, message, reason=str(error))
-            if kind is Overloaded:
-                causes = _OVERLOAD_CAUSES.items()
-                code = next((each for text, each in causes if text in message), code)
+            if isinstance(error, SnapshotImpossible):
+                return unavailable(code, message, error.cause)
+            if isinstance(error, Overloaded):
+                code = _OVERLOAD_CODES.get(error.cause, code)
             if code.statuses[0] == 503:
                 return unavailable(code, message)
             return Refusal(code, message)

@@ -26,6 +26,7 @@ from hraftd.server.timers import TICK
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
+    from hraftd.common.causes import Cause
     from hraftd.raft.configuration import Configuration, Server
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.server.other_clusters import OtherCluster
@@ -45,6 +46,8 @@ class Leaderless:
     others_lead: bool = False
     #: Whether the cluster was recovered without the server.
     missed_recovery: bool = False
+    #: What clients are told in addition to the reason.
+    cause: Cause | None = None
 
     @property
     def is_former_member(self) -> bool:

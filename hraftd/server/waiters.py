@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from twisted.internet.defer import Deferred, fail
 
+from hraftd.common.causes import Cause
 from hraftd.errors import Overloaded
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ class Waiters(dict["Deferred[_Answer]", _Key]):
         are waiting.
         """
         if len(self) >= MAX_WAITING:
-            return fail(Overloaded())
+            return fail(Overloaded(cause=Cause.OVERLOADED))
         answer: Deferred[_Answer] = Deferred(self._forget)
         self[answer] = key
         return answer

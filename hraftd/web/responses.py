@@ -234,6 +234,8 @@ def error_content(refusal: Refusal) -> dict[str, object]:
     content: dict[str, object] = {"error": refusal.message, "code": refusal.code.value}
     if refusal.leader is not None:
         content["leader"] = named(refusal.leader)
+    if refusal.cause is not None:
+        content["cause"] = refusal.cause.value
     return content | refusal.more
 
 

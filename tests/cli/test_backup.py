@@ -13,6 +13,7 @@ import pytest
 from twisted.internet.defer import fail
 
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE, USAGE
+from hraftd.common.causes import Cause
 from hraftd.errors import SnapshotImpossible, Stopped
 from hraftd.server.status import Leaderless
 
@@ -373,3 +374,19 @@ def test_backup_does_not_wait_for_a_busy_node_for_ever(tmp_path: Path) -> None:
         shell.group.clock.advance(1)
     assert running.outcome.called
     assert shell.ended(running).status == UNAVAILABLE
+
+
+@pytest.mark.parametrize("command", ["get a", "set a b", "watch", "backup {}/a"])
+@pytest.mark.parametrize("cause", [None, Cause.NO_MAJORITY])
+@pytest.mark.medium
+def test_node_that_lacks_a_majority_has_the_last_word(
+    tmp_path: Path, command: str, cause: Cause | None
+) -> None:
+    shell = Shell()
+    shell.group.cut("node0")
+    server = shell.group.servers["node0"]
+    shell.group.until(lambda: server.status().leader is None)
+    server.record_leaderless(Leaderless("do this", cause=cause))
+    level = " --level linearizable" if command.startswith(("get", "backup")) else ""
+    ran = shell.run(f"{command.format(tmp_path.as_posix())}{level} --timeout 9s")
+    assert ran.err.endswith("do this" if cause else "with --endpoint")

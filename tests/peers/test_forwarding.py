@@ -9,6 +9,7 @@ from twisted.protocols import amp
 from twisted.protocols.amp import BadLocalReturn
 
 from hraftd import errors
+from hraftd.common.causes import Cause
 from hraftd.interfaces import (
     AddServer,
     Applied,
@@ -89,6 +90,12 @@ class OutcomeTests(ForwardingTestCase):
             assert getattr(failure.value, "leader", elsewhere) == elsewhere
         assert len(self.network.connections) == 1
         assert self.logged() == []
+
+    def test_cause_of_an_overload_does_not_depend_on_its_message(self) -> None:
+        for cause in Cause:
+            error = errors.Overloaded("too many words", cause)
+            self.leader.decide = lambda _, error=error: fail(error)
+            assert self.failureResultOf(self.ask()).value.cause is cause
 
     def test_unexpected_error_is_logged_on_the_leader_and_hidden_from_the_caller(
         self,

@@ -14,6 +14,7 @@ from attrs import evolve
 from twisted.internet.error import ConnectionLost, TimeoutError
 from twisted.logger import globalLogPublisher
 
+from hraftd.common.causes import Cause
 from hraftd.errors import (
     LeadershipLost,
     LeaderUnreachable,
@@ -122,6 +123,7 @@ REFUSED = [
         " request may or may not take effect",
     ),
     (Overloaded("x"), 503, "not_ready", "x"),
+    (Overloaded("x", Cause.DISK_FULL), 503, "disk_full", "x"),
     *((Overloaded(text), 503, code, text) for text, code in OVERLOADS.items()),
     (Stopped("x"), 503, "stopping", "this node or the leader is stopping; try again"),
     (LeaderUnreachable("x"), 503, "no_leader", _NOT_REACHED),

@@ -92,6 +92,7 @@ if TYPE_CHECKING:
     from hraftd.client.transport.connection_limit import RequestQueue
     from hraftd.client.transport.connections import Connections
     from hraftd.client.transport.waiters import Waiter
+    from hraftd.common.causes import Cause
 
 _T = TypeVar("_T")
 
@@ -237,6 +238,8 @@ class RetryingRequest(Generic[_T]):
         self._since: int | None = None
         #: For each node, why its last attempt failed.
         self._reasons: dict[str, str] = {}
+        #: The cause that came with each of these reasons, if any.
+        self._causes: dict[str, Cause | None] = {}
         #: The delay that a node has requested, in seconds.
         self._retry_after: float | None = None
         #: The code of the latest error that a node responded with.
@@ -517,7 +520,7 @@ class RetryingRequest(Generic[_T]):
                 raise _RedirectToLeader(leader)
             case 503:
                 endpoints.forget_leader(address)
-                self._record(address, reply.message)
+                self._record(address, reply.message, reply.cause)
                 raise _RetryLater(retry_after(reply))
             case 412:
                 # This is definite even if an earlier response was lost: the cluster
@@ -586,12 +589,15 @@ class RetryingRequest(Generic[_T]):
                 self._give_up()
         raise _RetryLater
 
-    def _record(self, address: str, reason: str) -> None:
+    def _record(self, address: str, reason: str, cause: Cause | None = None) -> None:
         """Record why a node failed to handle the request."""
-        self._reasons.pop(address, None)
+        # Callers repeat a node's earlier reason if they have no better one.
+        if self._reasons.pop(address, None) != reason:
+            self._causes[address] = cause
         self._reasons[address] = reason
         if len(self._reasons) > _REASONS:
-            del self._reasons[next(iter(self._reasons))]
+            oldest = next(iter(self._reasons))
+            del self._reasons[oldest], self._causes[oldest]
 
     def _give_up(self, reason: str | None = None) -> NoReturn:
         """
@@ -613,8 +619,11 @@ class RetryingRequest(Generic[_T]):
             proxy = None if first.is_error else InvalidResponse(NOT_HRAFTD)
             raise refusal(text, first.status, code=first.code) from proxy
         text = text or "timed out before trying any node"
+        latest = self._causes.get(next(reversed(self._reasons), ""))
         cause = next(filter(lacks_tls, self._unreached.values()), None)
-        raise Unavailable(text, self._retry_after, code=self._code) from cause
+        raise Unavailable(
+            text, self._retry_after, code=self._code, cause=latest
+        ) from cause
 
 
 class Session:

@@ -32,7 +32,7 @@ _USUAL_CALL = 10.0
 
 def cannot_watch(error: Unavailable) -> Unavailable:
     """Return the error with which a watch gives up, given its latest failure."""
-    return Unavailable(f"cannot watch: {error}", code=error.code)
+    return Unavailable(f"cannot watch: {error}", code=error.code, cause=error.cause)
 
 
 @define(eq=False)

@@ -33,6 +33,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.logger import Logger
 
+from hraftd.common.causes import Cause
 from hraftd.server.cluster_ids import (
     START_OVER,
     ClusterId,
@@ -283,5 +284,6 @@ def conclude(
         "start the other voters, or repair the network. If the other nodes have moved, "
         "or this node was removed, restart it with --join ADDRESS. "
         "As a last resort, if no other node has a leader and the other voters are "
-        "permanently lost, see: hraftd recover --help"
+        "permanently lost, see: hraftd recover --help",
+        cause=Cause.NO_MAJORITY,
     )

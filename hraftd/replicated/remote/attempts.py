@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define, field
 
+from hraftd.common.causes import Cause
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import Overloaded
 from hraftd.gateway.attempts import DELAYED, too_old
@@ -89,7 +90,9 @@ class CallAttempts:
             return
         replica, journal = self._replica, self._replica.journal
         if replica.epoch != journal.epoch or replica.position < journal.start:
-            raise Overloaded("the leader is still loading its object; try again")
+            raise Overloaded(
+                "the leader is still loading its object; try again", Cause.NOT_READY
+            )
         entry = decode_command(command)
         assert isinstance(entry, JournalEntry)
         backlog = islice(journal.entries, replica.position - journal.start, None)
@@ -97,7 +100,7 @@ class CallAttempts:
         own = sum(map(bool, decode_batch(entry.payload).tags))
         # The batch's last call is looked up before it is recorded.
         if not self._remembers(since, ahead + own - 1):
-            raise Overloaded(DELAYED)
+            raise Overloaded(DELAYED, Cause.NOT_READY)
 
     def _remembers(self, since: int, more: int = 0) -> bool:
         # A restore forgets the calls that were made after its backup.

@@ -54,11 +54,14 @@ class Manifest(msgspec.Struct, frozen=True, dict=True):
         given: Collection[str],
         reader: Manifest,
         needs: Collection[str],
+        *,
+        validators: bool = True,
     ) -> Iterator[str]:
         """
         Yield each reason why another version could not decode a call of this one.
 
         :param needs: the layout that the call uses.
+        :param validators: whether a difference in validators is a reason.
         """
         ours, theirs = self.commands[name], reader.commands[name]
         for parameter in theirs.required:
@@ -68,7 +71,7 @@ class Manifest(msgspec.Struct, frozen=True, dict=True):
             written, read = ours.parameters[parameter], theirs.parameters.get(parameter)
             if written != read:
                 written = without_unset(written, read or {}, needs)
-                yield from value_conflicts(written, read or {})
+                yield from value_conflicts(written, read or {}, validators=validators)
 
     def misreadings(
         self, name: str, given: Collection[str], reader: Manifest

@@ -63,8 +63,6 @@ _SCALARS = {
 
 _HOOKS = "__post_init__", "__attrs_post_init__"
 
-OTHER_VALIDATORS = "has other validators for"
-
 #: What a path in a schema has in addition to the same path in a layout.
 _TAG_OR_PLACE = re.compile(r"<.*?>| \(.*?\)")
 
@@ -343,8 +341,14 @@ def _validators_of(cls: type) -> str:
     return fingerprint(validators, [cls]) if validators else ""
 
 
-def value_conflicts(writer: Schema, reader: Schema) -> Iterator[str]:
-    """Yield each reason why a reader might refuse a writer's value."""
+def value_conflicts(
+    writer: Schema, reader: Schema, *, validators: bool = True
+) -> Iterator[str]:
+    """
+    Yield each reason why a reader might refuse a writer's value.
+
+    :param validators: whether a difference in validators is a reason.
+    """
     for path, options in writer.items():
         for kind, written in options.items():
             read, where = reader.get(path, {}).get(kind), path.removeprefix(".")
@@ -357,8 +361,9 @@ def value_conflicts(writer: Schema, reader: Schema) -> Iterator[str]:
                 if own is None or not implies(own, limit):
                     yield f"limits {where} to {name}={limit!r}"
             is_unchecked = read.validators and not written.validators
-            if is_unchecked or is_different(written.validators, read.validators):
-                yield f"{OTHER_VALIDATORS} {where}"
+            differs = is_unchecked or is_different(written.validators, read.validators)
+            if validators and differs:
+                yield f"has other validators for {where}"
             yield from _missing_fields(where, written, read)
 
 

@@ -19,11 +19,7 @@ from attrs import frozen
 from hraftd.replicated.runtime.batches import TIME_ZONES, has_zones
 from hraftd.replicated.upgrades.edits import root_of
 from hraftd.replicated.upgrades.manifests import manifest_in
-from hraftd.replicated.upgrades.schemas import (
-    OTHER_VALIDATORS,
-    lost_fields,
-    structure_conflicts,
-)
+from hraftd.replicated.upgrades.schemas import lost_fields, structure_conflicts
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -243,10 +239,11 @@ def _refusal(
         writer.commands[name].required,
         _used_parameters(ledger, name, writer),
     )
-    conflicts = chain(
-        *(writer.refusals(name, given, reader, ledger.used) for given in (fewest, most))
+    conflicts = chain.from_iterable(
+        writer.refusals(name, given, reader, ledger.used, validators=False)
+        for given in (fewest, most)
     )
-    return next((c for c in conflicts if not c.startswith(OTHER_VALIDATORS)), None)
+    return next(conflicts, None)
 
 
 def _may_call(offers: frozenset[str] | None, name: str) -> bool:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredLock, succeed
 
+from hraftd.common.causes import Cause
 from hraftd.common.steps import pause, run_in_steps
 from hraftd.errors import Overloaded
 
@@ -57,7 +58,7 @@ class LongBodies:
         except StopIteration as end:
             return succeed(end.value)
         if self._bytes + len(body) > MAX_WAITING_BYTES:
-            raise Overloaded()
+            raise Overloaded(cause=Cause.OVERLOADED)
         self._bytes += len(body)
 
         async def parse() -> _Read:

@@ -1,0 +1,57 @@
+"""Current nodes send the cause of an error, so that no branch depends on its text."""
+
+from __future__ import annotations
+
+import ast
+import json
+from pathlib import Path
+
+import pytest
+
+import hraftd
+from hraftd.client.responses import Reply
+from hraftd.common.causes import Cause, read_cause
+from hraftd.errors import SnapshotImpossible
+from hraftd.server.refusals import refusal_of
+from hraftd.web.responses import error_content
+
+
+@pytest.mark.medium
+def test_every_overloaded_error_names_its_cause() -> None:
+    sources = [
+        it.read_text("utf-8") for it in Path(hraftd.__file__).parent.rglob("*.py")
+    ]
+    calls = [
+        ast.unparse(node)
+        for source in sources
+        if "Overloaded(" in source
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Call) and ast.unparse(node.func) == "Overloaded"
+    ]
+    assert calls
+    assert [
+        call for call in calls if "cause" not in call.lower().replace("because", "")
+    ] == []
+
+
+@pytest.mark.parametrize(
+    ("error", "cause"),
+    [
+        (
+            SnapshotImpossible("reworded", cause=Cause.SNAPSHOT_BUSY),
+            Cause.SNAPSHOT_BUSY,
+        ),
+        (SnapshotImpossible("no room"), None),
+        # As releases up to 0.7.0 respond.
+        (SnapshotImpossible("this node is busy sending"), Cause.SNAPSHOT_BUSY),
+        (SnapshotImpossible("see: hraftd recover --help"), Cause.NO_MAJORITY),
+    ],
+)
+def test_cause_reaches_the_client(error: Exception, cause: Cause | None) -> None:
+    body = json.dumps(error_content(refusal_of(error))).encode()
+    assert Reply.read(503, {}, body).cause is cause
+
+
+@pytest.mark.parametrize("sent", ["of_a_later_release", ["overloaded"], 7])
+def test_unknown_cause_is_ignored(sent: object) -> None:
+    assert read_cause(sent, "too many requests") is None
