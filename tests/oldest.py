@@ -15,7 +15,8 @@ def constraints(setup_source: str) -> list[str]:
     """
     Return a pin for each of the ``install_requires`` in the source of a ``setup.py``.
 
-    :raises ValueError: if a requirement is not of the form ``name>=version``.
+    :raises ValueError: if a requirement is not of the form ``name>=version``, with an
+        optional upper bound.
     """
     [requirements] = (
         ast.literal_eval(node.value)
@@ -23,9 +24,9 @@ def constraints(setup_source: str) -> list[str]:
         if isinstance(node, ast.keyword) and node.arg == "install_requires"
     )
     for requirement in requirements:
-        if not re.fullmatch(r"[\w.-]+>=[\d.]+", requirement):
+        if not re.fullmatch(r"[\w.-]+>=[\d.]+(,<[\d.]+)?", requirement):
             raise ValueError(f"{requirement!r} is not of the form name>=version")
-    return [requirement.replace(">=", "==") for requirement in requirements]
+    return [each.partition(",")[0].replace(">=", "==") for each in requirements]
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ from tests.client.test_blocking import run
 
 _HTTP_CLIENT = {"hyperlink", "treq", "twisted.web.client", "twisted.web.http"}
 _REACTOR = {"OpenSSL", "cryptography", "twisted.internet.posixbase"}
+_GRPC = {"google.protobuf", "hpack"}
 
 
 def imported_by(program: str) -> set[str]:
@@ -16,10 +17,10 @@ def imported_by(program: str) -> set[str]:
 
 
 @pytest.mark.parametrize("module", ["client", "client.blocking", "client.aio"])
-def test_importing_a_client_loads_neither_a_reactor_nor_treq(module: str) -> None:
+def test_importing_a_client_loads_no_reactor_treq_or_grpc(module: str) -> None:
     imported = imported_by(f"import hraftd.{module}")
     assert f"hraftd.{module}" in imported
-    assert not imported & (_HTTP_CLIENT | _REACTOR)
+    assert not imported & (_HTTP_CLIENT | _REACTOR | _GRPC)
 
 
 def test_plain_requests_do_not_load_treq(address: str) -> None:

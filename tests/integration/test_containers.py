@@ -200,10 +200,6 @@ def build_command(start: str) -> str:
     return found
 
 
-def test_image_installs_the_grpc_extra() -> None:
-    assert ".[grpc]" in shlex.split(build_command("/opt/hraftd/bin/pip install "))
-
-
 def test_image_drops_the_tests_of_libraries_but_keeps_all_of_hraftd(
     tmp_path: Path,
 ) -> None:

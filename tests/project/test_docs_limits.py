@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 
-import pytest
-
 from hraftd.cli.config_files import properties_format, toml_format, tree
 from hraftd.client.transport import connection_limit, connections
 from hraftd.common.tuning import DEFAULT_TUNING as TUNING
@@ -83,8 +81,6 @@ def test_documented_limits_match_the_code() -> None:
 
 
 def test_documented_grpc_limits_match_the_code() -> None:
-    pytest.importorskip("hpack")
-    pytest.importorskip("google.protobuf")
     from hraftd.etcd_api.grpc import calls, connection, http2, renewals
 
     limits = {

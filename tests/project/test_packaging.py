@@ -126,22 +126,26 @@ def test_wheel_declares_the_command_and_the_pytest_plugin(built: Path) -> None:
 
 
 def test_wheel_has_the_right_version_and_dependencies(built: Path) -> None:
-    """It has ``hraftd.__version__``, and it or its gRPC extra requires each import."""
+    """It has ``hraftd.__version__``, and requires each import."""
     [file] = built.glob("*.whl")
     [distribution] = metadata.distributions(path=[str(file)])
     assert distribution.version == hraftd.__version__
     required = {
         re.split("[.<>]", line)[0].replace("-", "_")
         for line in distribution.requires
-        if "extra ==" not in line or 'extra == "grpc"' in line
+        if "extra ==" not in line
     }
     imported = {name for row in section("libraries").values() for name in row}
     # Only pytest itself loads the plugin.
     imported.discard("pytest")
+    # Without this, the simulator's clients use JSON instead of gRPC.
+    imported.discard("h2")
     # The standard library's zoneinfo imports this if the system has no tz database.
     imported.add("tzdata")
     distributions = {"yaml": "pyyaml", "google": "protobuf"}
     assert required == {distributions.get(name, name) for name in imported}
+    # The instructions of earlier releases name this extra.
+    assert "grpc" in distribution.metadata.get_all("Provides-Extra")
 
 
 def test_sdist_has_everything_needed_to_build_test_and_run(sdist: set[str]) -> None:

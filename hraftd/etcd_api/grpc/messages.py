@@ -37,6 +37,9 @@ _MAX_DEPTH = 100
 
 _MALFORMED = "the request is not a valid protocol buffer"
 
+#: What parsing may raise. The last two come from protobuf 3 in pure Python.
+_PARSE_ERRORS = DecodeError, RecursionError, UnicodeDecodeError
+
 #: The wire types, and the sizes of those that have a fixed size.
 _VARINT, _LENGTH_PREFIXED = 0, 2
 _FIXED_SIZES = {1: 8, 5: 4}
@@ -65,11 +68,18 @@ def _build_classes() -> dict[str, Any]:
             if kind in _SCALARS:
                 field.type = getattr(field, f"TYPE_{kind.upper()}")
             else:
+                field.type = field.TYPE_ENUM if kind in ENUMS else field.TYPE_MESSAGE
                 field.type_name = f".{kind}"
     # A private pool, so that an application's own etcd client does not conflict.
     pool = descriptor_pool.DescriptorPool()
-    classes: dict[str, Any] = message_factory.GetMessages([file], pool)
-    return classes
+    pool.AddSerializedFile(file.SerializeToString())
+    factories: Any = message_factory
+    # protobuf 4.22 added the first, and protobuf 6 removed the second.
+    class_of = (
+        getattr(factories, "GetMessageClass", None)
+        or factories.MessageFactory(pool).GetPrototype
+    )
+    return {name: class_of(pool.FindMessageTypeByName(name)) for name in MESSAGES}
 
 
 _CLASSES = _build_classes()
@@ -77,9 +87,9 @@ _CLASSES = _build_classes()
 #: The name of each field, whether it holds messages, and whether it is a list. Asking a
 #: descriptor is slow.
 _FIELDS = {
-    field: (field.name, field.message_type is not None, field.is_repeated)
-    for each in _CLASSES.values()
-    for field in each.DESCRIPTOR.fields
+    _CLASSES[message].DESCRIPTOR.fields_by_name[name]: (name, kind in MESSAGES, is_list)
+    for message, fields in MESSAGES.items()
+    for _, name, kind, is_list in fields
 }
 
 
@@ -90,9 +100,9 @@ def decode_at_once(message: str, data: bytes, max_operations: int) -> dict[str, 
     """Like :func:`decode`, for a request of up to :data:`SLICE_BYTES`."""
     try:
         parsed = _CLASSES[message].FromString(data)
-    except DecodeError:
+        return _fields_of(parsed, iter(range(2 * max_operations + 1)))
+    except _PARSE_ERRORS:
         raise etcd_refusal(400, _MALFORMED) from None
-    return _fields_of(parsed, iter(range(2 * max_operations + 1)))
 
 
 def decode(message: str, data: bytes, max_operations: int) -> Steps[dict[str, Any]]:
@@ -106,7 +116,7 @@ def decode(message: str, data: bytes, max_operations: int) -> Steps[dict[str, An
     allowance = iter(range(2 * max_operations + 2))
     try:
         return (yield from _decode(message, memoryview(data), allowance, 0))
-    except (DecodeError, IndexError):
+    except (*_PARSE_ERRORS, IndexError):
         raise etcd_refusal(400, _MALFORMED) from None
 
 

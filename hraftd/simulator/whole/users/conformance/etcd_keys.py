@@ -53,7 +53,7 @@ _COMPARED = {
 async def use_etcd_api(round_: Round) -> None:
     client: JsonClient | GrpcClient = JsonClient(round_)
     if round_.chance(0.5):
-        # Without the extra for gRPC, the round uses JSON instead.
+        # Without h2, which only the extra "test" installs, the round uses JSON instead.
         with suppress(ImportError):
             client = grpc = GrpcClient(round_)
             await grpc.connect()

@@ -1,0 +1,23 @@
+"""Bad messages are refused alike by every supported version of ``protobuf``."""
+
+from __future__ import annotations
+
+import pytest
+
+from hraftd.etcd_api.grpc import messages
+from hraftd.server.refusals import Refusal
+
+#: Opens a group, in a field that no message has.
+GROUP = b"\x7b"
+
+
+@pytest.mark.parametrize(
+    ("kind", "data"),
+    [("Put", GROUP * 3000), ("Authenticate", b"\x0a\x01\xff")],
+    ids=["deep nesting", "invalid UTF-8"],
+)
+def test_bad_message_is_refused(kind: str, data: bytes) -> None:
+    with pytest.raises(Refusal, match="not a valid protocol buffer"):
+        messages.decode_at_once(kind, data, 128)
+    with pytest.raises(Refusal, match="not a valid protocol buffer"):
+        list(messages.decode(kind, data, 128))
