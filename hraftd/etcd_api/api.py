@@ -16,6 +16,7 @@ from hraftd.etcd_api.keys import KeyService
 from hraftd.etcd_api.leases import LeaseService
 from hraftd.etcd_api.locks import LockService
 from hraftd.etcd_api.rights import require
+from hraftd.etcd_api.unsupported import unsupported
 from hraftd.etcd_api.watches import WatchService
 from hraftd.gateway.pending import Pending
 from hraftd.gateway.reads import is_former_member, not_a_member
@@ -24,7 +25,7 @@ from hraftd.kv.etcd.layout import LEASES
 from hraftd.kv.etcd.requests import Fields, Range
 from hraftd.security.users import basic_authorization
 from hraftd.server.refusals import Refusal
-from hraftd.web.parsing.target import quote_briefly
+from hraftd.web.probe_paths import PROBE_PATHS
 from hraftd.web.responses import (
     PendingResponse,
     failed,
@@ -56,6 +57,7 @@ _READS = (
     "authenticate",
     "watch",
     "alarm",
+    "defragment",
     "compaction",
     "leader",
     "observe",
@@ -63,7 +65,7 @@ _READS = (
 
 
 class EtcdAPI:
-    """Serves ``/version``, ``/health`` and ``/v3/...`` on one node."""
+    """Serves ``/version``, the probes and ``/v3/...`` on one node."""
 
     def __init__(self, context: SiteContext, load_grpc: Callable[[], Any]) -> None:
         self._load_grpc = load_grpc
@@ -83,7 +85,7 @@ class EtcdAPI:
             **self.cluster.methods,
         }
         paths = map("/v3/{}".format, self.methods)
-        context.traffic.register_paths(["/version", "/health", *paths])
+        context.traffic.register_paths(["/version", "/health", *PROBE_PATHS, *paths])
 
     @property
     def plain_routes(self) -> dict[bytes, Callable[[AnyRequest], PendingResponse]]:
@@ -102,6 +104,8 @@ class EtcdAPI:
             return
         if request.path == b"/health":
             answering = Pending.run(self.cluster.health(request)).as_deferred()
+        elif not request.path.startswith(b"/v3/"):
+            answering = Pending.run(self.cluster.probes.respond(request)).as_deferred()
         else:
             name = request.path.removeprefix(b"/v3/").decode("ascii", "replace")
             answering = Pending.run(self._answer(name, request)).as_deferred()
@@ -139,9 +143,7 @@ class EtcdAPI:
     async def _dispatch(self, name: str, request: AnyRequest) -> bytes:
         request.only_reads = only_reads(name)
         if name not in self.methods or request.method != b"POST":
-            raise wire.etcd_refusal(
-                501, f"hraftd does not support the etcd API call {quote_briefly(name)}"
-            )
+            raise wire.etcd_refusal(501, unsupported(name))
         if request.requestHeaders.hasHeader(b"Hraftd-Sent-On"):
             # A follower running 0.3.0 forwards several writes as if they were one
             # transaction. On this response it falls back to executing them itself.

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hraftd.etcd_api import wire
+from hraftd.etcd_api.probes import Probes, probe_parameters
 from hraftd.gateway.readiness import Readiness
 from hraftd.kv.etcd.layout import omit_defaults
 from hraftd.kv.etcd.requests import Fields
-from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
-from hraftd.web.parsing.target import is_set, query
+from hraftd.web.parsing.target import is_set
 from hraftd.web.responses import answer, json_answer
 
 if TYPE_CHECKING:
@@ -38,11 +38,23 @@ class ClusterService:
         self._readiness = Readiness(
             context.server, context.gateway, context.clock, context.hosted
         )
+        self.probes = Probes(context.server, self._readiness)
         self.methods: Methods = {
             "maintenance/alarm": (wire.Alarm, self._alarms),
             "cluster/member/list": (wire.MemberList, self._members),
             "maintenance/status": (Fields, self._status),
+            "maintenance/defragment": (Fields, self._defragment),
+            "auth/status": (Fields, self._auth_status),
         }
+
+    async def _defragment(self, request: AnyRequest, _: Fields) -> Answer:
+        """Succeed at once: ``dbSize`` never includes any space that is not in use."""
+        return self._backend.respond({})
+
+    async def _auth_status(self, request: AnyRequest, _: Fields) -> Answer:
+        permissions = self._backend.permissions
+        needs_user = permissions is not None and not permissions.insecure_too
+        return self._backend.respond(omit_defaults(enabled=needs_user))
 
     async def _alarms(self, request: AnyRequest, fields: wire.Alarm) -> Answer:
         if fields.action == "ACTIVATE":
@@ -75,11 +87,9 @@ class ClusterService:
 
         If ``serializable`` is set, respond like ``/healthz`` instead.
         """
-        if request.method not in (b"GET", b"HEAD"):
-            request.setHeader(b"Allow", b"GET, HEAD")
-            raise Refusal(ErrorCode.METHOD_NOT_ALLOWED, "use GET or HEAD for /health")
-        parameters = query(request, ("serializable", "exclude"))
-        is_local = "serializable" in parameters and is_set(parameters, "serializable")
+        parameters = probe_parameters(request)
+        last = {name: values[-1] for name, values in parameters.items()}
+        is_local = is_set(last, "serializable")
         try:
             if is_local:
                 self._readiness.check_alive()
@@ -88,7 +98,7 @@ class ClusterService:
         except Refusal as refusal:
             return answer(request, 503, {"health": "false", "reason": str(refusal)})
         for alarm in () if is_local else self._active_alarms():
-            if alarm != parameters.get("exclude"):
+            if alarm not in parameters.get("exclude", ()):
                 content = {"health": "false", "reason": f"ALARM {alarm}"}
                 return answer(request, 503, content)
         return json_answer(request, 200, b'{"health":"true"}')

@@ -19,6 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.web.http_metrics import route_template
 from hraftd.web.openapi.document import DESCRIPTION
 from hraftd.web.openapi.schemas import SCHEMAS
+from hraftd.web.probe_paths import PROBE_PATHS
 from hraftd.web.root import APIS
 from tests.web import Browser, OneNode
 
@@ -67,7 +68,8 @@ def test_every_route_is_in_the_openapi_document() -> None:
     site = OneNode(Clock()).site
     for_etcd = {("POST", f"/v3/{name}") for name in site.root.etcd.methods}
     described = {(method, path) for method, path, _ in operations()}
-    assert described == routes() | for_etcd | {("GET", "/version"), ("GET", "/health")}
+    for_etcd |= {("GET", path) for path in ("/version", "/health", *PROBE_PATHS)}
+    assert described == routes() | for_etcd
 
 
 def validate(document: object) -> None:
@@ -136,7 +138,11 @@ class ServedTests(SynchronousTestCase):
         undocumented parameter gets a 400, even if other routes accept it.
         """
         for path, described in DESCRIPTION["paths"].items():
-            if path.startswith("/v3/") or path in ("/version", "/health"):
+            if path.startswith("/v3/") or path in (
+                "/version",
+                "/health",
+                *{*PROBE_PATHS} - {"/readyz"},
+            ):
                 # These routes respond the way etcd does.
                 continue
             allowed = {method.upper() for method in described.keys() - BESIDES}

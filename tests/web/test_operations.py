@@ -72,7 +72,7 @@ class OperationsTests(SynchronousTestCase):
             assert (answer.code, answer.json) == (200, content)
             assert answer.headers["Cache-Control"] == "no-cache"
             assert self.ask("HEAD", path).code == 200
-            assert self.ask("GET", f"{path}?verbose").code == 400
+            assert self.ask("GET", f"{path}?weather").code == 400
             assert self.ask("POST", path).code == 405
 
     def test_stopping_node_is_healthy_but_not_ready(self) -> None:

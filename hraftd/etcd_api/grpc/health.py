@@ -6,11 +6,12 @@ from hraftd.etcd_api.grpc.status import Code, Status
 from hraftd.etcd_api.grpc.streams import Stream
 
 HEALTH_CHECK = b"/grpc.health.v1.Health/Check"
+HEALTH_WATCH = b"/grpc.health.v1.Health/Watch"
 
 #: The two encodings of a request for the service "", which means the whole server.
 _WHOLE_SERVER = (b"", b"\x0a\x00")
 
-_SERVING, _NOT_SERVING = b"\x08\x01", b"\x08\x02"
+_SERVING, _NOT_SERVING, _SERVICE_UNKNOWN = b"\x08\x01", b"\x08\x02", b"\x08\x03"
 
 
 class HealthCheck(Stream):
@@ -22,3 +23,31 @@ class HealthCheck(Stream):
             self.respond(_SERVING if is_alive else _NOT_SERVING)
         else:
             self.finish(Status(Code.NOT_FOUND, "unknown service"))
+
+
+class HealthWatch(Stream, kw_only=True):
+    """A call that is told whether the node is alive, now and whenever that changes."""
+
+    #: The node's open watches, whose :meth:`report` is called twice a second.
+    watches: dict[HealthWatch, None]
+    _reported: bytes | None = None
+
+    def message_received(self, message: bytes) -> None:
+        if self.site.root.etcd.backend.permissions is None:
+            # Otherwise the connection times out, unless a user makes calls on it.
+            self.connection.trust()
+        if message in _WHOLE_SERVER:
+            self.watches[self] = None
+            self.report()
+        else:
+            self.send(_SERVICE_UNKNOWN)
+
+    def report(self) -> None:
+        """Send the node's health if it has changed, and the client is reading."""
+        health = _SERVING if self.site.root.etcd.cluster.is_alive else _NOT_SERVING
+        if health != self._reported and not self.is_blocked:
+            self._reported = health
+            self.send(health)
+
+    def ended(self) -> None:
+        self.watches.pop(self, None)

@@ -145,6 +145,7 @@ MESSAGES = {
     "Alarm": _fields("1 action int64, 2 memberID uint64, 3 alarm int64"),
     "ActiveAlarm": _fields("1 memberID uint64, 2 alarm AlarmType"),
     "AlarmResponse": _fields(_HEADER, "2 alarms *ActiveAlarm"),
+    "AuthStatusResponse": _fields(_HEADER, "2 enabled bool"),
     "Authenticate": _fields("1 name string, 2 password string"),
     "AuthenticateResponse": _fields(_HEADER, "2 token string"),
 }
@@ -172,6 +173,10 @@ METHODS = {
     ),
     "Maintenance/Status": _method("maintenance/status", "Empty", "StatusResponse"),
     "Maintenance/Alarm": _method("maintenance/alarm", "Alarm", "AlarmResponse"),
+    "Maintenance/Defragment": _method(
+        "maintenance/defragment", "Empty", "HeaderResponse"
+    ),
+    "Auth/AuthStatus": _method("auth/status", "Empty", "AuthStatusResponse"),
     "Auth/Authenticate": _method(
         "auth/authenticate", "Authenticate", "AuthenticateResponse"
     ),
@@ -182,17 +187,4 @@ METHODS = {
     f"{_ELECT}/Resign": _method("election/resign", "Resign", "HeaderResponse"),
     f"{_ELECT}/Leader": _method("election/leader", "Named", "LeaderResponse"),
     f"{_ELECT}/Observe": _method("election/observe", "Named", "LeaderResponse"),
-}
-
-#: What to do instead of calling another method, by the start of the method's name.
-ALTERNATIVES = {
-    "Cluster/MemberAdd": "start the new node with --join",
-    "Cluster/MemberUpdate": "start the node with its new addresses and --join",
-    "Cluster/MemberPromote": "use POST /join",
-    "Cluster/MemberRemove": "use hraftd remove",
-    "Maintenance/MoveLeader": "use hraftd transfer",
-    "Maintenance/Snapshot": "use hraftd backup",
-    "Auth/Auth": "use hraftd secure",
-    "Auth/User": "use hraftd user",
-    "Auth/Role": "use hraftd user",
 }

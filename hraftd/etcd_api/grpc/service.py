@@ -6,16 +6,21 @@ from typing import TYPE_CHECKING
 
 from hraftd.etcd_api.grpc.calls import Call
 from hraftd.etcd_api.grpc.connection import GrpcConnection
-from hraftd.etcd_api.grpc.health import HEALTH_CHECK, HealthCheck
+from hraftd.etcd_api.grpc.health import (
+    HEALTH_CHECK,
+    HEALTH_WATCH,
+    HealthCheck,
+    HealthWatch,
+)
 from hraftd.etcd_api.grpc.leaders import LeaderRequirement
 from hraftd.etcd_api.grpc.observing import ObserveCall
-from hraftd.etcd_api.grpc.protocol import ALTERNATIVES, METHODS, PACKAGE
+from hraftd.etcd_api.grpc.protocol import METHODS, PACKAGE
 from hraftd.etcd_api.grpc.renewals import RenewalCall
 from hraftd.etcd_api.grpc.shortcuts import Shortcuts
 from hraftd.etcd_api.grpc.status import Code, Status
 from hraftd.etcd_api.grpc.streams import Stream
 from hraftd.etcd_api.grpc.watching import WatchCall
-from hraftd.web.parsing.target import quote_briefly
+from hraftd.etcd_api.unsupported import unsupported
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
@@ -41,6 +46,12 @@ class GrpcService:
     def __init__(self, api: EtcdAPI, server: RaftServer, clock: IReactorTime) -> None:
         self._api = api
         self._leader = LeaderRequirement(server, clock)
+        self._health_watches: dict[HealthWatch, None] = {}
+        server.on_change(self._report_health)
+
+    def _report_health(self) -> None:
+        for watch in list(self._health_watches):
+            watch.report()
 
     def connect(self, channel: Channel) -> GrpcConnection:
         """Take over a channel that has received HTTP/2's preface."""
@@ -56,6 +67,11 @@ class GrpcService:
         method = _METHODS.get(headers.get(b":path", b""))
         if headers.get(b":path") == HEALTH_CHECK and _is_grpc(headers):
             return HealthCheck(connection, site, stream_id, headers, site.seconds())
+        if headers.get(b":path") == HEALTH_WATCH and _is_grpc(headers):
+            watches = self._health_watches
+            return HealthWatch(
+                connection, site, stream_id, headers, site.seconds(), watches=watches
+            )
         if method is None or not _is_grpc(headers):
             return _Unsupported(connection, site, stream_id, headers, None)
         kind = _STREAMS.get(method.name, Call)
@@ -80,11 +96,7 @@ class _Unsupported(Stream):
             self.refuse_request(b"415")
             return
         name = self.metadata.get(b":path", b"").decode("latin-1").removeprefix(PACKAGE)
-        message = f"hraftd does not support the etcd API call {quote_briefly(name)}"
-        for start, alternative in ALTERNATIVES.items():
-            if name.startswith(start):
-                message += f"; {alternative}"
-        self.finish(Status(Code.UNIMPLEMENTED, message))
+        self.finish(Status(Code.UNIMPLEMENTED, unsupported(name)))
 
 
 def _is_grpc(headers: dict[bytes, bytes]) -> bool:

@@ -18,6 +18,7 @@ from hraftd.common.parsing import READ_LEVELS
 from hraftd.kv.indexes import MAX_BUMPED_INDEX
 from hraftd.web.openapi.schemas import SCHEMAS, TTL_PATTERN, Json, ref
 from hraftd.web.parsing.target import MAX_PAGE_KEYS
+from hraftd.web.probe_paths import PROBE_PATHS
 
 _STRING: Json = {"type": "string"}
 
@@ -169,8 +170,9 @@ _PARAMETERS = {
         "query", "serializable", "Check only this node, not its leader.", _FLAG
     ),
     "exclude": _parameter(
-        "query", "exclude", "An etcd alarm to disregard; hraftd raises none.", _STRING
+        "query", "exclude", "An etcd alarm or check to disregard; repeatable.", _STRING
     ),
+    "verbose": _parameter("query", "verbose", "List the checks that pass.", _STRING),
     "level": _parameter("query", "level", "How fresh the result must be.", _LEVEL),
     "freshness": _parameter(
         "query",
@@ -348,7 +350,9 @@ _ETCD_PATHS = (
     "cluster/member/list",
     "maintenance/status",
     "maintenance/alarm",
+    "maintenance/defragment",
     "auth/authenticate",
+    "auth/status",
 )
 
 
@@ -373,6 +377,32 @@ def _etcd_health() -> Json:
         parameters=("serializable", "exclude"),
     )
     operation["responses"]["503"] = _response("The node is not ready.", "Etcd")
+    return operation
+
+
+def _etcd_probe(path: str) -> Json:
+    text = _raw("The result of etcd's checks.", "text/plain")
+    operation = _operation(
+        operation_id=f"etcd{path.replace('/', '_')}",
+        summary=f"The etcd probe {path}",
+        response=text,
+        parameters=("verbose", "exclude"),
+    )
+    operation["responses"]["503"] = text
+    return operation
+
+
+def _readyz() -> Json:
+    operation = _operation(
+        operation_id="readyz",
+        summary="Check whether this node is ready; as text if there is a parameter",
+        response=_success("Ready"),
+        parameters=("verbose", "exclude"),
+    )
+    responses = operation["responses"]
+    responses["503"] = _response("The node is not ready.", "Error", _RETRY_AFTER)
+    for status in ("200", "503"):
+        responses[status]["content"]["text/plain"] = {"schema": _STRING}
     return operation
 
 
@@ -606,14 +636,7 @@ _PATHS: Json = {
             errors=(503,),
         ),
     },
-    "/readyz": {
-        "get": _operation(
-            operation_id="readyz",
-            summary="Check whether this node is ready for requests",
-            response=_success("Ready"),
-            errors=(503,),
-        ),
-    },
+    "/readyz": {"get": _readyz()},
     "/metrics": {
         "get": _operation(
             operation_id="metrics",
@@ -671,6 +694,7 @@ _PATHS: Json = {
         ),
     },
     "/health": {"get": _etcd_health()},
+    **{it: {"get": _etcd_probe(it)} for it in PROBE_PATHS if it != "/readyz"},
     **{f"/v3/{name}": {"post": _etcd_operation(name)} for name in _ETCD_PATHS},
 }
 
