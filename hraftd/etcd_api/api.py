@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from twisted.internet.defer import CancelledError
 
+from hraftd.common.parsing import ReadLevel
 from hraftd.common.steps import run_in_steps
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.backend import Backend
 from hraftd.etcd_api.cluster import CLUSTER_VERSION, VERSION, ClusterService
+from hraftd.etcd_api.execution import level_of
 from hraftd.etcd_api.keys import KeyService
 from hraftd.etcd_api.leases import LeaseService
 from hraftd.etcd_api.locks import LockService
@@ -22,7 +24,7 @@ from hraftd.gateway.pending import Pending
 from hraftd.gateway.reads import is_former_member, not_a_member
 from hraftd.kv.etcd.errors import EtcdError
 from hraftd.kv.etcd.layout import LEASES
-from hraftd.kv.etcd.requests import Fields, Range
+from hraftd.kv.etcd.requests import Fields, Range, Txn
 from hraftd.security.users import basic_authorization
 from hraftd.server.refusals import Refusal
 from hraftd.web.probe_paths import PROBE_PATHS
@@ -210,8 +212,9 @@ def only_reads(name: str) -> bool:
 def _may_be_stale(fields: Fields) -> bool:
     """Return whether a request passes the check that refuses it on a former member."""
     # A watch is refused later, after a pause; see :meth:`WatchService.admit`.
-    is_serializable = isinstance(fields, Range) and fields.serializable
-    return is_serializable or isinstance(fields, wire.Authenticate | wire.Watch)
+    if isinstance(fields, Range | Txn):
+        return level_of(fields) is ReadLevel.LOCAL
+    return isinstance(fields, wire.Authenticate | wire.Watch)
 
 
 def _failed(failure: Failure, request: AnyRequest) -> bytes:

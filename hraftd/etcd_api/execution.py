@@ -74,8 +74,16 @@ TIMED_OUT = "etcdserver: request timed out"
 
 
 def level_of(request: KeyRequest) -> ReadLevel:
-    """Return how fresh the state must be for a read."""
-    is_local = isinstance(request, Range) and request.serializable
+    """
+    Return how fresh the state must be for a read.
+
+    As in etcd, a transaction is serializable if each of its operations is a serializable
+    range. That includes a transaction with none, but not one that contains another.
+    """
+    reads = [request]
+    if isinstance(request, Txn):
+        reads = [each.request for each in (*request.success, *request.failure)]
+    is_local = all(isinstance(each, Range) and each.serializable for each in reads)
     return _LOCAL if is_local else _LINEARIZABLE
 
 

@@ -217,6 +217,19 @@ class ClusterTests(SynchronousTestCase):
         return self.cluster.start(name, "POST", f"/v3/{method}", body)
 
     @pytest.mark.medium
+    def test_transaction_of_serializable_ranges_needs_no_leader(self) -> None:
+        """etcd 3.5.30 answers the same ones without a majority."""
+        self.cluster.group.cut("c")
+        local = {"request_range": {"key": A, "serializable": True}}
+        for code, fields in (
+            (200, {"compare": [{"key": A}]}),
+            (200, {"compare": [{"key": A}], "success": [local], "failure": [local]}),
+            (503, {"success": [local], "failure": [{"request_range": {"key": A}}]}),
+            (503, {"success": [{"request_txn": {"success": [local]}}]}),
+        ):
+            assert self.cluster.wait(self.start("c", "kv/txn", **fields)).code == code
+
+    @pytest.mark.medium
     def test_no_node_is_starved_when_all_nodes_write_to_the_same_key(self) -> None:
         began = self.cluster.group.clock.seconds()
         answers = {name: [] for name in "abc"}

@@ -226,8 +226,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a read-only etcd transaction is served from local state",
         "etcd_api.execution",
-        "is_local = isinstance(request, Range) and request.serializable",
-        "is_local = not isinstance(request, Range) or request.serializable",
+        "    is_local = all(",
+        "    is_local = isinstance(request, Txn) or all(",
         only="lagging nodes",
     ),
     _bug(

@@ -42,6 +42,7 @@ NEED_A_CLASS = {"POST /call/k", "POST /query/k"}
 
 #: Valid requests for the routes that need a body or a query.
 SAMPLES: dict[str, tuple[str, object]] = {
+    "POST /v3/kv/txn": ("", {"success": [{"request_range": {"key": "aw=="}}]}),
     "POST /key": ("", {"k": "v"}),
     "PATCH /key/k": ("?ttl=5", None),
     "DELETE /key": ("?prefix=k", None),
