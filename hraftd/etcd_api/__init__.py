@@ -8,7 +8,7 @@ everything else:
    :mod:`.watches`, :mod:`.locks` or :mod:`.cluster`. These check limits and
    :mod:`.rights`, and share a :mod:`.backend`.
 2. :mod:`.execution` evaluates reads and submits writes to the log, and :mod:`.renewals`
-   renews many leases with few entries.
+   renews many leases with few entries. :mod:`.grants` lets those renewals go first.
 3. :mod:`.wire` reads and writes the JSON, and :mod:`.watching` streams changes.
 4. :mod:`.grpc` translates gRPC calls into the same requests.
 

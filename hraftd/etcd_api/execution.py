@@ -6,6 +6,9 @@ against a consistent view of its own state. A write is submitted to the log as a
 command. While any member is too old to understand that command,
 :mod:`hraftd.etcd_api.fallbacks.optimistic_writes` executes the write instead.
 
+A write is retried for as long as it has certainly had no effect. After an unknown
+outcome, it is repeated only if its caller uses :meth:`EtcdRequests.repeat`.
+
 The coroutines here must be started with :meth:`hraftd.gateway.pending.Pending.run`.
 """
 
@@ -35,7 +38,7 @@ from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, unavailable
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -60,8 +63,9 @@ WAIT_SECONDS = 7.0
 #: another node, and a late write could acquire a lock on its behalf.
 TRY_SECONDS = 5.0
 
-#: Seconds between two attempts to reach a leader.
+#: Seconds between two attempts to reach a leader, and the same during a long outage.
 _RETRY_SECONDS = 0.1
+_OUTAGE_RETRY_SECONDS = 0.5
 
 #: How long a leader with a full disk may take to hand over to a voter with room.
 _HANDOVER_SECONDS = 1.0
@@ -77,8 +81,8 @@ def level_of(request: KeyRequest) -> ReadLevel:
     """
     Return how fresh the state must be for a read.
 
-    As in etcd, a transaction is serializable if each of its operations is a serializable
-    range. That includes a transaction with none, but not one that contains another.
+    As in etcd, a transaction is serializable if all its operations are serializable
+    ranges. That includes a transaction with none, but not one that contains another.
     """
     reads = [request]
     if isinstance(request, Txn):
@@ -111,6 +115,13 @@ class EtcdRequests:
                 if self._clock.seconds() >= end or self._gateway.is_outvoted:
                     raise
             await deferLater(self._clock, _RETRY_SECONDS)
+
+    async def pause_after(self, refusal: Refusal) -> None:
+        """Wait before another attempt; raise the refusal unless a leader may end it."""
+        is_for_good = refusal.code is ErrorCode.NOT_MEMBER or self._gateway.is_outvoted
+        if is_for_good or refusal.status not in (503, 504):
+            raise refusal
+        await deferLater(self._clock, _OUTAGE_RETRY_SECONDS)
 
     async def until_passes(self, check: Callable[[], object]) -> None:
         """
@@ -197,6 +208,26 @@ class EtcdRequests:
             raise unavailable(ErrorCode.OVERLOADED, TIMED_OUT)
         result, revision = await self.complete(ahead.for_log(), writable, end)
         return ahead.complete(result), revision
+
+    async def repeat(self, attempt: Callable[[], Awaitable[_T]]) -> _T:
+        """
+        Make an attempt, and repeat it after an unknown outcome, as during an election.
+
+        The write must be harmless if it is applied again, even after the call has
+        ended, because an earlier attempt may still be on its way to a leader.
+
+        :raises Refusal: a 504 if any attempt may have taken effect.
+        """
+        end = self._clock.seconds() + TRY_SECONDS
+        unknown: Refusal | None = None
+        while True:
+            try:
+                return await attempt()
+            except Refusal as refusal:
+                if not refusal.is_unknown or self._clock.seconds() >= end:
+                    raise unknown or refusal from None
+                unknown = refusal
+            await deferLater(self._clock, _RETRY_SECONDS)
 
     def submit(
         self, request: WriteRequest, writable: Prefixes

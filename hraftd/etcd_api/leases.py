@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from hraftd.common.parsing import MAX_TTL_SECONDS, ReadLevel
 from hraftd.etcd_api import wire
+from hraftd.etcd_api.grants import Grants
 from hraftd.etcd_api.renewals import Renewals
 from hraftd.etcd_api.rights import narrowed, require, writable_by
 from hraftd.gateway.reads import is_former_member, not_a_member
@@ -28,7 +31,9 @@ class LeaseService:
     def __init__(self, backend: Backend, context: SiteContext) -> None:
         self._backend, self._server = backend, context.server
         self._renewals = Renewals(context.gateway, backend.requests, context.clock)
-        self._rng = context.gateway.rng
+        self._grants = Grants(
+            context.gateway, backend.requests, self._renewals, context.clock
+        )
         for_leases: Methods = {
             "grant": (wire.Grant, self._grant),
             "keepalive": (wire.Lease, self._keep_alive),
@@ -46,10 +51,12 @@ class LeaseService:
             raise wire.etcd_refusal(400, "the lease ID must not be negative")
         if fields.TTL > MAX_TTL_SECONDS:
             raise EtcdError(400, "too large lease TTL", OUT_OF_RANGE)
-        lease = fields.ID or self._rng.getrandbits(62) + 1
-        grant = requests.Grant(lease, max(fields.TTL, 1))
-        await self._renewals.throttle_grant()
-        return await self._write_lease(request, grant)
+        _record_lease(request, fields.ID)
+        seconds, writable = max(fields.TTL, 1), writable_by(request.as_user)
+        outcome = await self._grants.grant(fields.ID, seconds, writable)
+        text, revision = wire.answer_of(request, outcome)
+        _record_lease(request, msgspec.json.decode(text)["ID"])
+        return text, revision
 
     async def _keep_alive(self, request: AnyRequest, fields: wire.Lease) -> Answer:
         outcomes = await self.renew(request, [fields.ID])
@@ -67,7 +74,9 @@ class LeaseService:
     async def _revoke(self, request: AnyRequest, fields: wire.Lease) -> Answer:
         if fields.ID < 0:
             raise lease_not_found()
-        return await self._write_lease(request, requests.Revoke(fields.ID))
+        _record_lease(request, fields.ID)
+        outcome = await self._grants.revoke(fields.ID, writable_by(request.as_user))
+        return wire.answer_of(request, outcome)
 
     async def _time_to_live(
         self, request: AnyRequest, fields: wire.TimeToLive
@@ -79,12 +88,6 @@ class LeaseService:
         read = requests.TimeToLive(fields.ID, fields.keys)
         return await self._read_leases(request, read)
 
-    async def _write_lease(
-        self, request: AnyRequest, fields: requests.Grant | requests.Revoke
-    ) -> Answer:
-        request.record_target(KeysAndRanges([f"{LEASES}{fields.ID}"], []))
-        return await self._backend.write(request, fields)
-
     async def _read_leases(
         self, request: AnyRequest, fields: requests.TimeToLive | requests.ListLeases
     ) -> Answer:
@@ -94,3 +97,7 @@ class LeaseService:
             fields, readable, ReadLevel.LINEARIZABLE
         )
         return wire.answer_of(request, outcome)
+
+
+def _record_lease(request: AnyRequest, lease: int) -> None:
+    request.record_target(KeysAndRanges([f"{LEASES}{lease}"], []))

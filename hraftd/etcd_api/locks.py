@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, NoReturn, cast
 
 import msgspec
@@ -125,7 +126,16 @@ class LockService:
         return _json(key=place.key), revision
 
     async def _unlock(self, request: AnyRequest, fields: Unlock) -> Answer:
-        _, revision = await self._keys.execute(request, DeleteRange(fields.key))
+        await self._backend.until_fresh()
+        limit = self._backend.revision + 1
+        is_current = Compare(fields.key, b"", "CREATE", "LESS", create_revision=limit)
+        return await self._release(request, is_current)
+
+    async def _release(self, request: AnyRequest, is_current: Compare) -> Answer:
+        """Delete a key. The condition keeps a late attempt from deleting a new one."""
+        delete = Operation(request_delete_range=DeleteRange(is_current.key))
+        attempt = partial(self._keys.execute, request, Txn([is_current], [delete]))
+        _, revision = await self._backend.requests.repeat(attempt)
         return _json(), revision
 
     async def _campaign(self, request: AnyRequest, fields: Campaign) -> Answer:
@@ -145,11 +155,7 @@ class LockService:
         return _json(), revision
 
     async def _resign(self, request: AnyRequest, fields: Resign) -> Answer:
-        leader = _leader_of(fields)
-        delete = Operation(request_delete_range=DeleteRange(leader.key))
-        txn = Txn([leader.condition], [delete])
-        _, revision = await self._keys.execute(request, txn)
-        return _json(), revision
+        return await self._release(request, _leader_of(fields).condition)
 
     async def _leader(self, request: AnyRequest, fields: Named) -> Answer:
         leader, revision = await Queue(self._backend, request, fields.name).head()

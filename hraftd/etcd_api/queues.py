@@ -8,6 +8,10 @@ own locks from the same keys, so both kinds of client exclude each other.
 A call that is cancelled while it waits deletes its key. That delete can be late, and by
 then a retry with the same lease may hold the lock. So unlike in etcd, every call writes
 the key, and deletes it only if no other call can have reported it as the holder.
+
+Once a call may have written its key, it outlasts any outage, and so does that delete.
+One key can still be left behind: if a call is cancelled while the outcome of its write
+is unknown, nothing tells that write from a retry's, so the key must not be deleted.
 """
 
 from __future__ import annotations
@@ -34,6 +38,7 @@ from hraftd.kv.etcd.requests import (
     Range,
     Txn,
 )
+from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
 from hraftd.web.output import Output
 from hraftd.web.parsing.target import check_key
@@ -91,40 +96,66 @@ class Queue:
         waiters = self._backend.waiters
         waiters.check_not_stopping()
         put = Put(key, value, lease, prev_kv=True)
-        joined: Pending[Answer] = Pending()
+        joined: Pending[Place] = Pending()
 
-        def written(outcome: Answer | Failure) -> None:
+        def written(outcome: Place | Failure) -> None:
             # The write outlives a cancelled call, so that it can be undone.
             if joined.is_done and not isinstance(outcome, Failure):
-                self._leave(_place_of(key, outcome))
+                self._leave(outcome)
             joined.resolve(outcome)
 
-        waiters.write(keys.execute(self._request, put), written)
-        place = _place_of(key, await joined)
+        waiters.write(self._join(keys, put, joined), written)
+        place = await joined
         try:
             return place, await waiters.wait(self._until_first(key, place.created))
         except (CancelledError, Refusal) as error:
             self._leave(place)
-            if isinstance(error, Refusal) and error.status == 503:
-                # That status would claim that nothing was written.
-                raise wire.etcd_refusal(504, error.message) from None
-            raise
+            raise _after_write(error) from None
+
+    async def _join(self, keys: KeyService, put: Put, call: Pending[Place]) -> Place:
+        """Write a key, until that is known to have succeeded or the call has ended."""
+        backend, may_have_written = self._backend, False
+        while not call.is_done:
+            # A late attempt must not overwrite a value that was proclaimed since.
+            limit = backend.revision + 1
+            is_unchanged = Compare(put.key, b"", "MOD", "LESS", mod_revision=limit)
+            txn = Txn([is_unchanged], [Operation(request_put=put)])
+            try:
+                if place := _place_of(put.key, await keys.execute(self._request, txn)):
+                    return place
+                await backend.until_fresh()
+            except Refusal as refusal:
+                may_have_written |= refusal.is_unknown
+                if not may_have_written:
+                    raise
+                try:
+                    await backend.requests.pause_after(refusal)
+                    backend.waiters.check_not_stopping()
+                    self._check_rights()
+                except Refusal as final:
+                    raise _after_write(final) from None
+        raise CancelledError
 
     async def _until_first(self, key: bytes, created: int) -> int:
         """Wait until all older keys have gone, and return the current revision."""
         # Each waiter watches only its predecessor, so a release wakes just one of them.
         before = self._first("DESCEND", keys_only=True, max_create_revision=created - 1)
         while True:
-            found, revision = await self._read(Range(key, keys_only=True), before)
-            own, ahead = found
-            if own.get("create_revision") != str(created):
-                raise wire.etcd_refusal(500, "mutex: session is expired")
-            if not ahead:
-                return revision
-            await self.next_change(ahead, revision)
+            try:
+                found, revision = await self._read(Range(key, keys_only=True), before)
+                own, ahead = found
+                if own.get("create_revision") != str(created):
+                    raise wire.etcd_refusal(500, "mutex: session is expired")
+                if not ahead:
+                    return revision
+                await self.next_change(ahead, revision)
+            except Refusal as refusal:
+                if refusal.code is ErrorCode.OVERLOADED:
+                    raise
+                await self._backend.requests.pause_after(refusal)
 
     def _leave(self, place: Place) -> None:
-        """Try to delete a key. If that fails, the key stays until its lease ends."""
+        """Delete a key in the background, as soon as there is a leader."""
         key, created, written = place
         delete = Operation(request_delete_range=DeleteRange(key))
         if written != created:
@@ -133,9 +164,18 @@ class Queue:
             is_first = Compare(*ends, "CREATE", "GREATER", create_revision=created - 1)
             delete = Operation(request_txn=Txn([is_first], [], [delete]))
         txn = Txn([Compare(key, target="MOD", mod_revision=written)], [delete])
-        if not self._backend.watchers.is_stopped:
-            writable = writable_by(self._request.as_user)
-            self._backend.waiters.write(self._backend.requests.write(txn, writable))
+        self._backend.waiters.write(self._write_eventually(txn))
+
+    async def _write_eventually(self, txn: Txn) -> None:
+        """Repeat a write until it has been applied, or this node stops."""
+        requests, writable = self._backend.requests, writable_by(self._request.as_user)
+        while not self._backend.watchers.is_stopped:
+            try:
+                await requests.write(txn, writable)
+            except Refusal as refusal:
+                await requests.pause_after(refusal)
+            else:
+                return
 
     def _check_rights(self) -> None:
         """Check the user's current rights, which may have changed during a wait."""
@@ -211,9 +251,19 @@ class _OneChange(Watcher):
             self.found.callback(change)
 
 
-def _place_of(key: bytes, put: Answer) -> Place:
-    text, written = put
-    before = msgspec.json.decode(text).get("prev_kv", {})
+def _after_write(error: CancelledError | Refusal) -> Exception:
+    """Replace a 503, which would claim that nothing was written."""
+    if isinstance(error, Refusal) and error.status == 503:
+        return wire.etcd_refusal(504, error.message)
+    return error
+
+
+def _place_of(key: bytes, txn: Answer) -> Place | None:
+    """Return the place that a transaction's put has taken, if it ran."""
+    text, written = txn
+    if not (responses := msgspec.json.decode(text).get("responses")):
+        return None
+    before = responses[0]["response_put"].get("prev_kv", {})
     return Place(key, int(before.get("create_revision", written)), written)
 
 

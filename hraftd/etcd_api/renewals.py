@@ -13,11 +13,11 @@ outage during a later attempt extends the leases, as if it had followed their re
 
 from __future__ import annotations
 
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, TypeAlias
 
 import msgspec
-from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from hraftd.etcd_api.execution import TRY_SECONDS
@@ -56,15 +56,12 @@ _ATTEMPTS = 3
 #: The approximate size of one lease's part of a transaction.
 _LEASE_BYTES = 100
 
-#: A renewal is late if it takes this many seconds among many others. Grants then pause
-#: for several times as long, but each waits less than clients allow for a call.
-LATE_SECONDS = 0.5
-_PAUSE_FACTOR = 4
-MAX_GRANT_DELAY = 4.0
+#: A renewal is late if it takes this many seconds among many others.
+LATE_SECONDS = 0.25
 
 
 class Renewals:
-    """Renews leases on one node, and delays grants while renewals are late."""
+    """Renews leases on one node, and notices when renewals are late."""
 
     def __init__(
         self, gateway: Gateway, etcd: EtcdRequests, clock: IReactorTime
@@ -72,13 +69,8 @@ class Renewals:
         self._gateway, self._etcd, self._clock = gateway, etcd, clock
         #: How many leases are being renewed.
         self._in_progress = 0
-        self._grants_resume_at = 0.0
-
-    async def throttle_grant(self) -> None:
-        """Wait if renewals are late, so that new leases do not crowd out held ones."""
-        end = self._clock.seconds() + MAX_GRANT_DELAY
-        while self._clock.seconds() < min(self._grants_resume_at, end):
-            await deferLater(self._clock, LATE_SECONDS)
+        #: When a renewal was last late.
+        self.late_at = -inf
 
     async def renew(
         self, leases: list[int], writable: Prefixes, since: float
@@ -90,21 +82,26 @@ class Renewals:
         :raises Refusal: if any lease has no result.
         """
         end = self._clock.seconds() + TRY_SECONDS
-        outcomes: Outcomes = {}
         self._in_progress += len(leases)
         try:
-            is_busy = self._in_progress > self._gateway.tuning.few_leases
-            if is_busy and self._gateway.gate.allows(ETCD_VERSION):
-                outcomes = await self._renew_together(leases, writable, end)
-            if rest := [lease for lease in leases if lease not in outcomes]:
-                outcomes |= await self._renew_separately(rest, writable, end)
-            return outcomes
+            # A second renewal only extends a lease that its client wanted to keep.
+            return await self._etcd.repeat(partial(self._renew, leases, writable, end))
         finally:
             now = self._clock.seconds()
             if self._in_progress > _GROUP_LEASES and now - since > LATE_SECONDS:
-                pause = _PAUSE_FACTOR * min(now - since, MAX_GRANT_DELAY)
-                self._grants_resume_at = max(self._grants_resume_at, now + pause)
+                self.late_at = now
             self._in_progress -= len(leases)
+
+    async def _renew(
+        self, leases: list[int], writable: Prefixes, end: float
+    ) -> Outcomes:
+        outcomes: Outcomes = {}
+        is_busy = self._in_progress > self._gateway.tuning.few_leases
+        if is_busy and self._gateway.gate.allows(ETCD_VERSION):
+            outcomes = await self._renew_together(leases, writable, end)
+        if rest := [lease for lease in leases if lease not in outcomes]:
+            outcomes |= await self._renew_separately(rest, writable, end)
+        return outcomes
 
     async def _renew_together(
         self, leases: list[int], writable: Prefixes, end: float

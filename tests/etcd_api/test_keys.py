@@ -218,7 +218,7 @@ class ClusterTests(SynchronousTestCase):
 
     @pytest.mark.medium
     def test_transaction_of_serializable_ranges_needs_no_leader(self) -> None:
-        """etcd 3.5.30 answers the same ones without a majority."""
+        """Etcd 3.5.30 answers the same ones without a majority."""
         self.cluster.group.cut("c")
         local = {"request_range": {"key": A, "serializable": True}}
         for code, fields in (

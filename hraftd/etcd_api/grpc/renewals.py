@@ -12,6 +12,7 @@ reading. So the next request waits while messages are pouring in.
 from __future__ import annotations
 
 from itertools import islice, takewhile
+from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
@@ -40,11 +41,11 @@ _RENEWAL_BYTES = 256
 _SHARE = 0.25
 _MIN_LEASES, _MAX_LEASES = 300, 1000
 
-#: Messages are pouring in if so many arrive between two polls. They delay a request by
-#: a limited number of polls.
+#: Messages are pouring in if so many arrive between two polls. They delay a request for
+#: a limited time, not a number of polls, because a busy node polls far less often.
 _BURST_MESSAGES = 50
 _POLL_SECONDS = 0.002
-_MAX_POLLS = 25
+_MAX_DELAY_SECONDS = 0.05
 
 
 class _Renewal(msgspec.Struct, gc=False):
@@ -107,22 +108,23 @@ class RenewalCall(Call, kw_only=True):
         super()._answered(request, outcome)
         self._proceed()
 
-    def _proceed(self, polls: int = 0) -> None:
+    def _proceed(self, end: float = inf) -> None:
         """Start the next request or end the call, unless a request is in flight."""
         if self._pending or self._poll_timer or self.is_over:
             return
         arrivals, self._arrivals = self._arrivals, 0
-        if arrivals >= _BURST_MESSAGES and polls < _MAX_POLLS:
+        if arrivals >= _BURST_MESSAGES and (now := self.site.seconds()) < end:
+            end = min(end, now + _MAX_DELAY_SECONDS)
             call_later = self.site.reactor.callLater
-            self._poll_timer = call_later(_POLL_SECONDS, self._poll, polls + 1)
+            self._poll_timer = call_later(_POLL_SECONDS, self._poll, end)
         elif self._waiting:
             super().message_received(b"")
         elif self._is_half_closed:
             self.finish()
 
-    def _poll(self, polls: int) -> None:
+    def _poll(self, end: float) -> None:
         self._poll_timer = None
-        self._proceed(polls)
+        self._proceed(end)
 
     def ended(self) -> None:
         if self._poll_timer is not None:

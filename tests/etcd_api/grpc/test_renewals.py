@@ -6,8 +6,11 @@ from random import Random
 
 import pytest
 
-from hraftd.etcd_api.renewals import LATE_SECONDS, MAX_GRANT_DELAY
+from hraftd.etcd_api.execution import TRY_SECONDS
+from hraftd.etcd_api.grants import MAX_GRANTS
+from hraftd.etcd_api.renewals import LATE_SECONDS
 from hraftd.gateway.expiry import Expiry
+from hraftd.gateway.pending import Pending
 from hraftd.security.users import basic_authorization
 from tests.etcd_api.grpc import WithClient, framed, message
 from tests.grpc_codes import Code
@@ -84,18 +87,36 @@ class RenewalTests(WithClient):
         self.queue("Revoke", (1, 7))
         assert self.renew([7]) == [(7, 60), (7, 0)]
 
-    def test_grants_wait_only_after_many_renewals_were_late(self):
+    def test_grants_wait_only_while_many_renewals_are_late(self):
         client = self.client
         for count, is_late, waits in ((3, 1, False), (99, 0, False), (99, 1, True)):
             for lease in range(1, count + 1):
                 client.h2.send_data(self.stream.id, framed(message((1, lease))))
             client.connection.channel.dataReceived(client.h2.data_to_send())
-            client.clock.rightNow += 2 * LATE_SECONDS if is_late else 0
+            client.clock.rightNow += 3 if is_late else 0
             client.wait(0.1)
             grant = client.call("Lease/LeaseGrant", message((1, 60)))
             assert (grant.status is None) == waits
-        client.wait(MAX_GRANT_DELAY + LATE_SECONDS)
+        client.wait(2 * LATE_SECONDS)
         assert grant.response[TTL] == [60]
+
+    def test_few_grants_are_in_flight_and_the_others_do_not_wait_for_ever(self):
+        in_flight = []
+
+        def hold_up(*_):
+            in_flight.append(Pending())
+            return in_flight[-1]
+
+        self.client.put(b"a")
+        self.patch(self.node.gateway, "write_etcd", hold_up)
+        grants = [self.queue("Grant", (1, 60)) for _ in range(MAX_GRANTS + 300)]
+        self.client.settle()
+        self.client.clock.advance(TRY_SECONDS)
+        assert len(in_flight) == MAX_GRANTS
+        self.client.h2.reset_stream(grants[0].id)
+        self.client.settle()
+        assert {it.status[0] for it in grants[MAX_GRANTS:]} == {Code.UNAVAILABLE}
+        assert len(in_flight) == MAX_GRANTS
 
     def test_restricted_user_renews_in_bulk_but_not_the_leases_of_others(self):
         self.start(security=Directory(ann="write:etcd/lease/ write:etcd/key/a", bob=""))

@@ -287,7 +287,14 @@ class _EtcdKeys:
 
     async def _revoke(self, lease: int = 0) -> None:
         lease = lease or self._any_lease_or_negative()
-        await self._call("revoke", {"ID": lease}, lambda _: self._model.revoke(lease))
+
+        def predict(response: Message) -> Message:
+            if response and lease not in self._model.leases:
+                # A node that repeats a revoke cannot tell what has ended the lease.
+                self._round.require_if_calm(False, f"revoked the missing lease {lease}")
+            return self._model.revoke(lease)
+
+        await self._call("revoke", {"ID": lease}, predict)
 
     async def _list_leases(self) -> None:
         def predict(response: Message) -> Message:

@@ -1,0 +1,109 @@
+"""
+Grants and revokes etcd leases, even if the leader changes meanwhile.
+
+Renewals come before grants, since a node can renew only so many leases. A stream renews
+a few hundred in each round trip through the log, and every grant in flight lengthens
+that trip. So only a few grants are in flight, and none starts while renewals are late.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+from twisted.internet.defer import DeferredSemaphore
+from twisted.internet.task import deferLater
+
+from hraftd.etcd_api.execution import TIMED_OUT, TRY_SECONDS
+from hraftd.etcd_api.renewals import LATE_SECONDS
+from hraftd.kv.etcd.commands import Evaluated
+from hraftd.kv.etcd.layout import LEASES
+from hraftd.kv.etcd.requests import Grant, KeepAlive, Revoke
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import unavailable
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.etcd_api.execution import EtcdRequests
+    from hraftd.etcd_api.renewals import Renewals
+    from hraftd.gateway.client_requests import Gateway
+    from hraftd.kv.etcd.leases import Prefixes
+
+#: How many of a node's grants may be in flight.
+MAX_GRANTS = 32
+
+#: The longest that a grant waits for late renewals once it has its turn, in seconds.
+MAX_GRANT_DELAY = 2.0
+
+
+class Grants:
+    """Creates and deletes leases on one node."""
+
+    def __init__(
+        self,
+        gateway: Gateway,
+        etcd: EtcdRequests,
+        renewals: Renewals,
+        clock: IReactorTime,
+    ) -> None:
+        self._gateway, self._etcd, self._clock = gateway, etcd, clock
+        self._renewals = renewals
+        self._turns = DeferredSemaphore(MAX_GRANTS)
+
+    async def grant(
+        self, lease: int, seconds: int, writable: Prefixes
+    ) -> tuple[Evaluated, int]:
+        """
+        Create a lease, with a new id if ``lease`` is 0.
+
+        :raises Refusal: a 503 if it has waited too long for its turn.
+        """
+        now = self._clock.seconds
+        end = now() + TRY_SECONDS
+        async with self._turns:
+            if now() >= end:
+                # Yield, or a long queue of refusals would overflow the stack.
+                await deferLater(self._clock, 0)
+                raise unavailable(ErrorCode.OVERLOADED, TIMED_OUT)
+            end = min(end, now() + MAX_GRANT_DELAY)
+            while now() < min(self._renewals.late_at + LATE_SECONDS, end):
+                await deferLater(self._clock, LATE_SECONDS)
+            if lease:
+                # If a repeat found the lease, it might be another client's.
+                return await self._etcd.write(Grant(lease, seconds), writable)
+            return await self._grant_with_new_id(seconds, writable)
+
+    async def _grant_with_new_id(
+        self, seconds: int, writable: Prefixes
+    ) -> tuple[Evaluated, int]:
+        lease = 0
+
+        async def attempt() -> tuple[Evaluated, int]:
+            nonlocal lease
+            if lease:
+                # If the last attempt has succeeded, a renewal responds like a grant.
+                result, revision = await self._etcd.write(KeepAlive(lease), writable)
+                if result.status != 200 or "TTL" in msgspec.json.decode(result.text):
+                    return result, revision
+            # With the same id, a late attempt could revive a lease that has ended.
+            lease = self._gateway.rng.getrandbits(62) + 1
+            return await self._etcd.write(Grant(lease, seconds), writable)
+
+        return await self._etcd.repeat(attempt)
+
+    async def revoke(self, lease: int, writable: Prefixes) -> tuple[Evaluated, int]:
+        """Delete a lease and its keys. Like Go's client, this repeats the request."""
+        existed = self._gateway.store.stored(f"{LEASES}{lease}") is not None
+        attempts = 0
+
+        async def attempt() -> tuple[Evaluated, int]:
+            nonlocal attempts
+            attempts += 1
+            result, revision = await self._etcd.write(Revoke(lease), writable)
+            if result.status == 404 and attempts > 1:
+                return Evaluated(200, 0, "{}", ran_else=False), revision
+            return result, revision
+
+        # Only for a lease that existed does "not found" mean that it was revoked.
+        return await (self._etcd.repeat(attempt) if existed else attempt())
