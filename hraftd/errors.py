@@ -11,7 +11,7 @@ The messages of these errors are written to be shown to users.
 
 from __future__ import annotations
 
-from hraftd.common.causes import Cause, read_cause
+from hraftd.common.causes import Cause
 
 __all__ = [
     "DiskStalled",
@@ -30,6 +30,8 @@ __all__ = [
     "WrongCluster",
 ]
 
+_TOO_MANY = "too many requests are already waiting; try again"
+
 
 class LeadershipLost(Exception):
     """A command was proposed, but this server cannot tell if it will be applied."""
@@ -43,13 +45,10 @@ class Overloaded(Exception):
     request, or a new cluster is still waiting for its expected voters.
     """
 
-    def __init__(
-        self,
-        sentence: str = "too many requests are already waiting; try again",
-        cause: Cause | None = None,
-    ) -> None:
+    def __init__(self, sentence: str = _TOO_MANY, cause: Cause | None = None) -> None:
         super().__init__(sentence)
-        self.cause = read_cause(cause, sentence)
+        is_default = sentence is _TOO_MANY
+        self.cause = cause or (Cause.OVERLOADED if is_default else Cause.NOT_READY)
 
 
 class Stopped(Exception):

@@ -29,7 +29,6 @@ from typing import TYPE_CHECKING
 from attrs import define, field
 from twisted.internet.defer import succeed
 
-from hraftd.common.causes import Cause
 from hraftd.errors import Overloaded
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import STAMP_BYTES, idempotency_keys_in, kind_of, needs_stamp
@@ -147,12 +146,10 @@ class Attempts:
             if any(map(self._is_used, keys)):
                 if kind is Batch:
                     # The sender then submits the writes one by one.
-                    raise Overloaded(
-                        "the batch contains a retry; try again", Cause.NOT_READY
-                    )
+                    raise Overloaded("the batch contains a retry; try again")
                 return self._replay(command, keys[0], since)
             if since < self._store.forgotten_index:
-                raise Overloaded(DELAYED, Cause.NOT_READY)
+                raise Overloaded(DELAYED)
         self._recent.update(dict.fromkeys(keys, index))
         self._keyed_entries.append((index, keys))
         return None

@@ -107,10 +107,7 @@ class Quota:
             if size and used + size > allowed:
                 if not self._server.is_established_leader:
                     # The entries of earlier terms may yet delete data.
-                    raise Overloaded(
-                        "the leader is still applying its log; try again",
-                        Cause.NOT_READY,
-                    )
+                    raise Overloaded("the leader is still applying its log; try again")
                 # Releases up to 0.7.0 derive the code disk_full from ", is full".
                 raise Overloaded(
                     f"the quota of the leader, {self._server.server_id}, is full: the "

@@ -165,7 +165,7 @@ ERROR_MAPPINGS: dict[type[Exception], ErrorMapping] = {
 
 #: A leader sends one wire code for all of these causes, because followers of earlier
 #: releases know no others.
-_OVERLOAD_CODES: dict[Cause | None, ErrorCode] = {
+_OVERLOAD_CODES = {
     Cause.QUOTA_EXCEEDED: ErrorCode.QUOTA_EXCEEDED,
     Cause.OVERLOADED: ErrorCode.OVERLOADED,
     Cause.DISK_FULL: ErrorCode.DISK_FULL,

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, TypeVar
 
 from twisted.internet.defer import Deferred, fail
 
-from hraftd.common.causes import Cause
 from hraftd.errors import Overloaded
 
 if TYPE_CHECKING:
@@ -34,7 +33,7 @@ class Waiters(dict["Deferred[_Answer]", _Key]):
         are waiting.
         """
         if len(self) >= MAX_WAITING:
-            return fail(Overloaded(cause=Cause.OVERLOADED))
+            return fail(Overloaded())
         answer: Deferred[_Answer] = Deferred(self._forget)
         self[answer] = key
         return answer

@@ -35,6 +35,7 @@ from hraftd.interfaces import (
 )
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
+from hraftd.peers.client_commands import decode_refusal
 from hraftd.raft.configuration import Configuration, MembershipConflict
 from hraftd.raft.errors import (
     CannotTransfer,
@@ -124,7 +125,10 @@ REFUSED = [
     ),
     (Overloaded("x"), 503, "not_ready", "x"),
     (Overloaded("x", Cause.DISK_FULL), 503, "disk_full", "x"),
-    *((Overloaded(text), 503, code, text) for text, code in OVERLOADS.items()),
+    *(
+        (decode_refusal(Overloaded(text)), 503, code, text)
+        for text, code in OVERLOADS.items()
+    ),
     (Stopped("x"), 503, "stopping", "this node or the leader is stopping; try again"),
     (LeaderUnreachable("x"), 503, "no_leader", _NOT_REACHED),
     (
@@ -359,7 +363,11 @@ def test_state_machine_rejection_or_unknown_result_becomes_an_http_error(
         (NotLeader(LEADER), "no_leader", _NOT_REACHED),
         (LeaderUnreachable("no link"), "no_leader", _NOT_REACHED),
         (LeadershipLost("x"), "no_leader", "the leader lost its leadership; try again"),
-        (Overloaded("too many reads"), "overloaded", "too many reads"),
+        (
+            Overloaded("too many reads", Cause.OVERLOADED),
+            "overloaded",
+            "too many reads",
+        ),
         (Stopped("x"), "stopping", "this node or the leader is stopping; try again"),
         (ConnectionLost(), "no_leader", "the leader did not respond; try again"),
         (

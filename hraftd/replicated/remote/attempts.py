@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define, field
 
-from hraftd.common.causes import Cause
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import Overloaded
 from hraftd.gateway.attempts import DELAYED, too_old
@@ -90,9 +89,7 @@ class CallAttempts:
             return
         replica, journal = self._replica, self._replica.journal
         if replica.epoch != journal.epoch or replica.position < journal.start:
-            raise Overloaded(
-                "the leader is still loading its object; try again", Cause.NOT_READY
-            )
+            raise Overloaded("the leader is still loading its object; try again")
         entry = decode_command(command)
         assert isinstance(entry, JournalEntry)
         backlog = islice(journal.entries, replica.position - journal.start, None)
@@ -100,7 +97,7 @@ class CallAttempts:
         own = sum(map(bool, decode_batch(entry.payload).tags))
         # The batch's last call is looked up before it is recorded.
         if not self._remembers(since, ahead + own - 1):
-            raise Overloaded(DELAYED, Cause.NOT_READY)
+            raise Overloaded(DELAYED)
 
     def _remembers(self, since: int, more: int = 0) -> bool:
         # A restore forgets the calls that were made after its backup.

@@ -380,29 +380,22 @@ def _etcd_health() -> Json:
     return operation
 
 
-def _etcd_probe(path: str) -> Json:
-    text = _raw("The result of etcd's checks.", "text/plain")
+def _probe(path: str) -> Json:
+    results = _raw("The result of the checks.", "text/plain")
     operation = _operation(
-        operation_id=f"etcd{path.replace('/', '_')}",
-        summary=f"The etcd probe {path}",
-        response=text,
+        operation_id=path[1:].replace("/", "_"),
+        summary=f"Check this node as etcd's {path} does",
+        response=results,
         parameters=("verbose", "exclude"),
     )
-    operation["responses"]["503"] = text
-    return operation
-
-
-def _readyz() -> Json:
-    operation = _operation(
-        operation_id="readyz",
-        summary="Check whether this node is ready; as text if there is a parameter",
-        response=_success("Ready"),
-        parameters=("verbose", "exclude"),
-    )
-    responses = operation["responses"]
-    responses["503"] = _response("The node is not ready.", "Error", _RETRY_AFTER)
-    for status in ("200", "503"):
-        responses[status]["content"]["text/plain"] = {"schema": _STRING}
+    operation["responses"]["503"] = results
+    if path == "/readyz":
+        operation["summary"] = "Check whether this node is ready for requests"
+        for status, schema in ("200", "Ready"), ("503", "Error"):
+            own = _response("JSON, unless there is a parameter.", schema)
+            own["content"] |= results["content"]
+            operation["responses"][status] = own
+        operation["responses"]["503"]["headers"] = _RETRY_AFTER
     return operation
 
 
@@ -636,7 +629,7 @@ _PATHS: Json = {
             errors=(503,),
         ),
     },
-    "/readyz": {"get": _readyz()},
+    **{path: {"get": _probe(path)} for path in PROBE_PATHS},
     "/metrics": {
         "get": _operation(
             operation_id="metrics",
@@ -694,7 +687,6 @@ _PATHS: Json = {
         ),
     },
     "/health": {"get": _etcd_health()},
-    **{it: {"get": _etcd_probe(it)} for it in PROBE_PATHS if it != "/readyz"},
     **{f"/v3/{name}": {"post": _etcd_operation(name)} for name in _ETCD_PATHS},
 }
 

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredLock, succeed
 
-from hraftd.common.causes import Cause
 from hraftd.common.steps import pause, run_in_steps
 from hraftd.errors import Overloaded
 
@@ -58,7 +57,7 @@ class LongBodies:
         except StopIteration as end:
             return succeed(end.value)
         if self._bytes + len(body) > MAX_WAITING_BYTES:
-            raise Overloaded(cause=Cause.OVERLOADED)
+            raise Overloaded()
         self._bytes += len(body)
 
         async def parse() -> _Read:

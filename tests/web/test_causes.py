@@ -2,36 +2,15 @@
 
 from __future__ import annotations
 
-import ast
 import json
-from pathlib import Path
 
 import pytest
 
-import hraftd
 from hraftd.client.responses import Reply
 from hraftd.common.causes import Cause, read_cause
 from hraftd.errors import SnapshotImpossible
 from hraftd.server.refusals import refusal_of
 from hraftd.web.responses import error_content
-
-
-@pytest.mark.medium
-def test_every_overloaded_error_names_its_cause() -> None:
-    sources = [
-        it.read_text("utf-8") for it in Path(hraftd.__file__).parent.rglob("*.py")
-    ]
-    calls = [
-        ast.unparse(node)
-        for source in sources
-        if "Overloaded(" in source
-        for node in ast.walk(ast.parse(source))
-        if isinstance(node, ast.Call) and ast.unparse(node.func) == "Overloaded"
-    ]
-    assert calls
-    assert [
-        call for call in calls if "cause" not in call.lower().replace("because", "")
-    ] == []
 
 
 @pytest.mark.parametrize(
