@@ -8,10 +8,17 @@ import msgspec
 
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.execution import EtcdRequests
+from hraftd.etcd_api.fallbacks.revision_floor import set_floor
 from hraftd.etcd_api.rights import writable_by
 from hraftd.etcd_api.waiters import Waiters
+from hraftd.gateway.pending import Pending
+from hraftd.gateway.reads import ReadLevel
+from hraftd.kv.etcd.layout import COMPACTED, compacted_revision
+from hraftd.server.refusals import Refusal
 
 if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
     from hraftd.etcd_api.wire import Answer
     from hraftd.kv.etcd.layout import Response
     from hraftd.web.any_request import AnyRequest
@@ -30,11 +37,28 @@ class Backend:
         self.permissions = context.permissions
         self.requests = EtcdRequests(context.gateway, context.clock)
         self.until_fresh = self.requests.until_fresh
+        self._raising: Deferred[Any] | None = None
 
     @property
     def revision(self) -> int:
-        """The revision that this node has applied."""
-        return self._context.gateway.applied_index
+        """The revision of the last change to a key that this node has applied."""
+        return self.store.history.etcd_revision(self._context.gateway.applied_index)
+
+    @property
+    def compacted(self) -> int:
+        """The revision of the latest compaction that this node has applied."""
+        return compacted_revision(self.store.stored(COMPACTED))
+
+    def raise_revision(self) -> None:
+        """Make the revision rise soon, without changing a key."""
+        if self._raising is not None and not self._raising.called:
+            return
+        if self.store.history.revisions.needs_floor:
+            # Any entry will do, and it is too early for a floor.
+            entry = Pending.run(self.until_fresh(ReadLevel.STRONG)).as_deferred()
+            self._raising = entry.addErrback(lambda failure: failure.trap(Refusal))
+        else:
+            self._raising = set_floor(self._context.gateway)
 
     def header(self, revision: int) -> wire.Header:
         """Return the header that every response has."""

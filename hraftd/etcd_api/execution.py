@@ -172,10 +172,11 @@ class EtcdRequests:
         gateway = self._gateway
 
         def begin(state: State) -> tuple[Steps[_T], int]:
-            revision = gateway.applied_index
-            past = gateway.store.undo.past(revision)
+            index = gateway.applied_index
+            past = gateway.store.undo.past(index)
+            revision = gateway.history.etcd_revision(index)
             step = gateway.tuning.etcd_step_keys
-            view = new_view(state, revision, revision, limit, step, past)
+            view = new_view(state, index, index, limit, step, past, revision)
             return evaluation(view), revision
 
         steps, revision = begin(gateway.store.etcd_state)

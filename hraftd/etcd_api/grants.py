@@ -102,7 +102,8 @@ class Grants:
             attempts += 1
             result, revision = await self._etcd.write(Revoke(lease), writable)
             if result.status == 404 and attempts > 1:
-                return Evaluated(200, 0, "{}", ran_else=False), revision
+                current = self._gateway.history.etcd_revision(revision)
+                return Evaluated(200, current, "{}", ran_else=False), revision
             return result, revision
 
         # Only for a lease that existed does "not found" mean that it was revoked.

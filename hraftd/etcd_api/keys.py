@@ -11,11 +11,15 @@ from hraftd.etcd_api.execution import TRY_SECONDS, level_of
 from hraftd.etcd_api.reading import Reader
 from hraftd.etcd_api.response_sizes import etcd_size
 from hraftd.etcd_api.rights import require, writable_by
+from hraftd.gateway.forwarding import OnFollower
+from hraftd.kv.commands import Set, Transaction
+from hraftd.kv.conditions import Absent, ChangedAt
 from hraftd.kv.etcd.checks import check_no_duplicates, check_part, parts_of
 from hraftd.kv.etcd.errors import future_revision, revision_compacted
-from hraftd.kv.etcd.layout import name_of, shared_prefix
+from hraftd.kv.etcd.layout import COMPACTED, KEYS, name_of, shared_prefix
 from hraftd.kv.etcd.requests import DeleteRange, Put, Range, Txn
 from hraftd.kv.etcd.shortcuts import MAX_PARTS, only_put
+from hraftd.kv.results import TransactionResult
 from hraftd.web.parsing.target import check_key
 from hraftd.web.responses import KeysAndRanges
 
@@ -48,7 +52,7 @@ class KeyService:
     def __init__(self, backend: Backend, context: SiteContext) -> None:
         self._backend = backend
         self._small_bytes = context.gateway.tuning.small_response_bytes
-        self._clock = context.clock
+        self._clock, self._gateway = context.clock, context.gateway
         serve = partial(self._execute, Reader(backend, context.clock).answer)
         self.methods: Methods = {
             "kv/range": (Range, serve),
@@ -139,16 +143,35 @@ class KeyService:
 
     async def _compact(self, request: AnyRequest, fields: wire.Compaction) -> Answer:
         """
-        Respond to a compaction request, after checking only that its revision is valid.
+        Make earlier revisions unreadable. Nodes free their memory by themselves.
 
-        There is nothing to compact, because nodes forget old values by themselves.
+        This affects every client, so it has no effect unless the user may write all
+        keys. Other users are not refused, since releases up to 0.7.0 allowed them.
         """
-        await self._backend.until_fresh()
-        if fields.revision > self._backend.revision:
-            raise future_revision()
-        if fields.revision < 0:
-            raise revision_compacted()
-        return self._backend.respond({})
+        backend, user = self._backend, request.as_user
+        while True:
+            await backend.until_fresh()
+            stored = backend.store.stored(COMPACTED)
+            if fields.revision > backend.revision:
+                raise future_revision()
+            if fields.revision < 0 or (stored and fields.revision <= backend.compacted):
+                raise revision_compacted()
+            if user is not None and not user.may_write(KEYS):
+                break
+            request.only_reads = False
+            request.record_target(KeysAndRanges([COMPACTED], []))
+            unchanged = (
+                ChangedAt(COMPACTED, (stored[0],)) if stored else Absent(COMPACTED)
+            )
+            write = Transaction(
+                (unchanged,), (Set(((COMPACTED, str(fields.revision)),)),)
+            )
+            result = (await self._gateway.write(write, OnFollower.FORWARD)).result
+            if isinstance(result, TransactionResult) and result.succeeded:
+                # The client's next watch on this node must see it.
+                await backend.until_fresh()
+                break
+        return backend.respond({})
 
     # For shortcuts. These accept only what :meth:`execute` would serve without a wait.
 

@@ -60,7 +60,9 @@ class LeaseService:
 
     async def _keep_alive(self, request: AnyRequest, fields: wire.Lease) -> Answer:
         outcomes = await self.renew(request, [fields.ID])
-        return wire.answer_of(request, outcomes[fields.ID])
+        text, _ = wire.answer_of(request, outcomes[fields.ID])
+        # As in etcd, a renewal reports the revision of the node that it was sent to.
+        return text, self._backend.revision
 
     async def renew(self, request: AnyRequest, leases: list[int]) -> Outcomes:
         """Renew leases, if this node is a member and the user may manage leases."""

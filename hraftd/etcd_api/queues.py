@@ -202,7 +202,7 @@ class Queue:
         self._check_rights()
         watchers.check_capacity(is_shared=self._request.channel.is_multiplexed)
         watchers.check_not_cut_off()
-        if after < watchers.complete_after():
+        if after < watchers.history.revisions.complete_after:
             return None
         keys = Keys(b64decode(pair["key"])) if pair else self._keys
         span = span_of(keys.key, keys.range_end)

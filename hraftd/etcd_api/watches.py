@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from hraftd.common.parsing import ReadLevel
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.rights import require
 from hraftd.etcd_api.watching import EtcdWatcher
@@ -55,13 +54,7 @@ class WatchService:
         json_answer(request, 200, b"")
         request.responseHeaders.removeHeader(b"Content-Length")
         unbuffered(request)
-        watcher = EtcdWatcher(
-            self._backend.watchers,
-            request,
-            create,
-            self._backend.header,
-            self._backend.store,
-        )
+        watcher = EtcdWatcher(self._backend, request, create)
         return await watcher.over
 
     async def admit(
@@ -88,13 +81,6 @@ class WatchService:
         check = partial(self._check_can_watch, create, is_shared=is_shared)
         # Patroni does not pause after a refused watch, so the node has to.
         await self._backend.requests.until_passes(check)
-        complete_after = self._backend.watchers.complete_after()
-        is_compacted = 0 < create.start_revision <= complete_after
-        if is_compacted and complete_after >= self._backend.watchers.applied:
-            # Patroni watches from the revision that it has just read, and immediately
-            # reads again if that is too old. So a later revision has to exist.
-            await self._backend.until_fresh(ReadLevel.STRONG)
-            check()
         if self._backend.permissions is not None:
             # The user's rights may have changed during these waits.
             self._backend.permissions.check_again(request)

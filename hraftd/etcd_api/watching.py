@@ -19,6 +19,7 @@ still cannot serve the watch.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -27,21 +28,20 @@ from hraftd.common.keepalive import enable_keepalive
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.etcd_api.wire import HEADER
 from hraftd.kv.etcd.layout import KeyValue, key_of, omit_defaults, span_of
-from hraftd.kv.etcd.resuming import unchanged_until
+from hraftd.kv.etcd.resuming import changes_at, unchanged_until
 from hraftd.kv.etcd.undo import Forgotten
 from hraftd.kv.records import INDEX_BYTES
 from hraftd.web.watchers import Watcher
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
 
+    from hraftd.etcd_api.backend import Backend
     from hraftd.etcd_api.wire import Header, WatchCreation
     from hraftd.kv.etcd.layout import Response, Stored
     from hraftd.kv.etcd.view import Steps
     from hraftd.kv.history import Change
-    from hraftd.kv.store import KeyValueStore
     from hraftd.web.request import Request
-    from hraftd.web.watchers import Watchers
 
 #: Roughly how many bytes an event has besides its key and value.
 _EVENT_BYTES = 100
@@ -51,14 +51,15 @@ class EtcdWatcher(Watcher):
     """A watcher for etcd's API, scheduled alongside hraftd's native watchers."""
 
     __slots__ = (
+        "_backend",
         "_created_at",
         "_events",
         "_filters",
         "_forgotten",
-        "_header",
+        "_rebuilt",
         "_search",
         "_span",
-        "_store",
+        "_start",
         "_undo",
         "_wants_fragments",
         "_wants_progress",
@@ -76,19 +77,17 @@ class EtcdWatcher(Watcher):
     batch_bytes = 0
 
     def __init__(
-        self,
-        watchers: Watchers,
-        request: Request,
-        fields: WatchCreation,
-        header: Callable[[int], Header],
-        store: KeyValueStore,
+        self, backend: Backend, request: Request, fields: WatchCreation
     ) -> None:
-        """Start streaming; ``header`` returns the response header for a revision."""
-        self._header = header
-        self._store = store
-        self._created_at = watchers.applied
-        #: The search for its first change, while the history does not reach back to it.
-        self._search: Steps[int] | None = None
+        """Start streaming."""
+        self._backend = backend
+        watchers, store = backend.watchers, backend.store
+        self._created_at = backend.revision
+        self._start = fields.start_revision
+        #: While the history does not reach back to it: the search for its next change,
+        #: and then the rebuilt changes of that revision.
+        self._search: Steps[bool] | None = None
+        self._rebuilt: list[tuple[Change, bool]] = []
         #: Has the previous values, if the client has asked for them.
         self._undo = store.undo if fields.prev_kv else None
         #: The revision whose previous values turned out to be unknown, if any.
@@ -105,32 +104,61 @@ class EtcdWatcher(Watcher):
         self.likeness = type(self), fields.key, fields.range_end, *options
         after = fields.start_revision - 1 if fields.start_revision else watchers.applied
         super().__init__(watchers, request, self._span.prefix, after)
-        if after < watchers.complete_after():
+        if 0 < self._start < backend.compacted:
+            self._forgotten = backend.compacted - 1
+            self.miss()
+        elif after < watchers.complete_after():
             self.lose_position()
 
     def lose_position(self) -> None:
-        self._search = None
+        self._search, self._rebuilt = None, []
         super().lose_position()
 
     def skip_ahead(self) -> bool:
         if self.after < self._watchers.recovered_at:
             # The client may have seen changes that the recovery has undone.
             return False
-        if self._search is None:
-            self._search = unchanged_until(
-                self._store,
-                self._span,
-                self.after,
-                self._watchers.applied,
-                wants_puts="NOPUT" not in self._filters,
-            )
+        history = self._watchers.history
+        if self.after >= history.revisions.complete_after:
+            self._search, self.position = None, history.position_after(self.after)
+            return True
+        self._search = self._search or self._find_next_change()
         try:
             next(self._search)
         except StopIteration as end:
             self._search = None
-            if end.value <= self.after:
-                return False
-            self.after = end.value
+            return bool(end.value)
+        return True
+
+    def _find_next_change(self) -> Steps[bool]:
+        """Skip to the next change, or rebuild it; return whether either succeeded."""
+        store, span, after = self._backend.store, self._span, self.after
+        wants_puts = "NOPUT" not in self._filters
+        until = yield from unchanged_until(
+            store, span, after, self._watchers.applied, wants_puts=wants_puts
+        )
+        if until > after:
+            self.after = until
+            return True
+        with suppress(Forgotten):
+            changes = yield from changes_at(store, span, after + 1)
+            self._rebuilt = [(it, it is changes[-1]) for it in changes]
+        return bool(self._rebuilt)
+
+    def send_next(self) -> bool:
+        if not self._rebuilt:
+            return super().send_next()
+        if self._is_paused or self._output.is_waiting:
+            return False
+        size = self.size_of(self._rebuilt, None)
+        if not (self._output.reserved or self._reserve(size)):
+            return False
+        chunks = self.encode_changes(self._rebuilt)
+        self._rebuilt = []
+        self.after += 1
+        self._output.release()
+        for chunk in chunks:
+            self.write(chunk)
         return True
 
     def encode_event(self, event: Response) -> bytes:
@@ -148,15 +176,15 @@ class EtcdWatcher(Watcher):
 
     def _line(self, revision: int, **fields: Any) -> bytes:
         events = fields.pop("events", [])
-        return self.encode_message(self._header(revision), fields, events)
+        return self.encode_message(self._backend.header(revision), fields, events)
 
     def greeting(self, after: int) -> bytes:
-        return self._line(self._watchers.applied, created=True)
+        return self._line(self._created_at, created=True)
 
     def progress(self, index: int) -> bytes:
         # A watch may start at a revision that does not exist yet.
         is_due = self._wants_progress and index <= self._watchers.caught_up_to
-        return self._line(index) if is_due else b""
+        return self._line(self._backend.revision) if is_due else b""
 
     def encode_changes(self, changes: Sequence[tuple[Change, bool]]) -> list[bytes]:
         lines: list[bytes] = []
@@ -196,7 +224,7 @@ class EtcdWatcher(Watcher):
             excluding_filter = "NODELETE" if record is None else "NOPUT"
             if name in self._span and excluding_filter not in self._filters:
                 try:
-                    before = self._undo.before(index, name) if self._undo else None
+                    before = self._before(index, name, record)
                 except Forgotten:
                     # An event without its previous value would look like a creation.
                     self._events, self._forgotten = [], index
@@ -207,6 +235,16 @@ class EtcdWatcher(Watcher):
             if is_last and self._events:
                 events, self._events = self._events, []
                 yield index, events
+
+    def _before(self, index: int, name: str, record: bytes | None) -> Stored | None:
+        """Return what a change has replaced, if the client wants it."""
+        if self._undo is None:
+            return None
+        if self._rebuilt and record is not None:
+            created = KeyValue.read(name, (index, record[INDEX_BYTES:])).create_revision
+            if created == index:
+                return None
+        return self._undo.before(index, name)
 
     @property
     def is_assembling(self) -> bool:
@@ -230,9 +268,12 @@ class EtcdWatcher(Watcher):
         return size * 4 // 3 + _EVENT_BYTES * len(watched)
 
     def missed(self, first: int) -> bytes:
-        first = max(first, self._forgotten + 1)
-        reason = {"canceled": True, "compact_revision": str(first)}
-        return self._line(self._watchers.applied, **reason)
+        revision, history = self._backend.revision, self._watchers.history
+        if self._start == revision:
+            # Patroni now reads again, and at once watches from the header's revision.
+            self._backend.raise_revision()
+        first = max(history.revisions.complete_after, self._forgotten) + 1
+        return self._line(revision, canceled=True, compact_revision=str(first))
 
 
 def _event(

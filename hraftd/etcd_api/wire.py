@@ -244,8 +244,8 @@ def numeric_id(name: str) -> int:
 
 def answer_of(request: AnyRequest, outcome: tuple[Evaluated, int]) -> Answer:
     """Return a request's response; raise ``Refusal`` if it was rejected."""
-    result, revision = outcome
+    result, index = outcome
     if result.status != 200:
         raise etcd_refusal(result.status, result.text, grpc=result.grpc)
-    request.record_outcome(revision, ran_else=result.ran_else)
-    return result.text, revision
+    request.record_outcome(index, ran_else=result.ran_else)
+    return result.text, result.revision or index

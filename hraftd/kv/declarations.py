@@ -206,7 +206,7 @@ _ROWS: tuple[Declaration[Any], ...] = (
     # Commands without parts. A backup's deadlines are rebased onto the clock.
     Declaration(DeletePrefix, 4, Clock.NEVER, WhenFull.ALLOW, letter="F"),
     Declaration(BackupChunk, 1, Clock.ALWAYS, WhenFull.MEASURE, letter="R"),
-    Declaration(RequireVersion, 4, Clock.NEVER, WhenFull.MEASURE, letter="U"),
+    Declaration(RequireVersion, 4, Clock.NEVER, WhenFull.ALLOW, letter="U"),
     Declaration(JournalEntry, 4, Clock.NEVER, WhenFull.MEASURE, letter="M"),
     # Commands with parts.
     Declaration(

@@ -23,14 +23,13 @@ from hraftd.kv.commands import (
     Expire,
     Idempotent,
     JournalEntry,
-    RequireVersion,
     Set,
     SetKeepingTTL,
     Transaction,
 )
 from hraftd.kv.declarations import DECLARATIONS, WhenFull
 from hraftd.kv.etcd import requests as etcd
-from hraftd.kv.etcd.layout import LEASES, KeyValue, marker_of, name_of
+from hraftd.kv.etcd.layout import COMPACTED, LEASES, KeyValue, marker_of, name_of
 from hraftd.kv.records import INDEX_BYTES
 from hraftd.kv.snapshot import ITEM_HEADER_BYTES
 from hraftd.kv.snapshot_header import read_header
@@ -150,7 +149,7 @@ def _of_part(store: KeyValueStore, part: Part, *, is_conditional: bool) -> Growt
             return _of_value(store, key, str(part.TTL), True, True)
         case etcd.KeepAlive():
             return Growth(0, Purpose.LOCK)
-        case BackupChunk() | JournalEntry() | RequireVersion():
+        case BackupChunk() | JournalEntry():
             # These take up the disk, but add no keys.
             return Growth(0, Purpose.INSERT)
     declaration = DECLARATIONS[type(part)]
@@ -202,7 +201,9 @@ def _of_value(
     size += ITEM_BYTES + len(key) if old is None else -len(old)
     size = max(0, size) + (_of_deadline(store, key) if expires else 0)
     is_lock = expires and (is_conditional or old is not None)
-    return _classify(size, len(key) + length, is_new=old is None, is_lock=is_lock)
+    # etcd's procedure for a full quota begins with a compaction.
+    is_new = old is None and key != COMPACTED
+    return _classify(size, len(key) + length, is_new=is_new, is_lock=is_lock)
 
 
 def _of_put(store: KeyValueStore, put: etcd.Put, is_conditional: bool) -> Growth:

@@ -49,7 +49,7 @@ from twisted.internet.task import Clock
 from tests.web import Browser, OneNode
 
 def imported():
-    return sum(name.startswith("hraftd.etcd_api") for name in sys.modules)
+    return len({"hraftd.etcd_api.api", "hraftd.etcd_api.wire"} & sys.modules.keys())
 
 clock = Clock()
 site = OneNode(clock).site

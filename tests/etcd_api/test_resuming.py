@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import contextlib
 from typing import Any
 
 import pytest
@@ -15,7 +16,8 @@ from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.deletions import Deletions
 from hraftd.kv.etcd.layout import KEYS, span_of
 from hraftd.kv.etcd.requests import DeleteRange, Put
-from hraftd.kv.etcd.resuming import unchanged_until
+from hraftd.kv.etcd.resuming import changes_at, unchanged_until
+from hraftd.kv.etcd.undo import Forgotten, UndoLog
 from hraftd.kv.store import KeyValueStore
 from hraftd.web.watchers import ALIVE_SECONDS, Watchers
 from tests.etcd_api import WithNode, b64, kv
@@ -38,6 +40,14 @@ class ResumingTests(WithNode):
         self.put("other")
         load(self.node.store, list(self.node.store.snapshot()))
 
+    def restart(self) -> None:
+        """Forget all that a restart would."""
+        load(self.node.store, list(self.node.store.snapshot()))
+        self.node.store.undo._records.clear()
+
+    def revision(self) -> int:
+        return int(self.ask("kv/range", key=b64("a")).json["header"]["revision"])
+
     def seen(self, stream: Any) -> list[str]:
         self.clock.pump([0.0] * 20)
         return [
@@ -53,6 +63,46 @@ class ResumingTests(WithNode):
         self.response_to("kv/deleterange", key=b64("a"))
         stream = self.watch(key=b64("a"), range_end=b64("b"), start_revision=start)
         assert self.seen(stream) == ["PUT", "DELETE"]
+
+    def test_first_revision_is_repeated_after_a_restart(self) -> None:
+        self.put("a1")
+        operations = [
+            {"request_put": kv("a2")},
+            {"request_delete_range": {"key": b64("a1")}},
+        ]
+        self.response_to("kv/txn", success=operations)
+        start = self.revision()
+        self.put("other")
+        self.restart()
+        stream = self.watch(key=b64("a"), range_end=b64("b"), start_revision=start)
+        self.put("a2")
+        assert self.seen(stream) == ["DELETE", "PUT", "PUT"]
+
+    def test_creation_is_repeated_even_with_prev_kv(self) -> None:
+        start = self.put("a")
+        self.restart()
+        stream = self.watch(key=b64("a"), start_revision=start, prev_kv=True)
+        assert self.seen(stream) == ["PUT"]
+
+    def test_reading_again_helps_if_the_headers_revision_cannot_be_watched(
+        self,
+    ) -> None:
+        self.put("a")
+        self.put("a")
+        self.restart()
+        for expected in ["cancelled"], []:
+            start = self.revision()
+            stream = self.watch(key=b64("a"), start_revision=start, prev_kv=True)
+            assert self.seen(stream) == expected
+
+    def test_headers_revision_stays_readable_after_a_restart_and_a_write(self) -> None:
+        revision = self.put("a")
+        self.response_to("lease/grant", TTL=60)
+        self.restart()
+        assert self.revision() == revision
+        self.put("a")
+        [found] = self.response_to("kv/range", key=b64("a"), revision=revision)["kvs"]
+        assert found["version"] == "1"
 
     def test_snapshot_has_no_value_that_was_replaced_or_deleted(self) -> None:
         for key in "ab":
@@ -88,7 +138,7 @@ class ResumingTests(WithNode):
     def test_watch_is_cancelled_if_a_key_came_and_went(self) -> None:
         start = self.put("a")
         self.response_to("kv/deleterange", key=b64("a"))
-        self.reload()
+        self.restart()
         self.put("a")
         assert self.seen(self.watch(key=b64("a"), start_revision=start)) == [
             "cancelled"
@@ -124,22 +174,29 @@ def test_no_change_is_skipped_whatever_has_been_forgotten(seed: int) -> None:
             command = Timestamped(0, EtcdCommand.of(request))
         store.apply(applied, encode_command(command))
         if store.record(name) != before:
-            changes.append((applied, name, store.record(name) is None))
+            changes.append((applied, name, store.record(name)))
         if luck > 0.9:
             load(store, list(store.snapshot()))
-        store.history.complete_after(applied)
+        if luck > 0.95:
+            store.undo = UndoLog(store.history, tuning)
+        assert store.history.etcd_revision(applied) == max([(1,), *changes[-1:]])[0]
 
     for _ in range(200):
         change()
         key = rng.choice(keys).encode()
         span = span_of(key, rng.choice((b"", b"\0", bytes([key[0] + 2]))))
         after = rng.randint(max(applied - 40, 0), applied)
+        with contextlib.suppress(Forgotten):
+            rebuilt = run_to_completion(changes_at(store, span, after + 1))
+            assert [each[:3] for each in rebuilt] == [
+                each for each in changes if each[0] == after + 1 and each[1] in span
+            ]
         began, wants_puts = applied, rng.random() < 0.8
         steps = unchanged_until(store, span, after, applied, wants_puts=wants_puts)
         due = [
             at
-            for at, name, is_gone in changes
-            if at > after and name in span and (wants_puts or is_gone)
+            for at, name, record in changes
+            if at > after and name in span and (wants_puts or record is None)
         ]
         if not due and tuning.deletion_bytes > 100:
             assert run_to_completion(steps) == applied

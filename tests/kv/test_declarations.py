@@ -218,7 +218,7 @@ PUT, DELETE = Set((("k", "v"),)), Delete("k")
         (batch(DELETE, Transaction((), (Delete("l"),))), 4, True),
         (batch(DELETE, Transaction((), (), (PUT,))), 4, False),
         (BackupChunk("r", 0, b""), 1, False),
-        (RequireVersion(4), 4, False),
+        (RequireVersion(4), 4, True),
         (JournalEntry("a", 0, b""), 4, False),
         (nested_txn(request_range=etcd.Range(b"k")), 4, True),
         (nested_txn(request_delete_range=etcd.DeleteRange(b"k")), 4, True),

@@ -103,7 +103,7 @@ class VersionTests(LinksTestCase):
         self.network.advance(5, step=0.1)
         assert links.is_linked("n2")
         assert links.all_peers_support_user_tokens()
-        assert (links.version_of("n2"), links.version_of("n9")) == (4, None)
+        assert (links.version_of("n2"), links.version_of("n9")) == (5, None)
 
     def test_outdated_peer_is_rejected_and_the_reason_is_logged(self) -> None:
         self.factory.versions = lambda: Versions(oldest=4)
@@ -467,7 +467,7 @@ class ReconnectTests(LinksTestCase):
             (answer_box(), "sent an invalid response"),
             (answer_box(**GOOD_HELLO | {"version": b"x"}), "sent an invalid response"),
             (answer_box(**GOOD_HELLO | {"server": b"n3"}), "is n3, not n2"),
-            (answer_box(**GOOD_HELLO | {"version": b"6", "oldest": b"5"}), "n1 speaks"),
+            (answer_box(**GOOD_HELLO | {"version": b"7", "oldest": b"6"}), "n1 speaks"),
             (hello + hello, "responded to an unknown request"),
             ({amp.ANSWER: b"2"}, "responded to an unknown request"),
             ({amp.ERROR: b"1"}, "AMP box that is not a response"),

@@ -145,15 +145,11 @@ class RenewalCall(Call, kw_only=True):
         ]
         outcomes = await api.leases.renew(request, leases)
         self.hold(-sum(map(len, oldest)))
-        headers: dict[int, bytes] = {}
+        header = messages.encode_header(api.backend.header(api.backend.revision))
         try:
             for lease, renewal in zip(leases, renewals, strict=True):
-                json, revision = answer_of(request, outcomes[lease])
-                if revision not in headers:
-                    header = api.backend.header(revision)
-                    headers[revision] = messages.encode_header(header)
-                rest = messages.encode(method.response, json)
-                renewal.response = headers[revision] + rest
+                json, _ = answer_of(request, outcomes[lease])
+                renewal.response = header + messages.encode(method.response, json)
         finally:
             # The messages before a refused one still get their responses.
             self._send_responses()

@@ -223,7 +223,8 @@ class Shortcuts:
             and result.status == 200
             and len(result.text) <= SMALL_BYTES
         ):
-            header = messages.encode_header(self._backend.header(outcome.index))
+            revision = result.revision or outcome.index
+            header = messages.encode_header(self._backend.header(revision))
             # As in a lookup, stored metadata may be out of range.
             with suppress(ValueError):
                 rest = messages.encode(call.method.response, result.text)

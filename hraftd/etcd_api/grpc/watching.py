@@ -64,10 +64,7 @@ class _Watch(EtcdWatcher):
         #: Added last, so that watches can share the rest of a message.
         self._id_field = _encode({"watch_id": watch_id})
         self.shared_bytes = _WATCH_BYTES + _KEY_COPIES * len(request.body)
-        api = call.api
-        super().__init__(
-            api.backend.watchers, request, fields, api.backend.header, api.backend.store
-        )
+        super().__init__(call.api.backend, request, fields)
 
     def connect(self) -> Output:
         # It only reserves room, which each watch has to wait for separately.
@@ -190,7 +187,7 @@ class WatchCall(Call, kw_only=True):
             self._say(watch_id=_NO_WATCH)
 
     def _say(self, **fields: object) -> None:
-        header = self.api.backend.header(self.api.backend.watchers.applied)
+        header = self.api.backend.header(self.api.backend.revision)
         self.send(messages.encode_header(header) + _encode(fields))
 
     def forget(self, watch_id: int) -> bool:

@@ -77,13 +77,20 @@ _FIELDS = {
 class Evaluated(msgspec.Struct, frozen=True):
     """The result of evaluating a request. A rejected request changes nothing."""
 
-    #: The HTTP status, and the gRPC code if the status does not imply it.
+    #: The HTTP status.
     status: int
+    #: For an error, the gRPC code if the status does not imply it. Otherwise the
+    #: :attr:`revision`, because older followers refuse a result with another field.
     grpc: int
     #: The response as a JSON object without its header, or an error message.
     text: str
     #: Whether it was a transaction whose comparisons did not hold.
     ran_else: bool
+
+    @property
+    def revision(self) -> int:
+        """The revision for the header of a success; 0 if it is the entry's index."""
+        return self.grpc
 
 
 def evaluate(view: View, request: Request, rights: Prefixes) -> Steps[Evaluated]:
@@ -100,7 +107,8 @@ def evaluate(view: View, request: Request, rights: Prefixes) -> Steps[Evaluated]
         view.discard(keeping=changes_before)
         return Evaluated(error.status, error.grpc, str(error), ran_else=False)
     ran_else = isinstance(request, Txn) and "succeeded" not in response
-    return Evaluated(200, 0, msgspec.json.encode(response).decode(), ran_else)
+    text = msgspec.json.encode(response).decode()
+    return Evaluated(200, view.header_revision, text, ran_else)
 
 
 def _respond(view: View, request: Request, rights: Prefixes) -> Steps[Response]:

@@ -13,7 +13,15 @@ from hraftd.kv.etcd.errors import (
     lease_not_found,
     revision_compacted,
 )
-from hraftd.kv.etcd.layout import LEASES, KeyValue, name_of, omit_defaults, span_of
+from hraftd.kv.etcd.layout import (
+    COMPACTED,
+    LEASES,
+    KeyValue,
+    compacted_revision,
+    name_of,
+    omit_defaults,
+    span_of,
+)
 from hraftd.kv.etcd.leases import check_attached
 from hraftd.kv.etcd.requests import DeleteRange, Put, Range, Txn
 
@@ -128,7 +136,11 @@ class KeyEvaluation:
         view = self._view
         if revision > view.revision:
             raise future_revision()
-        if view.past is None and not view.is_unchanged_since(revision):
+        if view.past is None:
+            is_compacted = not view.is_unchanged_since(revision)
+        else:
+            is_compacted = revision < compacted_revision(view.state.get(COMPACTED))
+        if is_compacted:
             raise revision_compacted()
 
     def _state_at(self, revision: int, span: Span) -> Steps[KeyState]:
@@ -147,9 +159,7 @@ class KeyEvaluation:
             response = yield from self._range(request)
         else:
             response = yield from self._delete_range(request)
-        view = self._view
-        revision = view.index if view.has_changed_keys else view.revision
-        response["header"] = {"revision": str(revision)}
+        response["header"] = {"revision": str(self._view.header_revision)}
         return response
 
     def _txn(self, txn: Txn) -> Steps[Response]:

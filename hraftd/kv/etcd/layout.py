@@ -18,6 +18,10 @@ How etcd keys and leases are stored as hraftd keys.
     Rewritten whenever an etcd key is created, so that a transaction can require that no
     key was created. If its value is the string ``changed``, it is rewritten whenever an
     etcd key changes in any way.
+``etcd/compacted``
+    The revision of the latest compaction.
+``etcd/floor``
+    Never stored, only deleted; see :mod:`hraftd.kv.etcd.revisions`.
 
 hraftd 0.3.0 used the same layout, but did not record pauses and never wrote
 ``changed``. No function here may raise on a malformed value: every node runs this code
@@ -40,6 +44,8 @@ LEASES = "etcd/lease/"
 LEASED = "etcd/leased/"
 PAUSED = "etcd/paused"
 CREATED = "etcd/created"
+COMPACTED = "etcd/compacted"
+FLOOR = "etcd/floor"
 TRACKS_ALL = "changed"
 
 #: Sorts after every character that a name can have.
@@ -94,6 +100,14 @@ def parse_numbers(stored: Stored | None) -> tuple[int, int]:
     """
     match = None if stored is None else _NUMBERS.fullmatch(stored[1])
     return (0, 0) if match is None else (int(match[1]), int(match[2] or 0))
+
+
+def compacted_revision(stored: Stored | None) -> int:
+    """Return the revision in ``etcd/compacted``, or 0 if there is no valid one."""
+    if stored is None or len(stored[1]) > 19 or not stored[1].isdigit():
+        return 0
+    revision = int(stored[1])
+    return revision if revision <= stored[0] else 0
 
 
 class Span(msgspec.Struct, frozen=True):

@@ -5,6 +5,10 @@ Every change to a key lies on a chain that ends at the current key or at a delet
 (:mod:`hraftd.kv.etcd.deletions`), and the undo log leads from each change to the one
 before. Following all chains of a range gives its first change since a revision. If a
 link or a deletion has been forgotten, the watch may have missed an event.
+
+The last link of a chain needs no undo log, so the events of a watch's first revision
+can often be rebuilt. Go's client asks for that revision again when it resumes a watch
+that has had no event, and Patroni starts every watch at the revision that it has read.
 """
 
 from __future__ import annotations
@@ -13,12 +17,14 @@ from itertools import islice, takewhile
 from typing import TYPE_CHECKING
 
 from hraftd.kv.etcd.undo import Forgotten
+from hraftd.kv.records import encode_index, index_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from hraftd.kv.etcd.layout import Span
     from hraftd.kv.etcd.view import Steps
+    from hraftd.kv.history import Change
     from hraftd.kv.store import KeyValueStore
 
 
@@ -55,9 +61,33 @@ def unchanged_until(
     return until if is_whole_chain or deletions.is_complete(span, after) else after
 
 
+def changes_at(store: KeyValueStore, span: Span, index: int) -> Steps[list[Change]]:
+    """
+    Rebuild the changes that one revision has made to a span, in the order of the keys.
+
+    :raises Forgotten: if any of them may be missing.
+    """
+    deletions, records = store.history.deletions, {}
+    for count, (name, at, record) in enumerate(_chain_ends(store, span, index - 1), 1):
+        while at > index and (earlier := store.undo.before(at, name)):
+            at, record = earlier[0], encode_index(earlier[0]) + earlier[1]
+        if at == index:
+            records[name] = record
+        if count % store.tuning.etcd_step_keys == 0:
+            yield
+    # One revision changes a key only once. But a restore gives all keys one revision.
+    is_only_key = bool(records) and span.end == span.first + "\0"
+    is_since_restore = deletions.start is not None and deletions.start < index
+    if not (
+        (is_only_key and is_since_restore) or deletions.is_complete(span, index - 1)
+    ):
+        raise Forgotten
+    return [(index, name, records[name], False) for name in sorted(records)]
+
+
 def _changes(store: KeyValueStore, span: Span, after: int) -> Iterator[int]:
     """Yield the indexes on each chain, back to its creation or to a revision."""
-    for name, index in _chain_ends(store, span, after):
+    for name, index, _ in _chain_ends(store, span, after):
         yield index
         while index > after and (earlier := store.undo.before(index, name)):
             index, _ = earlier
@@ -66,8 +96,8 @@ def _changes(store: KeyValueStore, span: Span, after: int) -> Iterator[int]:
 
 def _chain_ends(
     store: KeyValueStore, span: Span, after: int
-) -> Iterator[tuple[str, int]]:
-    """Yield each key in a span with its index, and then the later deletions."""
+) -> Iterator[tuple[str, int, bytes | None]]:
+    """Yield each key in a span with its index and record, then the later deletions."""
     first = span.first
     while True:
         names = takewhile(span.__contains__, store.etcd_state.names(span.prefix, first))
@@ -75,8 +105,9 @@ def _chain_ends(
         if not page:
             break
         for name in page:
-            if stored := store.stored(name):
-                yield name, stored[0]
+            if record := store.record(name):
+                yield name, index_in(record), record
         first = page[-1] + "\0"
     # These come last, so that they include the keys that were deleted meanwhile.
-    yield from store.history.deletions.since(span, after)
+    for name, index in store.history.deletions.since(span, after):
+        yield name, index, None

@@ -45,10 +45,7 @@ MAX_BYTES = 64 << 10
 #: The most comparisons and operations in a request that :func:`only_put` accepts.
 MAX_PARTS = 3
 
-#: The results of a put and of a transaction that does nothing, and the response to a
-#: transaction that has run one put.
-_FAILED = Evaluated(200, 0, "{}", ran_else=True)
-_PUT = Evaluated(200, 0, "{}", ran_else=False)
+#: The response to a transaction that has run one put.
 _SWAPPED = (
     '{"succeeded":true,"responses":[{"response_put":{"header":{"revision":"%d"}}}]}'
 )
@@ -71,19 +68,26 @@ def only_put(request: Put | Txn) -> Put | None:
     return None if put.prev_kv or put.ignore_value or put.ignore_lease else put
 
 
-def plan_put(get: _Get, index: int, command: EtcdCommand) -> _Plan | None:
-    """Evaluate a command for which :func:`only_put` finds a put."""
+def plan_put(
+    get: _Get, index: int, revision: int, command: EtcdCommand
+) -> _Plan | None:
+    """
+    Evaluate a command for which :func:`only_put` finds a put.
+
+    :param revision: the revision to report if no key changes.
+    """
     txn = command.txn
     if (request := txn or command.put) is None or (put := only_put(request)) is None:
         return None
     name = name_of(put.key)
     stored = get(name)
     before = None if stored is None else KeyValue.read(name, stored)
-    result = _PUT
-    if txn is not None:
-        if not satisfies(before, txn.compare[0]):
-            return _plan_else(stored, name, index) if txn.failure else (_FAILED, {})
-        result = Evaluated(200, 0, _SWAPPED % index, ran_else=False)
+    if txn is not None and not satisfies(before, txn.compare[0]):
+        if txn.failure:
+            return _plan_else(stored, name, revision)
+        return Evaluated(200, revision, "{}", ran_else=True), {}
+    text = "{}" if txn is None else _SWAPPED % index
+    result = Evaluated(200, index, text, ran_else=False)
     old, lease = before or MISSING, put.lease
     created = old.create_revision or index
     after = KeyValue(put.key, put.value, created, index, old.version + 1, lease)
@@ -98,13 +102,13 @@ def plan_put(get: _Get, index: int, command: EtcdCommand) -> _Plan | None:
     return result, changes
 
 
-def _plan_else(stored: Stored | None, name: str, index: int) -> _Plan | None:
+def _plan_else(stored: Stored | None, name: str, revision: int) -> _Plan | None:
     """Evaluate a transaction whose comparison has failed, so that it reads its key."""
     found: Response = {}
     if stored is not None:
         if len(stored[1]) > MAX_BYTES:
             return None
         found = {"kvs": [KeyValue.read(name, stored).shown()], "count": "1"}
-    found["header"] = {"revision": str(index - 1)}
+    found["header"] = {"revision": str(revision)}
     text = msgspec.json.encode({"responses": [{"response_range": found}]}).decode()
-    return Evaluated(200, 0, text, ran_else=True), {}
+    return Evaluated(200, revision, text, ran_else=True), {}

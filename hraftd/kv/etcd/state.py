@@ -134,7 +134,11 @@ def keep_live_leases(
 
 def _view_at(contents: StoreState, index: int, now: int, limit: float) -> View:
     state = EtcdState.of(contents)
-    view = View(state, index - 1, index, limit, contents.tuning.etcd_step_keys)
+    step, reported = (
+        contents.tuning.etcd_step_keys,
+        contents.history.etcd_revision(index - 1),
+    )
+    view = View(state, index - 1, index, limit, step, reported=reported)
     view.changes.update(leases.pause_until(state, now))
     return view
 

@@ -98,7 +98,7 @@ class UndoLog:
         history = self._history
         # After a reset, the history counts as complete from the first time it is asked.
         history.complete_after(revision)
-        return Past(history, self, history.epoch)
+        return Past(history, self, history.epoch, history.revisions.last)
 
 
 @frozen
@@ -109,10 +109,12 @@ class Past:
     _undo: UndoLog
     #: The history's epoch for the view. A snapshot may arrive during a long read.
     _epoch: int
+    #: The last change to an etcd key in the view.
+    _last: int
 
     def rewind(self, view: View, revision: int, span: Span) -> Steps[KeyState]:
         """See :meth:`hraftd.kv.etcd.view.Past.rewind`."""
-        if revision == view.revision:
+        if revision >= self._last:
             return view.state
         try:
             earlier = yield from self._undone(view, revision, span)
@@ -130,8 +132,10 @@ class Past:
         while True:
             # Check on each step, because the history may drop changes in between.
             is_reset = history.epoch != self._epoch
-            if is_reset or revision < history.complete_after(view.revision):
+            if is_reset or revision < history.revisions.complete_after:
                 raise Forgotten
+            # Only changes to other keys can have been dropped.
+            position = max(position, history.first)
             changes, rest = history.read(
                 position, span.prefix, revision, view.step, _BYTES_AT_ONCE
             )

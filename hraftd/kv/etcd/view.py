@@ -93,6 +93,7 @@ class View:
     The state as seen by one request, including the changes it has made.
 
     :ivar revision: the revision of the state before this request's changes.
+    :ivar reported: the revision for headers, until the request changes a key.
     :ivar index: the revision assigned to this request's changes.
     :ivar changes: everything that the request has changed so far.
     :ivar has_changed_keys: whether the changes include any etcd key.
@@ -106,6 +107,7 @@ class View:
         limit: float,
         step: int,
         past: Past | None = None,
+        reported: int = 0,
     ) -> None:
         """
         Start with no pending writes; the request may scan up to ``limit`` keys.
@@ -117,6 +119,7 @@ class View:
         self.past = past
         self.state = state
         self.revision = revision
+        self.reported = reported or revision
         self.index = index
         self.changes: Changes = {}
         self.has_changed_keys = False
@@ -126,6 +129,11 @@ class View:
         self._created: list[str] = []
         self._examined = self._paused_at = 0
         self._response_bytes = 0
+
+    @property
+    def header_revision(self) -> int:
+        """The revision for the header of a response that is made now."""
+        return self.index if self.has_changed_keys else self.reported
 
     def should_yield(self) -> bool:
         """Return whether the evaluation should pause now to let other work run."""

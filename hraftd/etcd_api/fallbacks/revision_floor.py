@@ -1,0 +1,106 @@
+"""
+Keeps the header's revision from falling at an upgrade (:mod:`.kv.etcd.revisions`).
+
+An older release has been at work if a peer runs it, or if it has used this node's data
+directory. To notice the latter, even after a rollback, a marker file holds the latest
+term in which the node needed no floor. A cluster cannot be rolled back without a new
+term, unless its leader stays on this release, and then the leader notices.
+
+The marker is not synced. If it is lost, the revision rises once without a change.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from twisted.application.service import Service
+
+from hraftd.gateway.forwarding import OnFollower
+from hraftd.kv.commands import REVISIONS_VERSION, Delete
+from hraftd.kv.etcd.layout import FLOOR
+from hraftd.server.refusals import Refusal
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.gateway.client_requests import Gateway
+    from hraftd.server.raft_server import RaftServer
+
+_MARK = "hraftd.sqlite3-revisions"
+
+#: How long every member must have run this release before the floor is set. By then all
+#: nodes have noticed, so they switch to the new numbers at the same entry.
+_SETTLE_SECONDS = 1.5
+
+
+def set_floor(gateway: Gateway) -> Deferred[Any]:
+    """Raise the revision without changing a key. A refusal is ignored."""
+    written = gateway.write(Delete(FLOOR), OnFollower.FORWARD)
+    return written.addErrback(lambda failure: failure.trap(Refusal))
+
+
+class RevisionFloor(Service):
+    """Notices older releases, and sets the floor once they are gone."""
+
+    def __init__(
+        self,
+        server: RaftServer,
+        gateway: Gateway,
+        clock: IReactorTime,
+        version_of: Callable[[str], int | None],
+        data_dir: Path | None,
+    ) -> None:
+        """
+        Examine what the node has recovered, before it may create a cluster.
+
+        :param version_of: returns a peer's wire version, if it is known.
+        """
+        self._server, self._gateway, self._clock = server, gateway, clock
+        self._version_of = version_of
+        self._revisions = gateway.history.revisions
+        self._mark = None if data_dir is None else data_dir / _MARK
+        self._marked_term = self._read_mark()
+        #: When the floor may be set; ``None`` while a member may be too old.
+        self._due: float | None = None
+        status = server.status()
+        if status.term > self._marked_term:
+            self._revisions.require_floor(
+                gateway.history.client_index(status.last_log_index)
+            )
+        server.on_change(self._poll)
+
+    def _read_mark(self) -> int:
+        with suppress(OSError, ValueError):
+            if self._mark is not None:
+                return int(self._mark.read_bytes())
+        return 0
+
+    def _write_mark(self, term: int) -> None:
+        if self._mark is not None and term != self._marked_term:
+            # On a full disk, a later attempt may succeed.
+            with suppress(OSError):
+                self._mark.touch(0o600)
+                self._mark.write_bytes(b"%d\n" % term)
+                self._marked_term = term
+
+    def _poll(self) -> None:
+        if not self.running:
+            return
+        now = self._clock.seconds()
+        outdated = self._gateway.gate.outdated_members(REVISIONS_VERSION)
+        if any(map(self._version_of, outdated)):
+            self._revisions.require_floor(self._gateway.applied_index)
+        needs_floor = self._revisions.needs_floor
+        self._write_mark(0 if needs_floor else self._server.consensus.current_term)
+        if outdated or not (needs_floor and self._server.has_caught_up):
+            self._due = None
+        elif self._due is None:
+            self._due = now + _SETTLE_SECONDS
+        elif now >= self._due:
+            self._due = None
+            set_floor(self._gateway)

@@ -1,0 +1,48 @@
+"""
+What a snapshot says about the past of etcd's keys, which a node can do without.
+
+These items would be optional chunks (:mod:`hraftd.kv.snapshot`), but releases up to
+0.7.0 refuse every unknown kind and name. So they come first among the items of kind R,
+each named ``done``. An older release takes them for the name of the last restore, which
+an empty item then clears.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hraftd.kv.etcd import deletions, revisions
+
+if TYPE_CHECKING:
+    from hraftd.kv.state import StoreState
+
+
+def _uses_etcd(state: StoreState) -> bool:
+    return bool(state.history.deletions) or any(state.records.items("etcd/", None))
+
+
+def items_of(state: StoreState) -> list[tuple[str, bytes]]:
+    """Return the items for a snapshot; none if the cluster has not needed any."""
+    history, parts = state.history, []
+    uses_etcd = _uses_etcd(state)
+    if history.deletions.start is not None and uses_etcd:
+        parts.append(history.deletions.encode())
+    last = history.revisions.last
+    if last > revisions.FIRST or (last and uses_etcd):
+        parts.append(history.revisions.encode())
+    return [("done", part) for part in (*parts, b"")] if parts else []
+
+
+def mark_of(name: bytes, part: bytes) -> bytes | None:
+    """Return the mark with which an item begins, if it is one of these."""
+    marks = (deletions.MARK, revisions.MARK) if name == b"done" else ()
+    return next(filter(part.startswith, marks), None)
+
+
+def load(state: StoreState, found: dict[bytes, bytes]) -> None:
+    """Take over a snapshot's items, given by their marks, after its state."""
+    history = state.history
+    history.deletions.load(found.get(deletions.MARK, b""))
+    if not _uses_etcd(state):
+        history.revisions.resume(revisions.FIRST)
+    history.revisions.load(found.get(revisions.MARK, b""))
