@@ -23,16 +23,21 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.task import deferLater
 
 from hraftd.common.steps import pause, run_in_steps
+from hraftd.etcd_api.fallbacks.newer_requests import (
+    deletes_too_many,
+    has_negative_lease,
+)
 from hraftd.etcd_api.fallbacks.optimistic_writes import OptimisticWrites
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.outcomes import undecodable_result
 from hraftd.gateway.reads import Consistency, ReadLevel
-from hraftd.kv.commands import ETCD_VERSION
+from hraftd.kv.commands import ETCD_VERSION, RequireVersion
 from hraftd.kv.etcd.commands import EtcdCommand, Evaluated, evaluate
+from hraftd.kv.etcd.errors import lease_not_found
 from hraftd.kv.etcd.keys import KeyEvaluation
 from hraftd.kv.etcd.past_ranges import past_ranges, read_ahead
 from hraftd.kv.etcd.read_view import ReadView
-from hraftd.kv.etcd.requests import Range, Txn
+from hraftd.kv.etcd.requests import FULL_ETCD_VERSION, Grant, Range, Txn
 from hraftd.kv.etcd.view import MAX_EXAMINED_BY_READ, View
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, unavailable
@@ -75,6 +80,7 @@ _ERROR, _FORWARD = OnFollower.ERROR, OnFollower.FORWARD
 _LOCAL, _LINEARIZABLE = ReadLevel.LOCAL, ReadLevel.LINEARIZABLE
 
 TIMED_OUT = "etcdserver: request timed out"
+_NO_LEASE = Evaluated(404, 0, str(lease_not_found()), ran_else=False)
 
 
 def level_of(request: KeyRequest) -> ReadLevel:
@@ -200,6 +206,32 @@ class EtcdRequests:
         :raises Refusal: if there is no result. After a 504, the write may still have
             been applied.
         """
+        if self.is_full_etcd:
+            return await self._write(request, writable)
+        if has_negative_lease(request):
+            await self.until_fresh()
+            if isinstance(request, Grant):
+                await self._require_full_etcd()
+            elif not self.is_full_etcd:
+                return _NO_LEASE, 0
+        result, index = await self._write(request, writable)
+        if deletes_too_many(request, result):
+            await self._require_full_etcd()
+            return await self._write(request, writable)
+        return result, index
+
+    @property
+    def is_full_etcd(self) -> bool:
+        """Whether the log takes negative lease ids, and deletes of any size."""
+        return self._gateway.store.version >= FULL_ETCD_VERSION
+
+    async def _require_full_etcd(self) -> None:
+        """Raise the cluster's wire version, which is refused if a member is too old."""
+        await self.repeat(partial(self._submit, RequireVersion(FULL_ETCD_VERSION)))
+
+    async def _write(
+        self, request: WriteRequest, writable: Prefixes
+    ) -> tuple[Evaluated, int]:
         end = self._clock.seconds() + TRY_SECONDS
         if not (isinstance(request, Txn) and past_ranges(request)):
             return await self.complete(request, writable, end)

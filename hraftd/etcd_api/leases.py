@@ -13,8 +13,8 @@ from hraftd.etcd_api.renewals import Renewals
 from hraftd.etcd_api.rights import narrowed, require, writable_by
 from hraftd.gateway.reads import is_former_member, not_a_member
 from hraftd.kv.etcd import requests
-from hraftd.kv.etcd.errors import OUT_OF_RANGE, EtcdError, lease_not_found
-from hraftd.kv.etcd.layout import LEASES, omit_defaults
+from hraftd.kv.etcd.errors import OUT_OF_RANGE, EtcdError
+from hraftd.kv.etcd.layout import LEASES
 from hraftd.web.responses import KeysAndRanges
 
 if TYPE_CHECKING:
@@ -35,10 +35,10 @@ class LeaseService:
             context.gateway, backend.requests, self._renewals, context.clock
         )
         for_leases: Methods = {
-            "grant": (wire.Grant, self._grant),
-            "keepalive": (wire.Lease, self._keep_alive),
-            "revoke": (wire.Lease, self._revoke),
-            "timetolive": (wire.TimeToLive, self._time_to_live),
+            "grant": (requests.Grant, self._grant),
+            "keepalive": (requests.KeepAlive, self._keep_alive),
+            "revoke": (requests.Revoke, self._revoke),
+            "timetolive": (requests.TimeToLive, self._read_leases),
             "leases": (requests.ListLeases, self._read_leases),
         }
         self.methods: Methods = {}
@@ -46,9 +46,7 @@ class LeaseService:
             # Some clients use these paths under "kv".
             self.methods[f"lease/{name}"] = self.methods[f"kv/lease/{name}"] = method
 
-    async def _grant(self, request: AnyRequest, fields: wire.Grant) -> Answer:
-        if fields.ID < 0:
-            raise wire.etcd_refusal(400, "the lease ID must not be negative")
+    async def _grant(self, request: AnyRequest, fields: requests.Grant) -> Answer:
         if fields.TTL > MAX_TTL_SECONDS:
             raise EtcdError(400, "too large lease TTL", OUT_OF_RANGE)
         _record_lease(request, fields.ID)
@@ -58,7 +56,9 @@ class LeaseService:
         _record_lease(request, msgspec.json.decode(text)["ID"])
         return text, revision
 
-    async def _keep_alive(self, request: AnyRequest, fields: wire.Lease) -> Answer:
+    async def _keep_alive(
+        self, request: AnyRequest, fields: requests.KeepAlive
+    ) -> Answer:
         outcomes = await self.renew(request, [fields.ID])
         text, _ = wire.answer_of(request, outcomes[fields.ID])
         # As in etcd, a renewal reports the revision of the node that it was sent to.
@@ -73,22 +73,10 @@ class LeaseService:
         writable, since = writable_by(request.as_user), request.complete_at or 0.0
         return await self._renewals.renew(leases, writable, since)
 
-    async def _revoke(self, request: AnyRequest, fields: wire.Lease) -> Answer:
-        if fields.ID < 0:
-            raise lease_not_found()
+    async def _revoke(self, request: AnyRequest, fields: requests.Revoke) -> Answer:
         _record_lease(request, fields.ID)
         outcome = await self._grants.revoke(fields.ID, writable_by(request.as_user))
         return wire.answer_of(request, outcome)
-
-    async def _time_to_live(
-        self, request: AnyRequest, fields: wire.TimeToLive
-    ) -> Answer:
-        if fields.ID < 0:
-            # The revision must be current, as it is for any other missing lease.
-            await self._backend.until_fresh()
-            return self._backend.respond(omit_defaults(ID=fields.ID, TTL=-1))
-        read = requests.TimeToLive(fields.ID, fields.keys)
-        return await self._read_leases(request, read)
 
     async def _read_leases(
         self, request: AnyRequest, fields: requests.TimeToLive | requests.ListLeases

@@ -11,12 +11,12 @@ from twisted.internet.task import deferLater
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.queues import Queue
 from hraftd.etcd_api.rights import require
-from hraftd.kv.etcd.errors import lease_not_found
 from hraftd.kv.etcd.layout import LEASES, KeyValue, name_of, omit_defaults
 from hraftd.kv.etcd.requests import (
     Compare,
     DeleteRange,
     Fields,
+    Grant,
     Int64,
     Operation,
     Put,
@@ -109,13 +109,11 @@ class LockService:
         }
 
     async def _lease_of(self, request: AnyRequest, fields: Lock) -> int:
-        if fields.lease < 0:
-            raise lease_not_found()
         if fields.lease:
             return fields.lease
         for prefix in (LEASES, name_of(fields.name + b"/")):
             require(request.as_user, prefix, is_write=True)
-        granted = await self._grant(request, wire.Grant(TTL=_DEFAULT_TTL))
+        granted = await self._grant(request, Grant(TTL=_DEFAULT_TTL))
         text, _ = cast("Answer", granted)
         return int(msgspec.json.decode(text)["ID"])
 

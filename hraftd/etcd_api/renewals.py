@@ -115,7 +115,7 @@ class Renewals:
             ]
         outcomes: Outcomes = {}
         for attempt in range(_ATTEMPTS):
-            if not (leases := [it for it in leases if it >= 0 and it not in outcomes]):
+            if not (leases := [it for it in leases if it not in outcomes]):
                 break
             if attempt:
                 await self._etcd.until_fresh()
@@ -168,10 +168,11 @@ class Renewals:
         """Renew leases concurrently, with a command for each."""
 
         async def renew(lease: int) -> tuple[Evaluated, int]:
-            if lease >= 0:
-                return await self._etcd.complete(KeepAlive(lease), writable, end)
-            await self._etcd.until_fresh()
-            return _result(lease, 0), self._gateway.applied_index
+            if lease < 0 and not self._etcd.is_full_etcd:
+                await self._etcd.until_fresh()
+                if not self._etcd.is_full_etcd:
+                    return _result(lease, 0), self._gateway.applied_index
+            return await self._etcd.complete(KeepAlive(lease), writable, end)
 
         running = {lease: Pending.run(renew(lease)) for lease in dict.fromkeys(leases)}
         try:

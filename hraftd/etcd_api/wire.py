@@ -2,8 +2,8 @@
 Decodes requests in etcd's JSON format, and encodes responses.
 
 Bytes are base64-encoded, and numbers may be strings. As in etcd, base64 may contain
-line breaks, names may be in camelCase, and ``null`` means the default. Unlike etcd,
-hraftd rejects unknown fields, so that no option is silently ignored.
+line breaks, names may be in camelCase, ``null`` means the default, and unknown fields
+are ignored.
 
 "Rare cases" in ``docs/etcd.rst`` lists the other differences from etcd.
 """
@@ -13,13 +13,12 @@ from __future__ import annotations
 import re
 from functools import cache, lru_cache
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, get_args
 
 import msgspec
 
 from hraftd.kv.etcd.checks import NESTED_TOO_DEEPLY
-from hraftd.kv.etcd.errors import lease_not_found
-from hraftd.kv.etcd.requests import Fields, Int64, Keys, name_in
+from hraftd.kv.etcd.requests import Fields, Keys, name_in
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
 
@@ -55,9 +54,6 @@ _LONG_BYTES = 1 << 15
 
 _WORD_BREAK = re.compile(r"(?<=[a-z])[A-Z](?=[a-z]|$)")
 
-#: How msgspec reports a put with a negative lease id, which the log cannot hold.
-_NEGATIVE_LEASE = re.compile(r"Expected `int` >= 0 - at `\$.*\.lease`")
-
 #: The fields that are in base64.
 _BYTES_FIELDS = ("key", "range_end", "value", "name")
 
@@ -70,24 +66,6 @@ class Authenticate(Fields):
 
     name: str = ""
     password: str = ""
-
-
-class Lease(Fields):
-    """Names a lease. The id may be negative here, though no such lease can exist."""
-
-    ID: Int64 = 0
-
-
-class Grant(Lease):
-    """The fields of ``/v3/lease/grant``."""
-
-    TTL: Int64 = 0
-
-
-class TimeToLive(Lease):
-    """The fields of ``/v3/lease/timetolive``."""
-
-    keys: bool = False
 
 
 class Compaction(Fields):
@@ -169,7 +147,7 @@ def decode(body: bytes, kind: type[_Fields], max_operations: int) -> Steps[_Fiel
         except msgspec.ValidationError:
             if is_long:
                 yield
-            document = yield from _normalised(msgspec.json.decode(body))
+            document = yield from _normalised(msgspec.json.decode(body), kind)
             fields = msgspec.convert(document, kind, strict=False)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise invalid(error) from None
@@ -185,27 +163,44 @@ def _decoder(kind: type[Fields]) -> msgspec.json.Decoder[Any]:
     return msgspec.json.Decoder(kind, strict=False)
 
 
-def _normalised(document: Any) -> Steps[Any]:
-    """Convert names to snake case, and strip nulls and base64 line breaks."""
-    waiting, done = [document], 0
+def _normalised(document: Any, kind: type[Fields]) -> Steps[Any]:
+    """Convert names to snake case, and strip unknown fields, nulls and line breaks."""
+    waiting, done = [(document, kind)], 0
     while waiting:
-        value = waiting.pop()
+        value, kind = waiting.pop()
         if isinstance(value, dict):
-            fields = [*value.items()]
+            fields, known = [*value.items()], _known_fields(kind)
             value.clear()
             for name, each in fields:
-                name = _snake_case(name[:100])
+                name = name if name in known else _snake_case(name[:100])
+                if name not in known or each is None:
+                    continue
                 if name in _BYTES_FIELDS and isinstance(each, str):
-                    value[name] = each.replace("\r", "").replace("\n", "")
-                elif each is not None:
-                    value[name] = each
-            waiting += value.values()
+                    each = each.replace("\r", "").replace("\n", "")
+                value[name] = each
+                if inner := known[name]:
+                    waiting.append((each, inner))
         elif isinstance(value, list):
-            waiting += value
+            waiting += ((each, kind) for each in value)
         done += 1
         if done % _AT_ONCE == 0:
             yield
     return {} if document is None else document
+
+
+@cache
+def _known_fields(kind: type[Fields]) -> dict[str, type[Fields] | None]:
+    """Return the names of a class's fields, each with the class of its objects."""
+    return {
+        field.name: next(
+            filter(_is_message, get_args(field.type) or [field.type]), None
+        )
+        for field in msgspec.structs.fields(kind)
+    }
+
+
+def _is_message(kind: object) -> bool:
+    return isinstance(kind, type) and issubclass(kind, Fields)
 
 
 @lru_cache(256)
@@ -221,9 +216,6 @@ def encode(header: Header, text: str) -> bytes:
 
 def invalid(error: Exception) -> Refusal:
     """Return the refusal for a request that could not be decoded."""
-    if _NEGATIVE_LEASE.fullmatch(str(error)):
-        missing = lease_not_found()
-        return etcd_refusal(missing.status, str(missing))
     return etcd_refusal(400, str(error)[:300])
 
 

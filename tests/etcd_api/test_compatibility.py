@@ -5,7 +5,10 @@ from __future__ import annotations
 import json
 from base64 import encodebytes
 
+import pytest
+
 from hraftd.common.tuning import Tuning
+from hraftd.kv.commands import Set
 from tests.etcd_api import WithNode, b64, kv
 from tests.grpc_codes import Code
 
@@ -25,6 +28,43 @@ class CompatibilityTests(WithNode):
         assert self.ask("kv/put", key=A, lease="-5").code == 404
         assert self.ask("lease/revoke", ID="-5").code == 404
         assert self.response_to("lease/timetolive", ID="-5")["TTL"] == "-1"
+        assert self.node.store.version < 5
+
+    def test_lease_can_have_a_negative_id(self) -> None:
+        lease = str(-(2**63))
+        self.response_to("lease/grant", ID=lease, TTL=60)
+        assert self.node.store.version == 5
+        for _ in range(2):
+            self.response_to("kv/put", key=A, lease=lease)
+        assert self.response_to("kv/range", key=A)["kvs"][0]["lease"] == lease
+        assert self.response_to("lease/timetolive", ID=lease, keys=True)["keys"] == [A]
+        self.response_to("lease/revoke", ID=lease)
+        assert self.response_to("kv/range", key=A) == {}
+
+    def test_stored_negative_lease_is_applied_as_in_0_7_0_until_version_5(self) -> None:
+        value = "3 4 -5 text\nv"
+        compare = [{"key": A, "target": "VALUE", "value": b64(value)}]
+        self.node.gateway.write(Set((("etcd/key/a", value),)))
+        txn = {"compare": compare, "success": [{"request_put": kv("a")}]}
+        assert self.response_to("kv/txn", **txn)["succeeded"]
+
+    @pytest.mark.medium
+    def test_only_a_delete_above_the_old_limit_requires_version_5(self) -> None:
+        for count, version in (100, 4), (41_000, 5):
+            pairs = tuple((f"etcd/key/a{number}", "") for number in range(count))
+            self.node.gateway.write(Set(pairs))
+            self.browser.finish_steps()
+            deleting = self.begin("kv/deleterange", key=A, range_end=b64("b"))
+            while not deleting.called:
+                self.clock.advance(0.001)
+                self.browser.network.settle()
+            assert self.successResultOf(deleting).json["deleted"] == str(count)
+            assert self.node.store.version == version
+
+    def test_unknown_fields_are_ignored_at_any_depth(self) -> None:
+        put = {"requestPut": kv("a", colour={"key": 1}), "size": []}
+        assert self.response_to("kv/txn", success=[put], colour=1)["succeeded"]
+        assert "created" in self.watch(key=A, colour=1).text
 
     def test_base64_with_line_breaks_is_accepted(self) -> None:
         value = bytes(range(256))

@@ -175,7 +175,6 @@ class KeyTests(WithNode):
             ("kv/put", kv("a", "a" * (limits.max_value_bytes + 1)), "too large"),
             ("kv/txn", {"success": [put] * (limits.max_operations + 1)}, "too many"),
             ("kv/txn", {"success": [{}]}, "exactly one request"),
-            ("kv/range", {"key": A, "colour": 1}, "colour"),
             ("kv/range", {"key": A, "sort_order": "UP"}, "not one of NONE"),
             ("kv/range", {"key": "?"}, "base64"),
             ("kv/range", {"key": A, "limit": "many"}, "int"),

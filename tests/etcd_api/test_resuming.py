@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import random
 import contextlib
+import random
 from typing import Any
 
 import pytest

@@ -395,3 +395,12 @@ def test_bit_flip_is_either_rejected_or_leaves_the_snapshot_structure_intact() -
                 assert (len(store), store.idempotency_keys) == (5, 2)
                 assert sum(map(len, store.snapshot())) == sum(map(len, pieces))
     assert outcomes == {"refused", "taken"}
+
+
+def test_optional_chunk_of_a_later_release_is_skipped() -> None:
+    store = KeyValueStore()
+    restoration = store.restore()
+    for chunk in header(1) + part(record(b"k", b"v")), b"x in any format":
+        restoration.add(chunk)
+    restoration.finish()
+    assert len(store) == 1

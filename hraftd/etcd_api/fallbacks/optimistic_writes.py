@@ -73,7 +73,14 @@ class OptimisticWrites:
         state = self._gateway.store.etcd_state.freeze()
         reads = _ReadSet(state)
         step = self._gateway.tuning.etcd_step_keys
-        view = View(reads, revision, revision + 1, MAX_EXAMINED_BY_WRITE, step)
+        view = View(
+            reads,
+            revision,
+            revision + 1,
+            MAX_EXAMINED_BY_WRITE,
+            step,
+            is_full_etcd=False,
+        )
         result = await run_in_steps(
             evaluate(view, request, writable), self._clock.callLater
         )
@@ -88,7 +95,14 @@ class OptimisticWrites:
         ):
             return None
         # Evaluate again, now that the revision for the response is known.
-        view = View(state, revision, applied.index, MAX_EXAMINED_BY_WRITE, step)
+        view = View(
+            state,
+            revision,
+            applied.index,
+            MAX_EXAMINED_BY_WRITE,
+            step,
+            is_full_etcd=False,
+        )
         return await run_in_steps(
             evaluate(view, request, writable), self._clock.callLater
         ), applied.index

@@ -193,17 +193,11 @@ class KeyEvaluation:
         return {"prev_kv": view.show(before)} if put.prev_kv and before else {}
 
     def _delete_range(self, delete: DeleteRange) -> Steps[Response]:
-        view, previous = self._view, []
-        names = yield from view.names(span_of(delete.key, delete.range_end))
-        for name in names:
-            before = view.key_value(name)
-            assert before is not None
-            if delete.prev_kv:
-                previous.append(view.show(before))
-            view.replace(name, before, None)
-            if view.should_yield():
-                yield
-        return omit_defaults(deleted=len(names), prev_kvs=previous)
+        span = span_of(delete.key, delete.range_end)
+        count, previous = yield from self._view.delete_all(
+            span, shows_previous=delete.prev_kv
+        )
+        return omit_defaults(deleted=count, prev_kvs=previous)
 
     def _range(self, fields: Range) -> Steps[Response]:
         view, span, at = self._view, span_of(fields.key, fields.range_end), None

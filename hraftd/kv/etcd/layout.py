@@ -52,7 +52,7 @@ TRACKS_ALL = "changed"
 LAST_CHARACTER = "\U0010ffff"
 
 #: The line before a value, and the value of a lease or of ``etcd/paused``.
-_LINE = re.compile(rb"(\d{1,19}) (\d{1,19}) (\d{1,19}) (text|base64)\n")
+_LINE = re.compile(rb"(\d{1,19}) (\d{1,19}) (-[1-9]\d{0,18}|\d{1,19}) (text|base64)\n")
 _NUMBERS = re.compile(rb"(\d{1,15})(?: (\d{1,15}))?")
 
 #: The index of a stored key's last change, and its value in UTF-8.
@@ -175,10 +175,16 @@ class KeyValue(msgspec.Struct, frozen=True):
     lease: int = 0
 
     @classmethod
-    def read(cls, name: str, stored: Stored) -> KeyValue:
-        """Decode an etcd key and its metadata from a stored name and value."""
+    def read(cls, name: str, stored: Stored, signed: bool = True) -> KeyValue:
+        """
+        Decode an etcd key and its metadata from a stored name and value.
+
+        :param signed: false to treat a header line with a negative lease as part of the
+            value, as releases up to 0.7.0 do.
+        """
         index, text = stored
-        if line := _LINE.match(text):
+        line = _LINE.match(text)
+        if line and (signed or not line[3].startswith(b"-")):
             value = text[line.end() :]
             if line[4] == b"base64":
                 with suppress(binascii.Error):

@@ -12,7 +12,10 @@ from typing import Annotated, TypeAlias
 import msgspec
 
 Int64: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
-_LeaseId: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+
+#: Once the state requires this wire version, leases can have negative ids, and a
+#: request can delete any number of keys.
+FULL_ETCD_VERSION = 5
 
 #: An enumeration member. etcd accepts its name or its number; see :func:`name_in`.
 _Member: TypeAlias = str | int
@@ -70,7 +73,7 @@ class Put(Fields):
 
     key: bytes = b""
     value: bytes = b""
-    lease: _LeaseId = 0
+    lease: Int64 = 0
     prev_kv: bool = False
     ignore_value: bool = False
     ignore_lease: bool = False
@@ -136,26 +139,26 @@ KeyRequest: TypeAlias = Range | Put | DeleteRange | Txn
 class Grant(Fields):
     """Create a lease with a TTL in seconds."""
 
-    ID: _LeaseId = 0
+    ID: Int64 = 0
     TTL: Int64 = 0
 
 
 class KeepAlive(Fields):
     """Renew a lease."""
 
-    ID: _LeaseId = 0
+    ID: Int64 = 0
 
 
 class Revoke(Fields):
     """Delete a lease and its keys."""
 
-    ID: _LeaseId = 0
+    ID: Int64 = 0
 
 
 class TimeToLive(Fields):
     """Read a lease's remaining TTL, and optionally its keys."""
 
-    ID: _LeaseId = 0
+    ID: Int64 = 0
     keys: bool = False
 
 

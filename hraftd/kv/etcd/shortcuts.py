@@ -65,7 +65,8 @@ def only_put(request: Put | Txn) -> Put | None:
             return None
     else:
         return None
-    return None if put.prev_kv or put.ignore_value or put.ignore_lease else put
+    has_options = put.prev_kv or put.ignore_value or put.ignore_lease
+    return None if has_options or put.lease < 0 else put
 
 
 def plan_put(
@@ -82,6 +83,9 @@ def plan_put(
     name = name_of(put.key)
     stored = get(name)
     before = None if stored is None else KeyValue.read(name, stored)
+    if before is not None and before.lease < 0:
+        # The meaning of a negative id depends on the wire version.
+        return None
     if txn is not None and not satisfies(before, txn.compare[0]):
         if txn.failure:
             return _plan_else(stored, name, revision)

@@ -17,6 +17,7 @@ import msgspec
 from hraftd.kv.etcd import leases
 from hraftd.kv.etcd.commands import Evaluated, evaluate
 from hraftd.kv.etcd.layout import CREATED, TRACKS_ALL
+from hraftd.kv.etcd.requests import FULL_ETCD_VERSION
 from hraftd.kv.etcd.view import MAX_EXAMINED_BY_WRITE, View
 from hraftd.kv.records import INDEX_BYTES, index_in, record_of
 
@@ -134,11 +135,15 @@ def keep_live_leases(
 
 def _view_at(contents: StoreState, index: int, now: int, limit: float) -> View:
     state = EtcdState.of(contents)
-    step, reported = (
+    view = View(
+        state,
+        index - 1,
+        index,
+        limit,
         contents.tuning.etcd_step_keys,
-        contents.history.etcd_revision(index - 1),
+        reported=contents.history.etcd_revision(index - 1),
+        is_full_etcd=contents.version >= FULL_ETCD_VERSION,
     )
-    view = View(state, index - 1, index, limit, step, reported=reported)
     view.changes.update(leases.pause_until(state, now))
     return view
 

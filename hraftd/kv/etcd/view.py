@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Generator
+from math import inf
 from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar
 
 from hraftd.kv.etcd.errors import EtcdError
@@ -108,6 +109,8 @@ class View:
         step: int,
         past: Past | None = None,
         reported: int = 0,
+        *,
+        is_full_etcd: bool = True,
     ) -> None:
         """
         Start with no pending writes; the request may scan up to ``limit`` keys.
@@ -115,8 +118,10 @@ class View:
         :param step: the work after which to yield, in units of examined keys.
         :param past: given if only this node evaluates the request. A command in the log
             has none, so that every node and every release applies the command alike.
+        :param is_full_etcd: false if the result has to be that of wire version 4.
         """
         self.past = past
+        self.is_full_etcd = is_full_etcd
         self.state = state
         self.revision = revision
         self.reported = reported or revision
@@ -146,7 +151,39 @@ class View:
         """Add to the request's cost; raise ``EtcdError`` if it exceeds the limit."""
         self._examined += work
         if self._examined > self.limit:
-            raise EtcdError(413, f"the request examines more than {self.limit} keys")
+            raise too_many_keys(self.limit)
+
+    def delete_all(
+        self, span: Span, *, shows_previous: bool
+    ) -> Steps[tuple[int, list[object]]]:
+        """
+        Delete the etcd keys in a span; return their number, and the keys if wanted.
+
+        With :attr:`is_full_etcd`, the deleted keys do not count towards the limit. Each
+        key can be deleted only once, so the size of the store bounds that work.
+        """
+        limit, previous = self.limit, []
+        if self.is_full_etcd:
+            self.limit = inf
+        try:
+            names = yield from self.names(span)
+            began = self._examined - len(names)
+            for name in names:
+                before = self.key_value(name)
+                assert before is not None
+                if shows_previous:
+                    previous.append(self.show(before))
+                self.replace(name, before, None)
+                if self.should_yield():
+                    yield
+        finally:
+            self.limit = limit
+        if self.is_full_etcd:
+            # The next pause must not come any later.
+            self._paused_at -= self._examined - began
+            self._examined = began
+            self.count(0)
+        return len(names), previous
 
     def count_bytes(self, size: int) -> None:
         """Add to the response's size; raise ``EtcdError`` if it exceeds the limit."""
@@ -171,7 +208,9 @@ class View:
     def key_value(self, name: str, *, at: KeyState | None = None) -> KeyValue | None:
         stored = self.get(name, at=at)
         self.count(1 if stored is None else 1 + (len(stored[1]) >> 10))
-        return None if stored is None else KeyValue.read(name, stored)
+        return (
+            None if stored is None else KeyValue.read(name, stored, self.is_full_etcd)
+        )
 
     def names(self, span: Span, *, at: KeyState | None = None) -> Steps[list[str]]:
         """Return the sorted names of the stored keys in ``span``."""
@@ -255,6 +294,10 @@ class View:
         elif self._created:
             self.changes[CREATED] = "", None
         return self.changes
+
+
+def too_many_keys(limit: float) -> EtcdError:
+    return EtcdError(413, f"the request examines more than {limit} keys")
 
 
 def response_too_large(limit: int) -> EtcdError:

@@ -42,7 +42,7 @@ def with_one_number(kind, number, depth=2):
 
 
 class CallTests(WithClient):
-    def test_negative_lease_id_names_no_lease(self):
+    def test_negative_lease_id_works_once_it_is_granted(self):
         lease, put = message((1, -5)), message((1, b"a"), (3, -5))
         call = self.client.call
         not_found = Code.NOT_FOUND, "etcdserver: requested lease not found"
@@ -52,11 +52,9 @@ class CallTests(WithClient):
         for method, ttl in (("KeepAlive", []), ("TimeToLive", [-1])):
             response = call(f"Lease/Lease{method}", lease).response
             assert (response[ID], response[TTL]) == ([-5], ttl)
-        refused = call("Lease/LeaseGrant", message((1, 60), (2, -5)))
-        assert refused.status == (
-            Code.INVALID_ARGUMENT,
-            "the lease ID must not be negative",
-        )
+        call("Lease/LeaseGrant", message((1, 60), (2, -5)))
+        assert call("KV/Put", put).status[0] == Code.OK
+        assert call("Lease/LeaseKeepAlive", lease).response[TTL] == [60]
 
     def test_no_number_gets_the_error_text_of_the_decoder(self):
         for name, method in protocol.METHODS.items():
