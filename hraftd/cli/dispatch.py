@@ -8,6 +8,7 @@ the rest on the reactor, using a client.
 
 from __future__ import annotations
 
+import os
 import re
 from argparse import Namespace
 from typing import TYPE_CHECKING, Any, cast
@@ -34,6 +35,7 @@ from hraftd.client import (
 )
 from hraftd.client.messages.fallbacks import requires_tls
 from hraftd.client.responses import InvalidResponse
+from hraftd.client.transport.auth import certificate_options
 from hraftd.client.transport.transport_errors import lacks_tls
 from hraftd.common.causes import Cause
 
@@ -63,15 +65,16 @@ def new_client(
 ) -> Client:
     """Create a client; raise :exc:`CommandError` if the options are invalid."""
     try:
+        access = {"ca": options.ca, "user": options.user, "secure": options.secure}
+        if options.secure is None:
+            access |= certificate_options(os.environ)
         return Client(
             options.endpoint,
             reactor=cast("Any", reactor),
             timeout=options.timeout,
             agent=agent,
             wait_for_nodes=False,
-            ca=options.ca,
-            user=options.user,
-            secure=options.secure,
+            **access,
         )
     except ValueError as error:
         raise CommandError(USAGE, str(error)) from error

@@ -27,12 +27,22 @@ if TYPE_CHECKING:
     from hraftd.cli.node_options import Options
 
 
-def run_node(arguments: Sequence[str]) -> None:
-    """Run a node until it is stopped, given the arguments that follow ``hraftd``."""
+def run_node(
+    arguments: Sequence[str],
+    new_options: Callable[[], Options] | None = None,
+    for_twistd: Sequence[str] = (),
+) -> None:
+    """
+    Run a node until it is stopped, given the arguments that follow ``hraftd``.
+
+    :param new_options: replaces the parser of those arguments.
+    """
     # On Windows twistd has no option for a pid file.
     pid_file = [] if platformType == "win32" else ["--pidfile="]
-    sys.argv[1:] = ["--nodaemon", *pid_file, "hraftd", *arguments]
-    cast("Any", twistd).ServerOptions.subCommands = property(_register_plugin)
+    sys.argv[1:] = ["--nodaemon", *pid_file, *for_twistd, "hraftd", *arguments]
+    cast("Any", twistd).ServerOptions.subCommands = property(
+        lambda options: _register_plugin(options, new_options)
+    )
     if is_init():
         from twisted.internet import reactor
 
@@ -42,12 +52,12 @@ def run_node(arguments: Sequence[str]) -> None:
 
 
 def _register_plugin(
-    options: Any,
+    options: Any, new_options: Callable[[], Options] | None
 ) -> list[tuple[str, None, Callable[[], Options], str]]:
     """Register hraftd as the only ``twistd`` plugin, and return its subcommand."""
     maker = ServiceMaker("hraftd", "hraftd.cli.tap", "Run a node", "hraftd")
     options.loadedPlugins = {maker.tapname: maker}
-    return [(maker.tapname, None, maker.options, maker.description)]
+    return [(maker.tapname, None, new_options or maker.options, maker.description)]
 
 
 def stop_node() -> None:

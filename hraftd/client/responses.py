@@ -288,10 +288,10 @@ def leader(reply: Reply) -> Leader | None:
     return read({**read(named, dict[str, object]), "term": term}, Leader)
 
 
-def named_leader(reply: Reply) -> str | None:
-    """Return the leader's HTTP address from a 421 or 307 response, or ``None``."""
+def named_leader(reply: Reply, port: str = "http") -> str | None:
+    """Return the leader's address from a 421 or 307 response, or ``None``."""
     named = reply.content.get("leader")
-    address = named.get("http") if isinstance(named, Mapping) else None
+    address = named.get(port) if isinstance(named, Mapping) else None
     return address if isinstance(address, str) and address else None
 
 

@@ -18,6 +18,8 @@ ENDPOINT = "HRAFTD_ENDPOINT"
 SECURE = "HRAFTD_SECURE"
 CA = "HRAFTD_CA"
 USER = "HRAFTD_USER"
+CLIENT_CERT = "HRAFTD_CLIENT_CERT"
+CLIENT_KEY = "HRAFTD_CLIENT_KEY"
 LEVEL = "HRAFTD_LEVEL"
 
 #: What commands and ``Client.from_env`` read, and what each variable is for.
@@ -30,6 +32,8 @@ CLIENT_VARIABLES = {
         "security directory"
     ),
     USER: "the credentials for a secure cluster, as NAME:PASSWORD",
+    CLIENT_CERT: "a client certificate, for nodes of hraftd-etcd that require one",
+    CLIENT_KEY: "the key of that certificate, unless it is in the same file",
     LEVEL: "the read consistency level, in place of --level",
 }
 

@@ -10,6 +10,7 @@ from hraftd.gateway.readiness import Readiness
 from hraftd.kv.etcd.layout import omit_defaults
 from hraftd.kv.etcd.requests import Fields
 from hraftd.server.refusals import Refusal
+from hraftd.web.context import Urls
 from hraftd.web.parsing.target import is_set
 from hraftd.web.responses import answer, json_answer
 
@@ -33,6 +34,7 @@ class ClusterService:
     def __init__(self, backend: Backend, context: SiteContext) -> None:
         self._backend = backend
         self._server = context.server
+        self._urls = context.urls
         self._quota = context.gateway.quota
         self._id = wire.numeric_id(context.server.server_id)
         self._readiness = Readiness(
@@ -107,12 +109,15 @@ class ClusterService:
         if fields.linearizable:
             await self._backend.until_fresh()
         scheme = "https" if request.isSecure() else "http"
+        urls = self._urls or Urls(scheme, scheme, None)
         members = [
             omit_defaults(
                 ID=wire.numeric_id(server.id),
                 name=server.id,
-                peerURLs=[f"{scheme}://{server.raft}"] if server.raft else [],
-                clientURLs=[f"{scheme}://{server.http}"] if server.http else [],
+                peerURLs=[f"{urls.peer_scheme}://{server.raft}"] if server.raft else [],
+                clientURLs=[f"{urls.client_scheme}://{server.http}"]
+                if server.http
+                else [],
                 isLearner=not server.is_voter,
             )
             for server in self._server.consensus.configuration.servers

@@ -24,16 +24,17 @@ from hraftd.common.paths import exists
 from hraftd.common.periodic import Periodic
 from hraftd.node.listening import CannotStart
 from hraftd.storage.database_file import sync_directory
+from hraftd.web.site import HttpSite
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from ssl import SSLContext
 
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.node.settings import Settings
     from hraftd.security.credentials import NodeSecurity
     from hraftd.security.tls import TlsFactory
-    from hraftd.web.site import HttpSite
 
 #: In seconds.
 _DAY = 86_400.0
@@ -113,6 +114,16 @@ def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
                 "credentials; remove this option once all clients and nodes use TLS"
             )
         return found
+    if (etcd := settings.etcd) is not None:
+        kinds = (etcd.clients, etcd.client_files), (etcd.peers, etcd.peer_files)
+        return [
+            f"anyone who can reach a port in --{port.flag} over the network has full "
+            "access; use https and a trusted CA file to require a certificate"
+            for ports, files in kinds
+            for port in ports
+            if _is_reachable(port.endpoint)
+            and not (port.has_tls and files and files[2])
+        ]
     reachable = [
         what
         for what, endpoint in (
@@ -149,8 +160,14 @@ def _is_reachable(endpoint: str) -> bool:
     return address is not None and not is_loopback(address)
 
 
-def wrap_in_tls(site: HttpSite, security: NodeSecurity, clock: Any) -> TlsFactory:
-    """Wrap the HTTP site in TLS, with throttled logging of failed handshakes."""
+def wrap_in_tls(
+    above: object,
+    context: Callable[[], SSLContext],
+    clock: Any,
+    *,
+    accepts_plain: bool = False,
+) -> TlsFactory:
+    """Wrap a port's factory in TLS, with throttled logging of failed handshakes."""
     from hraftd.security.fairness import TimeSlicer
     from hraftd.security.tls import TlsFactory
 
@@ -169,10 +186,10 @@ def wrap_in_tls(site: HttpSite, security: NodeSecurity, clock: Any) -> TlsFactor
         )
 
     return TlsFactory(
-        site,
-        lambda: security.current.certificates.http,
-        accepts_plain=security.insecure_too,
-        answer_to_plain=site.answer_to_plain,
+        above,
+        context,
+        accepts_plain=accepts_plain,
+        answer_to_plain=HttpSite.answer_to_plain,
         failed=failed,
         # Separate from the site's, so that established clients do not wait for
         # handshakes.

@@ -18,11 +18,40 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from hraftd.raft.configuration import Server
+    from hraftd.security.own_certificates import CertificateFiles
     from hraftd.web.proxies import Network
 
 
 #: When silent members lose their vote, and their place in the cluster.
 VOTES = VotePolicy(dead_after=60.0, forget_after=86_400.0)
+
+
+@frozen
+class Port:
+    """One of the URLs at which a node with etcd's flags listens."""
+
+    endpoint: str
+    has_tls: bool
+    #: The flag that lists it, for messages.
+    flag: str
+
+
+@frozen
+class EtcdSettings:
+    """What only etcd's flags can express; see :mod:`hraftd.node.etcd_ports`."""
+
+    clients: tuple[Port, ...]
+    peers: tuple[Port, ...]
+    metrics: tuple[Port, ...]
+    client_files: CertificateFiles | None
+    peer_files: CertificateFiles | None
+    #: The schemes of the advertised URLs, which are taken to be those of all members.
+    client_scheme: str
+    peer_scheme: str
+    #: Whether the peer URL was given. If not, a member keeps the one on record.
+    has_peer_url: bool
+    #: What the nodes of a new cluster must have in common; ``None`` for a later member.
+    token: str | None
 
 
 @frozen
@@ -65,3 +94,5 @@ class Settings:
     application: str | None = None
     #: The limit on the data in bytes, which may be infinite; ``None`` for the default.
     quota: float | None = None
+    #: Replaces the two endpoints, and makes ``join`` a list of Raft addresses.
+    etcd: EtcdSettings | None = None

@@ -6,7 +6,7 @@ import ssl
 from contextlib import suppress
 from os.path import expanduser
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from attrs import field, frozen
 from twisted.internet.defer import Deferred
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IProtocol, IProtocolFactory, IReactorTime
 
     from hraftd.security.directory import Contents
+
+_T = TypeVar("_T")
 
 
 @frozen
@@ -74,9 +76,9 @@ class SecureEndpoint:
         return await last.connect(above)
 
 
-def _reloading(files: Sequence[Path], read: Callable[[], Access]) -> Latest:
+def reloading(files: Sequence[Path], read: Callable[[], _T]) -> Callable[[], _T]:
     """
-    Return a function that returns an up-to-date :class:`Access`.
+    Return a function that returns an up-to-date result of ``read``.
 
     The function calls ``read`` again whenever one of ``files`` has changed. This lets
     long-running programs pick up a new certificate authority.
@@ -85,15 +87,15 @@ def _reloading(files: Sequence[Path], read: Callable[[], Access]) -> Latest:
     def file_stamps() -> list[tuple[int, ...] | None]:
         return [_file_stamp(path) for path in files]
 
-    seen, access = file_stamps(), read()
+    seen, result = file_stamps(), read()
 
-    def latest() -> Access:
-        nonlocal seen, access
+    def latest() -> _T:
+        nonlocal seen, result
         if (now := file_stamps()) != seen:
             # The files may still be being copied, or may no longer be readable.
             with suppress(SecurityError):
-                access, seen = read(), now
-        return access
+                result, seen = read(), now
+        return result
 
     return latest
 
@@ -132,7 +134,7 @@ def for_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
             raise SecurityError(f"{ca} does not contain a PEM certificate") from None
         return Access(((context, None), (context, NODE_NAME)), authorization)
 
-    return _reloading([path], read)
+    return reloading([path], read)
 
 
 def for_administrator(directory: str | Path) -> Latest:
@@ -142,7 +144,7 @@ def for_administrator(directory: str | Path) -> Latest:
     :raises SecurityError: if a required file is missing or invalid.
     """
     path = Path(expanduser(directory)).absolute()
-    return _reloading(
+    return reloading(
         [path / name for name in ("ca.pem", "admin.password", "http.pem")],
         lambda: for_loaded_files(read_directory(path)),
     )

@@ -27,6 +27,10 @@ _HANDSHAKE, _CERTIFICATE = 22, 11
 #: OpenSSL's ``X509_V_FLAG_NO_CHECK_TIME``, for which ``ssl`` has no name.
 _NO_CHECK_TIME = 0x200000
 
+#: ``SSL_OP_NO_TX_CERTIFICATE_COMPRESSION`` and ``SSL_OP_NO_RX_CERTIFICATE_COMPRESSION``
+#: of OpenSSL 3.2. A compressed certificate (RFC 8879) could not be read here.
+_NO_COMPRESSION = 1 << 33 | 1 << 34
+
 
 def accept_users(context: ssl.SSLContext, certificates: frozenset[bytes]) -> None:
     """
@@ -40,6 +44,9 @@ def accept_users(context: ssl.SSLContext, certificates: frozenset[bytes]) -> Non
         context.load_verify_locations(cadata=certificate)
     context.verify_mode = ssl.CERT_OPTIONAL
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
+    # Before Python 3.12, the options have only 32 bits on some systems.
+    with suppress(OverflowError):
+        context.options |= _NO_COMPRESSION
 
     class Connection(_Connection):
         known = certificates

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
     from hraftd.client.responses import Reply
     from hraftd.client.transport.connections import Connections
-    from hraftd.raft.configuration import Server
 
 #: The request timeout, in seconds.
 _TIMEOUT = 2.0
@@ -70,7 +69,7 @@ class LeaderReport:
         self.tolerates: int | None = None
         self.slow: tuple[SlowPart, ...] = ()
 
-    def refresh(self, leader: Server) -> Deferred[None]:
+    def refresh(self, leader_id: str, address: str) -> Deferred[None]:
         """
         Query the leader, unless an earlier request is still in flight.
 
@@ -88,7 +87,7 @@ class LeaderReport:
         def received(reply: Reply) -> None:
             answer = msgspec.convert(reply.content, _Nodes)
             # A node that is no longer the leader knows no more than this one.
-            is_leader = answer.leader == leader.id
+            is_leader = answer.leader == leader_id
             self.members = {one.id: one for one in answer.nodes} if is_leader else {}
             self.tolerates = answer.failures_tolerated if is_leader else None
             self.slow = answer.slow if is_leader else ()
@@ -103,7 +102,7 @@ class LeaderReport:
             self._in_flight = None
 
         ask = Request(RequestKind.READ, "GET", "/nodes")
-        reply = self._connections.ask(leader.http, ask, _TIMEOUT)
+        reply = self._connections.ask(address, ask, _TIMEOUT)
         in_flight = self._in_flight = reply.addCallback(received).addErrback(failed)
         return in_flight.addCallback(ended)
 

@@ -193,15 +193,15 @@ def test_plaintext_client_is_told_to_use_https_and_logging_is_rate_limited(
 ) -> None:
     clock = MemoryReactorClock()
     site: Any = Factory.forProtocol(Protocol)
-    site.answer_to_plain = b"ask with https://"
-    factory = wrap_in_tls(site, opened(directory), clock)
+    security = opened(directory)
+    factory = wrap_in_tls(site, lambda: security.current.certificates.http, clock)
     with capturedLogs() as events:
         for _ in range(100):
             layer = factory.buildProtocol(None)
             transport = StringTransport()
             layer.makeConnection(transport)
             layer.dataReceived(b"GET / HTTP/1.1\r\n")
-            assert transport.value() == b"ask with https://"
+            assert b"use https://" in transport.value()
             assert transport.disconnecting
     lines = [str(formatEvent(event)) for event in events]
     assert len(lines) == 5

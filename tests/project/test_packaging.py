@@ -122,6 +122,7 @@ def test_wheel_declares_the_command_and_the_pytest_plugin(built: Path) -> None:
         [name] = [name for name in archive.namelist() if "entry_points" in name]
         entry_points = archive.read(name).decode()
     assert "hraftd = hraftd.__main__:main" in entry_points
+    assert "hraftd-etcd = hraftd.cli.etcd.command:main" in entry_points
     assert "[pytest11]\nhraftd = hraftd.testing.plugin" in entry_points
 
 

@@ -314,7 +314,8 @@ def test_log_says_why_an_unknown_certificate_is_refused(tmp_path: Path) -> None:
     node.issue("other")
     remove_user(node.directory, "app")
     node.reload()
-    layer = wrap_in_tls(node.site, node.security, node.clock).buildProtocol(None)
+    served = node.security.current.certificates.http
+    layer = wrap_in_tls(node.site, lambda: served, node.clock).buildProtocol(None)
     assert layer is not None
     with capturedLogs() as events:
         assert Link(layer, context, "localhost", node.clock).status("GET /nodes") == 401

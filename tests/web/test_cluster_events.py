@@ -93,11 +93,11 @@ def test_leader_report_uses_a_new_connection_after_an_auth_failure() -> None:
 
     report = LeaderReport(Connection)
     leader = Server("a", "a:12000", "a:11000")
-    report.refresh(leader)
+    report.refresh(leader.id, leader.http)
     assert report.members == {}
-    report.refresh(leader)
+    report.refresh(leader.id, leader.http)
     assert list(report.members) == ["b"]
-    report.refresh(leader)
+    report.refresh(leader.id, leader.http)
     assert answers == []
 
 

@@ -7,10 +7,13 @@ clients that need it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+
+from hraftd.common.environment import CA, CLIENT_CERT, CLIENT_KEY, SECURE, USER
 
 if TYPE_CHECKING:
     import ssl
+    from collections.abc import Mapping
     from pathlib import Path
 
     from hraftd.security.access import Latest
@@ -49,6 +52,22 @@ def choose_access(
     from hraftd.security.access import for_administrator
 
     return secure if callable(secure) else for_administrator(secure)
+
+
+def certificate_options(environment: Mapping[str, str]) -> dict[str, Any]:
+    """
+    Return a client's arguments for the certificate in the environment, if any.
+
+    :raises ValueError: if a file is missing or invalid.
+    """
+    if not (certificate := environment.get(CLIENT_CERT)):
+        return {}
+    from hraftd.security.own_certificates import OwnCertificates
+
+    if environment.get(SECURE) or environment.get(USER):
+        raise ValueError(f"{CLIENT_CERT} cannot be combined with {SECURE} or {USER}")
+    key, ca = environment.get(CLIENT_KEY) or certificate, environment.get(CA) or None
+    return {"secure": OwnCertificates((certificate, key, ca)).access, "ca": None}
 
 
 def is_disconnect(error: ssl.SSLError) -> bool:

@@ -25,6 +25,7 @@ from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.responses import named_leader
 from hraftd.common.addresses import Address, Host, is_loopback, parse_address
 from hraftd.interfaces import Applicant
+from hraftd.node.joining.contact import ContactPort, address_of
 from hraftd.node.joining.survey import STATUS_TIMEOUT, NotJoined, not_hraftd, refused
 from hraftd.peers.hello import application_mismatch
 from hraftd.server.cluster_ids import ClusterId, missed_recovery, rejoin_advice
@@ -59,7 +60,9 @@ class JoinAttempts:
         survey: Survey,
         is_elsewhere: Callable[[str], Awaitable[bool]],
         application: str | None = None,
+        port: ContactPort = "http",
     ) -> None:
+        self._port = port
         self._application = application
         self._server = server
         self._me = me
@@ -74,7 +77,7 @@ class JoinAttempts:
 
         :raises NotJoined: if the attempt fails.
         """
-        if target == self._me.http:
+        if target == address_of(self._me, self._port):
             raise NotJoined(
                 "this is the node's own address; --join requires the address of "
                 "another member"
@@ -93,7 +96,7 @@ class JoinAttempts:
                 ) from error
             if reply.status == 200:
                 return cluster
-            address = _leader_named_by(address, reply)
+            address = _leader_named_by(address, reply, self._port)
         raise NotJoined(
             "too many redirects while looking for the leader, most recently to "
             f"{address}"
@@ -218,6 +221,9 @@ class JoinAttempts:
         if listed and listed.suffrage == "voter" and not self._server.is_member:
             # Without its data this node could vote twice in one term, and it would lack
             # entries whose commitment relied on its copy.
+            if self._port == "raft":
+                # The target is a peer port, which does not remove members.
+                target = "HOST:CLIENT_PORT"
             raise NotJoined(
                 f"{self._me.id} is already a voter in that cluster, but this node has "
                 "no data from it: either another node uses this id, or this node has "
@@ -278,13 +284,13 @@ async def is_on_another_machine(reactor: Any, address: str) -> bool:
     return not (here.host == there.host or is_loopback(str(Address(there.host, 1))))
 
 
-def _leader_named_by(address: str, reply: Reply) -> str:
+def _leader_named_by(address: str, reply: Reply, port: ContactPort) -> str:
     """Return the leader's address from a response, or raise :exc:`NotJoined`."""
     if not reply.is_error:
         raise not_hraftd(reply)
     if reply.status != 421:
         raise refused(reply)
-    http = named_leader(reply)
+    http = named_leader(reply, port)
     if http is None:
         raise NotJoined(
             "the node at this address is not the leader, and does not know the "

@@ -41,6 +41,7 @@ from hraftd.node.joining.attempts import (
     NotAnotherNode,
     is_on_another_machine,
 )
+from hraftd.node.joining.contact import ContactPort, address_of
 from hraftd.node.joining.survey import NotJoined, Survey, resolve_targets
 from hraftd.peers.hello import application_mismatch
 from hraftd.raft.configuration import MembershipConflict, Suffrage
@@ -182,6 +183,7 @@ class Joiner(Service):
         look_up: LookUp | None = None,
         expect: int = 0,
         application: str | None = None,
+        port: ContactPort = "http",
     ) -> None:
         """
         Create the joiner. No request is sent until the service starts.
@@ -197,10 +199,12 @@ class Joiner(Service):
         :param expect: the number of new nodes that must find each other to bootstrap a
             cluster, or 0 to wait for an existing cluster.
         :param application: the application name that the targets must report, if any.
+        :param port: the port of other nodes that the targets and the requests refer to.
         """
+        self._port = port
         self._server = server
         # Operators often give every node the same list, which includes the node itself.
-        others = tuple(target for target in targets if target != me.http)
+        others = tuple(target for target in targets if target != address_of(me, port))
         self._targets = others or tuple(targets)
         known = server.status().configuration.get(me.id)
         if known is not None:
@@ -214,7 +218,7 @@ class Joiner(Service):
         self._survey = Survey(reactor, new_agent(reactor) if agent is None else agent)
         is_elsewhere = partial(is_on_another_machine, reactor)
         self._attempts = JoinAttempts(
-            server, me, self._survey, is_elsewhere, application
+            server, me, self._survey, is_elsewhere, application, port
         )
         self._rng = Random() if rng is None else rng
         self._look_up = look_up or partial(resolve_targets, reactor)
@@ -279,9 +283,10 @@ class Joiner(Service):
         The leader is a last resort, in case all targets have moved or died.
         """
         leader = self._server.status().leader
-        if not self._is_misplaced or leader is None or leader.http in ("", *targets):
+        address = "" if leader is None else address_of(leader, self._port)
+        if not self._is_misplaced or address in ("", *targets):
             return targets
-        return [*targets, leader.http]
+        return [*targets, address]
 
     def _is_voter_if_requested(self, configuration: Configuration) -> bool:
         return not self._me.is_voter or configuration.is_voter(self._me.id)

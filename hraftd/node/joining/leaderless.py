@@ -34,6 +34,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.logger import Logger
 
 from hraftd.common.causes import Cause
+from hraftd.node.joining.contact import ContactPort, address_of
 from hraftd.server.cluster_ids import (
     START_OVER,
     ClusterId,
@@ -73,6 +74,7 @@ class LeaderlessDiagnosis(Service):
         clock: IReactorTime,
         new_agent: Callable[[], IAgent],
         me: Server | None = None,
+        port: ContactPort = "http",
     ) -> None:
         """
         Create the service that diagnoses why a server has no leader.
@@ -83,6 +85,7 @@ class LeaderlessDiagnosis(Service):
         """
         self._server = server
         self._me = me
+        self._port = port
         self._clock = clock
         self._new_agent = new_agent
         self._due = 0.0
@@ -133,15 +136,18 @@ class LeaderlessDiagnosis(Service):
         server = self._server
         known = server.status()
         members = known.configuration.servers
-        others = [one for one in members if one.http and one.id != known.server_id]
+        addresses = {one: address_of(one, self._port) for one in members}
+        others = [
+            one for one in members if addresses[one] and one.id != known.server_id
+        ]
         survey = Survey(self._clock, self._new_agent())
-        statuses = await survey.statuses_of([one.http for one in others])
+        statuses = await survey.statuses_of([addresses[one] for one in others])
         answers: dict[str, NodeStatus] = {}
         moves = _own_move(self._me, members)
         is_outdated = False
         apart: list[str] = []
         for one in others:
-            if (answer := statuses.get(one.http)) is None:
+            if (answer := statuses.get(addresses[one])) is None:
                 continue
             if (answer.id, answer.cluster) == (one.id, known.cluster_id):
                 answers[one.id] = answer

@@ -18,6 +18,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.logger import Logger
 
+from hraftd.node.joining.contact import ContactPort, address_of
 from hraftd.server.other_clusters import OtherCluster, find_other_clusters
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ class OtherClusterCheck(Service):
         join: Sequence[str],
         reactor: Any,
         new_agent: Callable[[], IAgent],
+        port: ContactPort = "http",
     ) -> None:
         """
         Create the service.
@@ -58,6 +60,7 @@ class OtherClusterCheck(Service):
         """
         self._server = server
         self._join = join
+        self._port = port
         self._reactor = reactor
         self._new_agent = new_agent
         self._due = 0.0
@@ -88,8 +91,9 @@ class OtherClusterCheck(Service):
 
     async def _check(self) -> None:
         members = self._server.status().members
-        ours = {one.server.http for one in members if one.linked is not False}
-        known = [*self._join, *(one.server.http for one in members)]
+        linked = {address_of(one.server, self._port): one.linked for one in members}
+        ours = {address for address in linked if linked[address] is not False}
+        known = [*self._join, *linked]
         targets = [one for one in known if one and one not in ours]
         clusters = await self._ask(targets) if targets else {}
         self._report(find_other_clusters(self._server.cluster_id, clusters))

@@ -1,0 +1,68 @@
+"""The entry point of ``hraftd-etcd``. It behaves the same under any name."""
+
+from __future__ import annotations
+
+import os
+import sys
+from textwrap import fill
+
+from hraftd import __version__
+from hraftd.cli.closed_pipe import exit_quietly
+from hraftd.cli.etcd import flags
+from hraftd.cli.etcd.flags import FlagError
+from hraftd.cli.etcd.sources import complete, parse_command_line
+from hraftd.cli.exit_codes import USAGE
+from hraftd.cli.unix import die_on_ctrl_c
+from hraftd.common.printable import printable
+
+_STANDARD_ERROR = ("default", "stderr", "/dev/stderr", "systemd/journal")
+
+
+def main() -> None:
+    """Run a node until it is stopped, or print the help, the version or an error."""
+    # As in hraftd.__main__: the import is slow, and a node does not need pyOpenSSL.
+    sys.modules.setdefault("OpenSSL", None)  # type: ignore[arg-type]
+    with exit_quietly(), die_on_ctrl_c():
+        try:
+            given = parse_command_line(sys.argv[1:])
+            if "true" in (given.get("help"), given.get("h")):
+                sys.stdout.write(_help())
+            elif given.get("version") == "true":
+                sys.stdout.write(_version())
+            else:
+                _run(complete(given, os.environ))
+        except FlagError as error:
+            sys.stderr.write(f"hraftd-etcd: {printable(str(error))}\n")
+            sys.exit(USAGE)
+
+
+def _help() -> str:
+    """List the usable flags, each on its own line, where scripts look for them."""
+    summary = (
+        "Runs a node of hraftd with the flags of etcd 3.5, or with its ETCD_* "
+        "variables. The flags that are not listed here are refused."
+    )
+    lines = ["Usage: hraftd-etcd [flags]", "", fill(summary)]
+    for title, names in (("Honoured", flags.HONOURED), ("Ignored", flags.IGNORED)):
+        lines += ["", f"{title}:", *(f"  --{name}" for name in names)]
+    return "\n".join([*lines, ""])
+
+
+def _version() -> str:
+    from hraftd.etcd_api.cluster import VERSION
+
+    return f"etcd Version: {VERSION}\nhraftd Version: {__version__}\n"
+
+
+def _run(given: dict[str, str]) -> None:
+    from hraftd.cli.etcd.translation import EtcdOptions
+    from hraftd.cli.run_node import run_node
+
+    output = given.get("log-outputs", "default")
+    if "," in output:
+        raise FlagError("--log-outputs supports only one target")
+    if output in _STANDARD_ERROR:
+        # A node in the foreground logs to its standard output.
+        sys.stdout = sys.stderr
+    log_file = "-" if output in (*_STANDARD_ERROR, "stdout") else output
+    run_node([], lambda: EtcdOptions(given), [f"--logfile={log_file}"])

@@ -1,0 +1,131 @@
+"""The flags of etcd 3.4 and 3.5. Each one is honoured, ignored or restricted."""
+
+from __future__ import annotations
+
+import re
+
+
+class FlagError(Exception):
+    """A flag is invalid or unsupported. The message names it."""
+
+
+def _names(text: str) -> tuple[str, ...]:
+    return tuple(text.split())
+
+
+HONOURED = _names("""
+    name data-dir config-file listen-client-urls listen-client-http-urls
+    listen-peer-urls listen-metrics-urls advertise-client-urls
+    initial-advertise-peer-urls initial-cluster initial-cluster-state
+    initial-cluster-token election-timeout snapshot-count quota-backend-bytes
+    max-request-bytes cors log-level log-outputs debug cert-file key-file
+    trusted-ca-file client-cert-auth peer-cert-file peer-key-file peer-trusted-ca-file
+    peer-client-cert-auth
+""")
+
+_IGNORED_BECAUSE = {
+    "hraftd has its own storage, and always syncs it": """
+        max-snapshots max-wals backend-batch-interval backend-batch-limit
+        backend-bbolt-freelist-type experimental-backend-bbolt-freelist-type
+        experimental-bootstrap-defrag-threshold-megabytes experimental-memory-mlock
+        experimental-stop-grpc-service-on-defrag unsafe-no-fsync
+        experimental-txn-mode-write-with-shared-buffer
+    """,
+    "hraftd limits its history by itself": """
+        auto-compaction-mode auto-compaction-retention
+        experimental-compaction-batch-limit experimental-compaction-sleep-interval
+    """,
+    "hraftd always checks its data and compares its replicas": """
+        experimental-initial-corrupt-check experimental-corrupt-check-time
+        experimental-compact-hash-check-enabled experimental-compact-hash-check-time
+    """,
+    "hraftd has its own timers and limits": """
+        heartbeat-interval initial-election-tick-advance pre-vote strict-reconfig-check
+        raft-read-timeout raft-write-timeout grpc-keepalive-interval
+        grpc-keepalive-min-time grpc-keepalive-timeout max-concurrent-streams
+        max-txn-ops socket-reuse-address experimental-downgrade-check-time
+        experimental-enable-lease-checkpoint
+        experimental-enable-lease-checkpoint-persist
+        experimental-watch-progress-notify-interval
+    """,
+    "hraftd has its own log and metrics": """
+        logger log-package-levels enable-log-rotation log-rotation-config-json metrics
+        enable-pprof experimental-warning-apply-duration
+    """,
+    "it tunes a feature that is off": """
+        discovery-fallback v2-deprecation proxy-dial-timeout proxy-failure-wait
+        proxy-read-timeout proxy-refresh-interval proxy-write-timeout
+        experimental-distributed-tracing-address
+        experimental-distributed-tracing-instance-id
+        experimental-distributed-tracing-sampling-rate
+        experimental-distributed-tracing-service-name
+    """,
+}
+
+#: Why each ignored flag makes no difference.
+IGNORED = {
+    name: reason for reason, text in _IGNORED_BECAUSE.items() for name in _names(text)
+}
+
+_RESTRICTED_BECAUSE = {
+    "list the members in --initial-cluster": """
+        discovery discovery-proxy discovery-srv discovery-srv-name
+    """,
+    "see hraftd recover --help": "force-new-cluster=false",
+    "the log is kept in --data-dir": "wal-dir",
+    "hraftd serves only version 3 of the API": """
+        enable-v2=false experimental-enable-v2v3 proxy=off
+    """,
+    "give the node a certificate and its key": """
+        auto-tls=false peer-auto-tls=false self-signed-cert-validity=1
+    """,
+    "a node admits every certificate from a trusted authority": """
+        client-crl-file peer-crl-file client-cert-allowed-hostname peer-cert-allowed-cn
+        peer-cert-allowed-hostname experimental-peer-skip-client-san-verification=true
+    """,
+    "a node uses TLS 1.2 and 1.3, with Python's default ciphers": """
+        cipher-suites tls-min-version=TLS1.2 tls-max-version=TLS1.3
+    """,
+    "for users and passwords, see hraftd secure --help": """
+        auth-token=simple auth-token-ttl=300 bcrypt-cost=10
+    """,
+    "hraftd has no such setting": """
+        client-cert-file client-key-file peer-client-cert-file peer-client-key-file
+        host-whitelist=* enable-grpc-gateway=true socket-reuse-port=false
+        experimental-enable-distributed-tracing=false
+    """,
+}
+
+#: For each restricted flag, the one value that describes what hraftd does (which may
+#: be the empty one), and the advice with which any other value is refused.
+RESTRICTED = {
+    word.partition("=")[0]: (word.partition("=")[2], advice)
+    for advice, text in _RESTRICTED_BECAUSE.items()
+    for word in _names(text)
+}
+
+ALL = frozenset((*HONOURED, *IGNORED, *RESTRICTED))
+
+#: In Go's syntax, these flags take a value only after an equals sign.
+BOOLEAN = _names("""
+    auto-tls client-cert-auth debug enable-grpc-gateway enable-log-rotation enable-pprof
+    enable-v2 experimental-compact-hash-check-enabled
+    experimental-enable-distributed-tracing experimental-enable-lease-checkpoint
+    experimental-enable-lease-checkpoint-persist experimental-initial-corrupt-check
+    experimental-memory-mlock experimental-peer-skip-client-san-verification
+    experimental-stop-grpc-service-on-defrag
+    experimental-txn-mode-write-with-shared-buffer force-new-cluster
+    initial-election-tick-advance peer-auto-tls peer-client-cert-auth pre-vote
+    socket-reuse-address socket-reuse-port strict-reconfig-check unsafe-no-fsync
+    help h version
+""")
+
+_SECURITY = re.compile(
+    r"(^|-)((ca|key|crl)-file|cert|tls|cipher|auth|authentication|password|bcrypt|san"
+    r"|cors|whitelist)(-|$)"
+)
+
+
+def is_about_security(name: str) -> bool:
+    """Return whether a flag, which may be unknown, must never be ignored."""
+    return _SECURITY.search(name) is not None

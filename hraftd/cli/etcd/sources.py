@@ -1,0 +1,129 @@
+"""Reads etcd's flags from a command line, ``ETCD_*`` variables or a YAML file."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import yaml
+from twisted.logger import Logger
+
+from hraftd.cli.etcd import flags
+from hraftd.cli.etcd.flags import FlagError
+from hraftd.common.parsing import parse_boolean
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+_log = Logger()
+
+#: Variables that Kubernetes sets for a service whose name starts with etcd.
+_SERVICE_LINK = re.compile(r"_SERVICE_|_PORT(_|$)")
+
+#: The sections of a configuration file, and the prefixes of the flags in them.
+_SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-"}
+
+
+def _normalize(name: str, value: str) -> str:
+    """Spell a boolean flag's value as ``true`` or ``false``."""
+    if name not in flags.BOOLEAN:
+        return value
+    try:
+        # Go also accepts a single letter.
+        word = {"t": "true", "f": "false"}.get(value.lower(), value)
+        return str(parse_boolean(word)).lower()
+    except ValueError as error:
+        raise FlagError(f"--{name}: {error}") from error
+
+
+def parse_command_line(arguments: Sequence[str]) -> dict[str, str]:
+    """Parse flags as Go's ``flag`` package does, or raise :exc:`FlagError`."""
+    given, words = {}, iter(arguments)
+    for word in words:
+        if word == "--" and arguments[-1] == "--":
+            break
+        parsed = re.fullmatch(r"--?([^-=][^=]*)(?:=(.*))?", word, re.DOTALL)
+        if parsed is None:
+            raise FlagError(f"{word!r} is not a valid flag")
+        name, value = parsed.groups()
+        if name not in flags.ALL and name not in flags.BOOLEAN:
+            raise FlagError(f"flag provided but not defined: --{name}")
+        if value is None:
+            value = "true" if name in flags.BOOLEAN else next(words, None)
+        if value is None:
+            raise FlagError(f"flag needs an argument: --{name}")
+        given[name] = _normalize(name, value)
+    # An empty value counts as unset.
+    return {name: value for name, value in given.items() if value}
+
+
+def complete(given: dict[str, str], environment: Mapping[str, str]) -> dict[str, str]:
+    """
+    Add the environment and any configuration file to the flags of a command line.
+
+    :raises FlagError: if the sources conflict, or a flag has an unsupported value.
+    """
+    _add_variables(given, environment)
+    if "config-file" in given:
+        given = _replace_with_file(given)
+    for name, value in given.items():
+        if name in flags.IGNORED:
+            _log.info("{note}", note=f"--{name} is ignored: {flags.IGNORED[name]}")
+        elif name in flags.RESTRICTED:
+            allowed, advice = flags.RESTRICTED[name]
+            if value != allowed:
+                unless = f" unless it is {allowed}" if allowed else ""
+                raise FlagError(f"--{name} is not supported{unless}; {advice}")
+    return given
+
+
+def _add_variables(given: dict[str, str], environment: Mapping[str, str]) -> None:
+    for variable, value in sorted(environment.items()):
+        if not (variable.startswith("ETCD_") and value):
+            continue
+        name = variable.removeprefix("ETCD_").lower().replace("_", "-")
+        if name in flags.ALL:
+            typed = given.get(name)
+            given[name] = _normalize(name, value)
+            if typed not in (None, given[name]):
+                raise FlagError(f"{variable} conflicts with --{name}; unset one")
+        elif flags.is_about_security(name) and not _SERVICE_LINK.search(variable):
+            raise FlagError(f"{variable} is unknown, but concerns security; unset it")
+        else:
+            _log.info("{note}", note=f"{variable} is ignored: etcd has no such flag")
+
+
+def _replace_with_file(others: dict[str, str]) -> dict[str, str]:
+    """Return the flags in the configuration file, which overrides all others."""
+    path = others.pop("config-file")
+    try:
+        document = yaml.safe_load(Path(path).read_bytes())
+    except (OSError, ValueError, RecursionError, yaml.YAMLError) as error:
+        raise FlagError(f"--config-file: {' '.join(str(error).split())}") from error
+    given = {}
+    for name, value in _flatten(document, ""):
+        if value and name in flags.ALL:
+            given[name] = _normalize(name, value)
+        elif value:
+            raise FlagError(f"--config-file: unknown or unsupported setting {name}")
+    for name, value in others.items():
+        if given.get(name) != value:
+            if flags.is_about_security(name):
+                raise FlagError(f"--config-file overrides --{name}; set it in the file")
+            _log.info("{note}", note=f"--{name} is ignored: --config-file overrides it")
+    return given
+
+
+def _flatten(section: object, prefix: str) -> Iterator[tuple[str, str]]:
+    """Yield a file's settings as the names and values of flags."""
+    if not isinstance(section, dict | None):
+        raise FlagError("--config-file: expected a mapping of settings")
+    for key, value in (section or {}).items():
+        if key in _SECTIONS and not prefix:
+            yield from _flatten(value, _SECTIONS[key])
+            continue
+        # YAML reads an unquoted "off" as false.
+        items = ["off"] if (key, value) == ("proxy", False) else value
+        items = items if isinstance(items, list) else [items]
+        yield f"{prefix}{key}", ",".join(str(it) for it in items if it is not None)

@@ -1,0 +1,226 @@
+"""Turns etcd's flags into the options of a node, with etcd's defaults."""
+
+from __future__ import annotations
+
+import re
+from hashlib import sha256
+from typing import TYPE_CHECKING, NamedTuple
+
+from attrs import evolve
+from twisted.logger import Logger
+
+from hraftd.cli.etcd.flags import FlagError
+from hraftd.cli.node_options import Exit, Options
+from hraftd.common.addresses import advertised_address, is_loopback, listening_endpoint
+from hraftd.common.environment import SECURE
+from hraftd.node.data_directory import has_database
+from hraftd.node.memory import memory_bytes
+from hraftd.node.quota_monitor import default_quota
+from hraftd.node.settings import EtcdSettings, Port
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from hraftd.security.own_certificates import CertificateFiles
+
+_log = Logger()
+
+_DEFAULTS = {
+    "name": "default",
+    "listen-client-urls": "http://localhost:2379",
+    "listen-peer-urls": "http://localhost:2380",
+    "initial-cluster-state": "new",
+    "initial-cluster-token": "etcd-cluster",
+    "election-timeout": "1000",
+    "max-request-bytes": "1572864",
+}
+
+#: The flag behind each option of a node, to name it in errors.
+_FLAG_OF = {
+    "--id": "--name",
+    "--haddr": "--advertise-client-urls",
+    "--raddr": "--initial-advertise-peer-urls",
+    "--join": "--initial-cluster",
+    "--max-value-bytes": "--max-request-bytes",
+    "--snapshot-threshold": "--snapshot-count",
+    "--quota": "--quota-backend-bytes",
+    "--allow-origin": "--cors",
+}
+
+
+class _Url(NamedTuple):
+    scheme: str
+    #: ``host:port``, which may be a wildcard address or have port 0.
+    address: str
+
+    @classmethod
+    def parse(cls, text: str, flag: str) -> _Url:
+        parts = re.fullmatch(r"(https?)://((\[.*\]|[^:/]*):\d+)/?", text.strip())
+        if parts is None:
+            raise FlagError(f"--{flag}: expected http[s]://HOST:PORT, not {text!r}")
+        try:
+            listening_endpoint(parts[2])
+        except ValueError as error:
+            raise FlagError(f"--{flag}: {error}") from error
+        return cls(parts[1], parts[2])
+
+
+def _advertised(urls: Sequence[_Url], host: str, port: int) -> _Url:
+    """
+    Choose the URL that others can most likely reach, since a member has only one.
+
+    ``host`` replaces a wildcard address, and ``port`` replaces port 0.
+    """
+
+    def dialled(url: _Url) -> _Url:
+        instead = f"{host}:{int(url.address.rpartition(':')[2]) or port}"
+        return _Url(url.scheme, advertised_address(url.address) or instead)
+
+    chosen = min(map(dialled, urls), key=lambda url: is_loopback(url.address))
+    if list(urls) != [chosen]:
+        given = ",".join(map("://".join, urls))
+        _log.info("advertising {url} for {given}", url="://".join(chosen), given=given)
+    return chosen
+
+
+class EtcdOptions(Options):
+    """The options of a node, taken from etcd's flags instead of a command line."""
+
+    def __init__(self, flags: Mapping[str, str]) -> None:
+        super().__init__()
+        self._flags = {**_DEFAULTS, **flags}
+
+    def parseOptions(self, options: list[str] | None = None) -> None:
+        """Set :attr:`settings` and :attr:`log_level`, or raise :exc:`FlagError`."""
+        name, members = self._flags["name"], self._members()
+        own = self._urls("initial-advertise-peer-urls") or members.get(name)
+        peer = _advertised(own or self._urls("listen-peer-urls"), "localhost", 2380)
+        urls = self._urls("advertise-client-urls") or self._urls("listen-client-urls")
+        client = _advertised(urls, peer.address.rpartition(":")[0], 2379)
+        others = [urls[0] for member, urls in members.items() if member != name]
+        if any(url.scheme != peer.scheme for url in others):
+            raise FlagError("--initial-cluster: peers must all use http, or all https")
+        # A proxy may add TLS for clients.
+        direct = client if client.scheme == "http" else None
+        clients = self._ports(direct, "listen-client-urls", "listen-client-http-urls")
+        peers = self._ports(peer, "listen-peer-urls")
+        metrics = self._ports(None, "listen-metrics-urls")
+        is_new = self._flags["initial-cluster-state"] == "new"
+
+        line = [f"--id={name}", f"--haddr={client.address}", f"--raddr={peer.address}"]
+        if others:
+            line.append(f"--join={','.join(url.address for url in others)}")
+        if others and is_new:
+            # Two majorities of the same members overlap, so only one cluster can form.
+            line.append(f"--expect={len(members) // 2 + 1}")
+        data_dir = self._flags.get("data-dir", f"{name}.etcd")
+        self._parse([*line, *self._tuning()])
+        assert self.settings is not None
+        if self.settings.secure is not None:
+            raise FlagError(f"{SECURE} cannot be used with etcd's flags; unset it")
+        directory = self._path("--data-dir", data_dir)
+        self._check_state(members, has_data=has_database(directory))
+        etcd = EtcdSettings(
+            clients,
+            peers,
+            metrics,
+            client_files=self._certificates("", clients + metrics),
+            peer_files=self._certificates("peer-", peers),
+            client_scheme=client.scheme,
+            peer_scheme=peer.scheme,
+            has_peer_url=bool(own),
+            token=self._token(members) if is_new else None,
+        )
+        self.settings = evolve(self.settings, data_dir=directory, etcd=etcd)
+
+    def _parse(self, line: list[str]) -> None:
+        try:
+            super().parseOptions(line)
+        except Exit as error:
+            text = re.sub(r"^hraftd: | \(see hraftd --help\)$", "", str(error))
+            raise FlagError(
+                re.sub(r"--[a-z-]+", lambda it: _FLAG_OF.get(it[0], it[0]), text)
+            ) from error
+
+    def _tuning(self) -> list[str]:
+        """Return the options that do not concern addresses."""
+        flags = self._flags
+        level = "debug" if flags.get("debug") == "true" else flags.get("log-level")
+        quota = flags.get("quota-backend-bytes", "0")
+        if not quota.removeprefix("-").isdecimal():
+            raise FlagError(f"--quota-backend-bytes: expected a number, not {quota!r}")
+        lowers_quota = 0 < float(quota) <= default_quota(memory_bytes())
+        if float(quota) and not lowers_quota:
+            _log.info("--quota-backend-bytes is ignored: it can only lower the quota")
+        options = {
+            # Clients may be unable to reach the other members.
+            "on-follower": "forward",
+            "election-timeout": f"{flags['election-timeout']}ms",
+            "max-value-bytes": flags["max-request-bytes"],
+            # etcd takes 0 to mean its default.
+            "snapshot-threshold": flags.get("snapshot-count", "").lstrip("0"),
+            "quota": quota if lowers_quota else None,
+            "allow-origin": flags.get("cors"),
+            "log-level": "critical" if level in ("panic", "fatal") else level,
+        }
+        return [f"--{name}={value}" for name, value in options.items() if value]
+
+    def _urls(self, flag: str) -> list[_Url]:
+        texts = self._flags[flag].split(",") if flag in self._flags else []
+        return [_Url.parse(text, flag) for text in texts]
+
+    def _ports(self, advertised: _Url | None, *flags: str) -> tuple[Port, ...]:
+        # "localhost" and "127.0.0.1" are one endpoint.
+        ports = {
+            Port(listening_endpoint(url.address), url.scheme == "https", flag): None
+            for flag in flags
+            for url in self._urls(flag)
+        }
+        schemes = {"https" if port.has_tls else "http" for port in ports}
+        if advertised is not None and advertised.scheme not in schemes:
+            url = "://".join(advertised)
+            raise FlagError(f"--{flags[0]} lacks the scheme of the advertised {url}")
+        return tuple(ports)
+
+    def _members(self) -> dict[str, list[_Url]]:
+        members: dict[str, list[_Url]] = {}
+        for entry in filter(None, self._flags.get("initial-cluster", "").split(",")):
+            name, _, text = entry.strip().partition("=")
+            url = _Url.parse(text or entry, "initial-cluster")
+            members.setdefault(name, []).append(url)
+        return members
+
+    def _check_state(self, members: Mapping[str, object], *, has_data: bool) -> None:
+        name, state = self._flags["name"], self._flags["initial-cluster-state"]
+        if state not in ("new", "existing"):
+            raise FlagError("--initial-cluster-state must be new or existing")
+        if not has_data and members and name not in members:
+            raise FlagError(f"--initial-cluster does not list the --name {name}")
+        if not has_data and state == "existing" and len(members) < 2:
+            raise FlagError(
+                "--initial-cluster-state is existing, but the node has no data, and "
+                "--initial-cluster lists no other member"
+            )
+
+    def _token(self, members: Mapping[str, list[_Url]]) -> str:
+        """Digest the token and the members' URLs, as etcd does for its cluster id."""
+        urls = sorted(url.address for urls in members.values() for url in urls)
+        text = ascii([self._flags["initial-cluster-token"], *urls])
+        return sha256(text.encode()).hexdigest()
+
+    def _certificates(
+        self, prefix: str, ports: Sequence[Port]
+    ) -> CertificateFiles | None:
+        names = ("cert-file", "key-file", "trusted-ca-file", "client-cert-auth")
+        flags = [f"--{prefix}{name}" for name in names]
+        cert, key, ca, auth = values = [self._flags.get(flag[2:]) for flag in flags]
+        if not any(port.has_tls for port in ports):
+            for flag, value in zip(flags, values, strict=True):
+                if value not in (None, "false"):
+                    raise FlagError(f"{flag} needs an https URL in --{ports[0].flag}")
+            return None
+        if cert is None or key is None:
+            raise FlagError(f"an https URL needs {flags[0]} and {flags[1]}")
+        if auth == "true" and ca is None:
+            raise FlagError(f"{flags[3]} needs {flags[2]}")
+        return cert, key, ca

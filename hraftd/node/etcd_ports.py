@@ -1,0 +1,147 @@
+"""
+The ports of a node that was started with etcd's flags.
+
+Such a node may listen at several URLs for clients, for peers and for probes, each with
+or without TLS. Its peers know only its peer URL, so that port also answers the few HTTP
+requests that nodes send to each other (:mod:`hraftd.web.restricted`).
+"""
+
+from __future__ import annotations
+
+import ssl
+from typing import TYPE_CHECKING, Any
+
+from attrs import frozen
+from twisted.internet.error import ConnectError
+from twisted.logger import Logger
+from twisted.web.iweb import IAgent
+from zope.interface import implementer
+
+from hraftd.client.transport.connections import new_agent
+from hraftd.common.periodic import Periodic
+from hraftd.gateway.readiness import Readiness
+from hraftd.node.listening import CannotStart, Listener
+from hraftd.node.secure_setup import wrap_in_tls
+from hraftd.security.errors import SecurityError
+from hraftd.security.own_certificates import CertificateFiles, OwnCertificates
+from hraftd.security.tls import reason_of
+from hraftd.server.refusals import Refusal
+from hraftd.web.context import Urls
+from hraftd.web.restricted import FOR_PEERS, FOR_PROBES, TOKEN_HEADER, RestrictedSite
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from twisted.python.failure import Failure
+
+    from hraftd.gateway.client_requests import Gateway
+    from hraftd.node.settings import EtcdSettings, Port
+    from hraftd.peers.inbound import PeerFactory
+    from hraftd.server.raft_server import RaftServer
+    from hraftd.web.site import HttpSite
+
+_log = Logger()
+
+_READY_POLL_SECONDS = 0.05
+
+
+class EtcdPorts:
+    """Creates a node's listeners, and holds its certificates."""
+
+    def __init__(self, settings: EtcdSettings, reactor: Any) -> None:
+        """Read the certificates, or raise :exc:`CannotStart`."""
+        self._settings = settings
+        self._reactor = reactor
+        self._for_clients = _load(settings.client_files, "")
+        self._for_peers = _load(settings.peer_files, "peer-")
+        self._for_links = self._for_peers if settings.peer_scheme == "https" else None
+        access = None if self._for_links is None else self._for_links.access
+        self.urls = Urls(settings.client_scheme, settings.peer_scheme, access)
+
+    def link_context(self) -> ssl.SSLContext | None:
+        return None if self._for_links is None else self._for_links.client_context()
+
+    def new_agent(self, server: RaftServer) -> IAgent:
+        """Return an agent for the peer ports of other nodes."""
+        agent = new_agent(self._reactor, None, self.urls.peer_access)
+        return _PeerAgent(agent, server, self._settings.token)
+
+    def site_for_peers(self, site: HttpSite) -> RestrictedSite:
+        return RestrictedSite(site, FOR_PEERS, self._settings.token)
+
+    def listeners(
+        self, peers: PeerFactory, site: HttpSite, before_stop: Callable[[], object]
+    ) -> Iterator[Listener]:
+        """Yield the listeners; ``before_stop`` precedes the stop of the last one."""
+        for port in self._settings.peers:
+            yield self._listen(
+                port, peers, self._for_peers, after_stop=peers.disconnect
+            )
+        for port in self._settings.metrics:
+            yield self._listen(
+                port, RestrictedSite(site, FOR_PROBES), self._for_clients
+            )
+        *others, last = self._settings.clients
+        for port in others:
+            yield self._listen(port, site, self._for_clients)
+        yield self._listen(last, site, self._for_clients, before_stop=before_stop)
+
+    def _listen(
+        self, port: Port, factory: Any, tls: OwnCertificates | None, **hooks: Any
+    ) -> Listener:
+        if port.has_tls:
+            assert tls is not None
+            factory = wrap_in_tls(factory, tls.server_context, self._reactor)
+        option = f"--{port.flag}"
+        return Listener(self._reactor, port.endpoint, factory, option=option, **hooks)
+
+    def announcement(self, server: RaftServer, gateway: Gateway) -> Periodic:
+        """Return a service that logs the line for which etcd's test fixtures wait."""
+        readiness = Readiness(server, gateway, self._reactor)
+
+        def announce(_: None) -> None:
+            _log.info("ready to serve client requests")
+            service.stopService()
+
+        def poll() -> object:
+            ready = readiness.until_ready()
+            return ready.addCallbacks(announce, lambda failure: failure.trap(Refusal))
+
+        service = Periodic(self._reactor, _READY_POLL_SECONDS, poll)
+        return service
+
+
+@implementer(IAgent)
+@frozen
+class _PeerAgent:
+    """Sends the token with each request, for as long as the node has no cluster."""
+
+    _agent: IAgent
+    _server: RaftServer
+    _token: str | None
+
+    def request(
+        self, method: bytes, uri: bytes, headers: Any = None, bodyProducer: Any = None
+    ) -> Any:
+        if self._token and self._server.cluster_id is None:
+            headers.setRawHeaders(TOKEN_HEADER, [self._token])
+        response = self._agent.request(method, uri, headers, bodyProducer)
+        return response.addErrback(self._explain)
+
+    @staticmethod
+    def _explain(failure: Failure) -> Failure:
+        """Replace a TLS error, whose usual advice is about ``--secure``."""
+        if isinstance(failure.value, ssl.SSLError):
+            advice = "check the --peer-* flags of both nodes"
+            raise ConnectError(string=f"{reason_of(failure.value)}; {advice}")
+        return failure
+
+
+def _load(files: CertificateFiles | None, prefix: str) -> OwnCertificates | None:
+    try:
+        return None if files is None else OwnCertificates(files)
+    except SecurityError as error:
+        raise CannotStart(
+            f"{error}; check --{prefix}cert-file, --{prefix}key-file and "
+            f"--{prefix}trusted-ca-file"
+        ) from error

@@ -1,0 +1,15 @@
+"""Where a node sends its HTTP requests to other nodes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal, TypeAlias
+
+if TYPE_CHECKING:
+    from hraftd.raft.configuration import Server
+
+#: Nodes with etcd's flags use the Raft port, since the other may be closed to them.
+ContactPort: TypeAlias = Literal["http", "raft"]
+
+
+def address_of(server: Server, port: ContactPort) -> str:
+    return server.http if port == "http" else server.raft

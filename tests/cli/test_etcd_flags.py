@@ -1,0 +1,220 @@
+"""``hraftd-etcd`` honours, ignores or refuses each of etcd's flags."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from hraftd.cli.etcd import flags, translation
+from hraftd.cli.etcd.flags import FlagError
+from hraftd.cli.etcd.sources import complete, parse_command_line
+from hraftd.cli.etcd.translation import EtcdOptions
+from hraftd.node.data_directory import refuse_data_of_etcd
+from hraftd.node.listening import CannotStart
+from hraftd.node.node import Node
+from hraftd.node.quota_monitor import default_quota
+from hraftd.node.secure_setup import weaknesses
+from tests.project.pages import text_of
+
+if TYPE_CHECKING:
+    from hraftd.node.settings import Settings
+
+_LINES = Path(__file__).with_name("etcd_flags.txt").read_text().splitlines()[1:]
+DEFAULTS = {line.partition("=")[0]: line.partition("=")[2] for line in _LINES}
+
+TRIO = "--name a --initial-cluster a=http://a:1,b=http://b:1,c=http://c:1"
+TLS = "--listen-client-urls https://a:2 --cert-file c --key-file k"
+PEER_TLS = "--listen-peer-urls https://a:1 --peer-cert-file c --peer-key-file k"
+
+
+@pytest.fixture(autouse=True)
+def _empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def options_for(line: str, **variables: str) -> EtcdOptions:
+    options = EtcdOptions(complete(parse_command_line(line.split()), variables))
+    options.parseOptions([])
+    return options
+
+
+def settings_for(line: str = "", **variables: str) -> Any:
+    return options_for(line, **variables).settings
+
+
+def variable_for(name: str) -> str:
+    return "ETCD_" + name.upper().replace("-", "_")
+
+
+def test_each_flag_of_etcd_is_in_exactly_one_table_and_in_the_manual() -> None:
+    listed = [*flags.HONOURED, *flags.IGNORED, *flags.RESTRICTED]
+    assert sorted(listed) == sorted([*DEFAULTS, "config-file"])
+    page = re.split(r"\n\w+ flags\n-+\n", text_of("docs/etcd-command.rst"))
+    tables = flags.HONOURED, flags.IGNORED, flags.RESTRICTED
+    for section, names in zip(page[1:], tables, strict=True):
+        assert set(names) <= set(re.findall(r"``--([\w-]+)", section))
+
+
+def test_flags_with_a_boolean_default_take_no_separate_value() -> None:
+    for name, default in DEFAULTS.items():
+        if default:
+            assert (name in flags.BOOLEAN) == (default in ("true", "false")), name
+
+
+def test_no_flag_about_security_is_ignored() -> None:
+    assert not any(map(flags.is_about_security, flags.IGNORED))
+
+
+@pytest.mark.medium
+def test_each_flag_has_an_effect_or_is_named_in_the_log_or_an_error() -> None:
+    def outcome(line: str, **variables: str) -> tuple[object, str]:
+        with capturedLogs() as events:
+            try:
+                options = options_for(line, **variables)
+            except FlagError as error:
+                return None, str(error)
+        text = "\n".join(map(formatEvent, events))
+        return (options.settings, options.log_level), text
+
+    usual, _ = outcome("")
+    # The command itself opens the log.
+    for name in DEFAULTS.keys() - {"log-outputs"}:
+        value = "777777"
+        if name in flags.BOOLEAN:
+            value = str(flags.RESTRICTED.get(name, [""])[0] != "true")
+        for result, text in (
+            outcome(f"--{name}={value}"),
+            outcome("", **{variable_for(name): value}),
+        ):
+            if name in flags.IGNORED:
+                assert (result, f"--{name} is ignored" in text) == (usual, True)
+            elif name in flags.RESTRICTED or result is None:
+                assert (result, f"--{name}" in text) == (None, True)
+            else:
+                assert result != usual, name
+
+
+def test_defaults_are_those_of_etcd() -> None:
+    settings: Settings = settings_for()
+    me = settings.me
+    assert (me.id, me.http, me.raft) == ("default", "localhost:2379", "localhost:2380")
+    assert (settings.data_dir, settings.join) == (Path("default.etcd"), ())
+    assert settings.limits.max_value_bytes == int(DEFAULTS["max-request-bytes"])
+
+
+@pytest.mark.parametrize("line", ["-name x", "-name=x", "--name y --name=x --"])
+def test_go_syntax(line: str) -> None:
+    assert settings_for(line).me.id == "x"
+
+
+@pytest.mark.parametrize(
+    ("line", "named"),
+    [
+        ("--cert-fiel x", "--cert-fiel"),
+        ("--name", "--name"),
+        ("--name a/b", "--name"),
+        ("gateway", "gateway"),
+        ("--debug false", "'false'"),
+        ("--debug=maybe", "--debug"),
+        ("--listen-client-urls unix://a:1", "--listen-client-urls"),
+        ("--listen-client-urls http://a:99999", "--listen-client-urls"),
+        ("--listen-client-urls https://a:1", "--cert-file"),
+        ("--listen-metrics-urls https://a:1", "--cert-file"),
+        (f"{TLS} --client-cert-auth", "--trusted-ca-file"),
+        (f"{TLS} --advertise-client-urls http://a:2", "--listen-client-urls"),
+        (f"{TRIO} {PEER_TLS}", "--listen-peer-urls"),
+        (f"{TRIO},d=https://d:1", "--initial-cluster"),
+        (f"{TRIO} --name d", "--initial-cluster"),
+        ("--initial-cluster-state existing", "--initial-cluster-state"),
+        ("--max-request-bytes 8387585", "--max-request-bytes"),
+        ("--election-timeout 499", "--election-timeout"),
+        ("--quota-backend-bytes 2GB", "--quota-backend-bytes"),
+        ("--cors *", "--cors"),
+    ],
+)
+def test_error_names_the_flag(line: str, named: str) -> None:
+    with pytest.raises(FlagError, match=named):
+        settings_for(line)
+
+
+def test_variables() -> None:
+    assert settings_for(ETCD_NAME="x", ETCD_TLS_SERVICE_PORT="1").me.id == "x"
+    with pytest.raises(FlagError, match="ETCD_NAME conflicts"):
+        settings_for("--name y", ETCD_NAME="x")
+    for name in ("ETCD_CA_FILE", "ETCD_ROOT_PASSWORD", "ETCD_CERT_FIEL"):
+        with pytest.raises(FlagError, match=name):
+            settings_for(**{name: "x"})
+
+
+def test_configuration_file_replaces_other_flags_unless_they_concern_security() -> None:
+    Path("f").write_text(
+        "name: x\nwal-dir:\nproxy: off\nsnapshot-count: 7\nlog-outputs: [stderr]\n"
+        "listen-peer-urls: https://a:1\n"
+        "peer-transport-security: {cert-file: c, key-file: k, auto-tls: false}\n"
+    )
+    settings = settings_for("--config-file f --name y")
+    assert (settings.me.id, settings.snapshots.threshold_entries) == ("x", 7)
+    assert settings.etcd.peer_files == ("c", "k", None)
+    with pytest.raises(FlagError, match="--peer-trusted-ca-file"):
+        settings_for("--config-file f", ETCD_PEER_TRUSTED_CA_FILE="ca")
+
+
+@pytest.mark.parametrize(
+    "text", ["[", "[a]", "nmae: x", "peer-transport-security: {allowed-cn: [x]}"]
+)
+def test_invalid_configuration_file_is_refused(text: str) -> None:
+    Path("f").write_text(text)
+    with pytest.raises(FlagError, match="--config-file"):
+        settings_for("--config-file f")
+
+
+def test_new_cluster_expects_a_majority_and_a_later_member_never_founds() -> None:
+    new = settings_for(TRIO)
+    assert (new.me.raft, new.join, new.expect) == ("a:1", ("b:1", "c:1"), 2)
+    assert settings_for(f"{TRIO},d=http://d:1").expect == 3
+    later = settings_for(f"{TRIO} --initial-cluster-state existing")
+    assert (later.join, later.expect, later.etcd.token) == (new.join, 0, None)
+
+
+def test_token_covers_the_members_in_any_order() -> None:
+    token = settings_for(TRIO).etcd.token
+    reordered = "--name b --initial-cluster c=http://c:1,b=http://b:1,a=http://a:1"
+    assert settings_for(reordered).etcd.token == token
+    assert settings_for(f"{TRIO},d=http://d:1").etcd.token != token
+
+
+@pytest.mark.parametrize(
+    ("urls", "address"),
+    [("http://0.0.0.0:5", "a:5"), ("http://localhost:5,http://x:6", "x:6")],
+)
+def test_advertised_client_url_is_reachable(urls: str, address: str) -> None:
+    assert settings_for(f"{TRIO} --advertise-client-urls {urls}").me.http == address
+
+
+def test_quota_can_only_be_lowered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(translation, "memory_bytes", lambda: 1 << 30)
+    ours = default_quota(1 << 30)
+    assert settings_for(f"--quota-backend-bytes {ours}").quota == ours
+    for size in (ours + 1, 0, -1):
+        assert settings_for(f"--quota-backend-bytes={size}").quota is None
+
+
+def test_reachable_port_is_a_weakness_unless_it_requires_a_certificate() -> None:
+    assert weaknesses(settings_for(), None) == []
+    [warning] = weaknesses(settings_for(TLS), None)
+    assert "--listen-client-urls" in warning
+    assert weaknesses(settings_for(f"{TLS} --trusted-ca-file ca"), None) == []
+
+
+def test_node_refuses_data_of_etcd_unless_it_already_has_its_own_there() -> None:
+    directory = Path("default.etcd")
+    (directory / "member/wal").mkdir(parents=True)
+    with pytest.raises(CannotStart, match="etcdctl make-mirror"):
+        Node(settings_for(), None, print).startService()
+    assert [path.name for path in directory.iterdir()] == ["member"]
+    (directory / "hraftd.sqlite3").touch()
+    refuse_data_of_etcd(directory)

@@ -1,0 +1,239 @@
+"""Real nodes that ``hraftd-etcd`` has started, with and without certificates."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import socket
+import ssl
+import subprocess
+import sys
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from tests.ports import free_port
+from tests.processes import Program, command, environment, until
+from tests.security.authority import Authority
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+COMMAND = [sys.executable, "-c", "from hraftd.cli.etcd.command import main; main()"]
+READY = "ready to serve client requests"
+RANGE = "/v3/kv/range", '{"key": "aw=="}'
+
+
+class Cluster:
+    """The flags and certificates of some members; ``start`` runs one of them."""
+
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        self.directory, self._stack = directory, stack
+        self.peer = {name: free_port() for name in "abcd"}
+        self.client = {name: free_port() for name in "abcd"}
+        self.authorities = {name: Authority(name) for name in ("client", "peer", "odd")}
+        for name, authority in self.authorities.items():
+            (directory / f"{name}.ca").write_bytes(authority.pem)
+            (directory / f"{name}.pem").write_bytes(authority.issue(["localhost"]))
+
+    def start(
+        self, name: str, *more: str, members: str = "abc", scheme: str = "https"
+    ) -> Program:
+        peers = {it: f"{scheme}://localhost:{self.peer[it]}" for it in members}
+        line = [
+            f"--name={name}",
+            f"--listen-peer-urls={peers[name]}",
+            f"--listen-client-urls={scheme}://localhost:{self.client[name]}",
+            f"--initial-cluster={','.join(map('='.join, peers.items()))}",
+        ]
+        if scheme == "https":
+            for prefix, kind in (("--", "client"), ("--peer-", "peer")):
+                path = self.directory / kind
+                line += [f"{prefix}{it}-file={path}.pem" for it in ("cert", "key")]
+                line.append(f"{prefix}trusted-ca-file={path}.ca")
+        (self.directory / name).mkdir(exist_ok=True)
+        program = Program(self.directory / name, line=[*COMMAND, *line, *more])
+        return self._stack.enter_context(program.running())
+
+    def tls(self, kind: str | None) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        for name in ("client", "peer"):
+            context.load_verify_locations(self.directory / f"{name}.ca")
+        if kind is not None:
+            context.load_cert_chain(self.directory / f"{kind}.pem")
+        return context
+
+    def members(self, name: str, tls: ssl.SSLContext | None) -> dict[str, Any]:
+        status, body = ask(self.client[name], tls, "/v3/cluster/member/list", "{}")
+        listed = json.loads(body)["members"] if status == 200 else []
+        return {it["name"]: it for it in listed if not it.get("isLearner")}
+
+    def hraftd(self, *words: str) -> str:
+        variables = {
+            "HRAFTD_ENDPOINTS": f"https://localhost:{self.client['b']}",
+            "HRAFTD_CA": "client.ca",
+            "HRAFTD_CLIENT_CERT": "client.pem",
+        }
+        return subprocess.check_output(
+            [command("hraftd"), *words],
+            env=environment(variables),
+            cwd=self.directory,
+            text=True,
+        )
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    with ExitStack() as stack:
+        yield Cluster(tmp_path, stack)
+
+
+def ask(
+    port: int, tls: ssl.SSLContext | None, path: str, body: str | None = None
+) -> tuple[int, bytes]:
+    """Return a response's status and body; the status is 0 if there is no response."""
+    connection = HTTPConnection("localhost", port, timeout=10)
+    if tls is not None:
+        connection = HTTPSConnection("localhost", port, timeout=10, context=tls)
+    with closing(connection), suppress(OSError, HTTPException):
+        connection.request("GET" if body is None else "POST", path, body)
+        response = connection.getresponse()
+        return response.status, response.read()
+    return 0, b""
+
+
+def until_logged(text: str, *programs: Program) -> None:
+    until(lambda: all(text in program.log for program in programs), text)
+
+
+def test_version_and_help_have_the_lines_that_scripts_look_for() -> None:
+    version = subprocess.check_output([*COMMAND, "--version"], text=True)
+    assert re.match(r"etcd Version: 3\.5\.\d+\n", version)
+    assert "\n  --unsafe-no-fsync\n" in subprocess.check_output(
+        [*COMMAND, "-h"], text=True
+    )
+
+
+def test_cluster_with_certificates(cluster: Cluster) -> None:
+    probes = free_port()
+    a = cluster.start("a", f"--listen-metrics-urls=http://localhost:{probes}")
+    b, c = cluster.start("b"), cluster.start("c")
+    until_logged(READY, a, b, c)
+    client, peer = cluster.tls("client"), cluster.tls("peer")
+    until(lambda: len(cluster.members("a", client)) == 3, "three voters")
+    listed = cluster.members("a", client)["c"]
+    assert listed["clientURLs"] == [f"https://localhost:{cluster.client['c']}"]
+    assert listed["peerURLs"] == [f"https://localhost:{cluster.peer['c']}"]
+
+    # Each port admits only the certificates of its own authority.
+    for port, own, other in (
+        (cluster.client["a"], client, peer),
+        (cluster.peer["a"], peer, client),
+    ):
+        assert ask(port, own, "/status")[0] == 200
+        for untrusted in (cluster.tls(None), cluster.tls("odd"), other):
+            assert ask(port, untrusted, "/status")[0] == 0
+        assert b"speaks TLS" in ask(port, None, "/status")[1]
+
+    for port, tls in ((cluster.peer["a"], peer), (probes, None)):
+        for path in ("/key/k", "/backup", "/", "/health/../key/k", "http://a/key/k"):
+            assert ask(port, tls, path)[0] == 404
+        for path, body in (RANGE, ("/key", '{"k": "v"}'), ("/join?forward", "{}")):
+            assert ask(port, tls, path, body)[0] == 404
+    assert ask(probes, None, "/status")[0] == 404
+    for path in ("/metrics", "/health?serializable=true", "/healthz", "/readyz"):
+        assert ask(probes, None, path)[0] == 200
+    with socket.create_connection(("localhost", probes), 10) as grpc:
+        grpc.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+        assert grpc.recv(100).startswith(b"HTTP/1.1 4")
+
+    # A new member that knows only a follower is sent to the leader's peer port.
+    status = json.loads(ask(cluster.client["a"], client, "/status")[1])
+    follower = status["followers"][0]["id"]
+    d = cluster.start("d", "--initial-cluster-state=existing", members=f"{follower}d")
+    until_logged(READY, d)
+    d.kill()
+
+    cluster.hraftd("set", "k", "v")
+    cluster.hraftd("remove", "d")
+    cluster.hraftd("backup", "saved")
+    assert f"localhost:{cluster.client['c']}" in cluster.hraftd("status")
+    assert sorted(cluster.members("b", client)) == ["a", "b", "c"]
+
+    # The diagnosis can tell who is running only if it reaches the peer ports.
+    cluster.start(
+        "d", "--data-dir=new", "--initial-cluster-state=existing", members="ad"
+    )
+    until(lambda: len(cluster.members("a", client)) == 4, "four voters")
+    b.kill()
+    c.kill()
+    reason = b"2 of 4 voters can be reached"
+    until(lambda: reason in ask(cluster.client["a"], client, "/status")[1], "a reason")
+    assert "Traceback" not in a.log + b.log + c.log
+
+
+def test_majority_forms_a_cluster_without_a_node_that_has_another_token(
+    cluster: Cluster,
+) -> None:
+    odd = cluster.start("a", "--initial-cluster-token=odd", scheme="http")
+    b, c = (cluster.start(name, scheme="http") for name in "bc")
+    until_logged("differ in --initial-cluster-token", odd, b)
+    until_logged(READY, b, c)
+    assert sorted(cluster.members("b", None)) == ["b", "c"]
+    odd.kill()
+    until_logged(READY, cluster.start("a", scheme="http"))
+
+
+def test_peer_is_refused_unless_its_certificate_names_its_host(
+    cluster: Cluster,
+) -> None:
+    other = cluster.directory / "other.pem"
+    other.write_bytes(cluster.authorities["peer"].issue(["elsewhere"]))
+    cluster.start("a", f"--peer-cert-file={other}", f"--peer-key-file={other}")
+    b = cluster.start("b")
+    until_logged("not valid for 'localhost'", b)
+    assert "check the --peer-* flags" in b.log
+
+
+def test_restart_keeps_the_peer_url_and_updates_the_client_url(
+    cluster: Cluster,
+) -> None:
+    first = cluster.start("a", "--max-wals=1", members="a", scheme="http")
+    until_logged(READY, first)
+    assert "--max-wals is ignored" in first.log
+    assert ask(cluster.client["a"], None, "/key", '{"k": "v"}')[0] == 200
+    first.kill()
+    port = cluster.client["a"] = free_port()
+    changed = "--initial-cluster=", "--listen-peer-urls=http://localhost:0"
+    cluster.start("a", *changed, members="a", scheme="http")
+    urls = [f"http://localhost:{port}"]
+    until(
+        lambda: cluster.members("a", None).get("a", {}).get("clientURLs") == urls,
+        "the URL",
+    )
+    peer_url = f"http://localhost:{cluster.peer['a']}"
+    assert cluster.members("a", None)["a"]["peerURLs"] == [peer_url]
+    until(lambda: b'"v"' in ask(port, None, "/key/k")[1], "the key")
+
+
+def test_changed_authority_applies_to_new_connections(cluster: Cluster) -> None:
+    until_logged(READY, cluster.start("a", members="a"))
+    old, new = cluster.tls("client"), cluster.tls("odd")
+    os.replace(cluster.directory / "odd.ca", cluster.directory / "client.ca")
+    assert ask(cluster.client["a"], new, *RANGE)[0] == 200
+    assert ask(cluster.client["a"], old, *RANGE)[0] == 0
+
+
+@pytest.mark.parametrize("flag", ["key-file", "peer-trusted-ca-file"])
+@pytest.mark.parametrize("file", ["missing", os.devnull])
+def test_unusable_file_is_refused(cluster: Cluster, flag: str, file: str) -> None:
+    certificate = f"--cert-file={cluster.directory / 'client.ca'}"
+    more = [certificate] if flag == "key-file" else []
+    node = cluster.start("a", f"--{flag}={file}", *more)
+    assert node.ended() == 1
+    assert f"--{flag}" in node.log
+    assert "Traceback" not in node.log
