@@ -210,7 +210,8 @@ class EtcdRequests:
             return await self._write(request, writable)
         if has_negative_lease(request):
             await self.until_fresh()
-            if isinstance(request, Grant):
+            # A transaction's put may be in a branch that does not run.
+            if isinstance(request, Grant | Txn):
                 await self._require_full_etcd()
             elif not self.is_full_etcd:
                 return _NO_LEASE, 0

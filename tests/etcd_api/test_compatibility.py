@@ -30,6 +30,11 @@ class CompatibilityTests(WithNode):
         assert self.response_to("lease/timetolive", ID="-5")["TTL"] == "-1"
         assert self.node.store.version < 5
 
+    def test_negative_lease_id_matters_only_in_the_branch_that_runs(self) -> None:
+        puts = [{"request_put": kv("a", lease="-5")}]
+        assert self.response_to("kv/txn", failure=puts)["succeeded"]
+        assert self.ask("kv/txn", success=puts).code == 404
+
     def test_lease_can_have_a_negative_id(self) -> None:
         lease = str(-(2**63))
         self.response_to("lease/grant", ID=lease, TTL=60)
