@@ -79,6 +79,7 @@ class OptimisticWrites:
             revision + 1,
             MAX_EXAMINED_BY_WRITE,
             step,
+            reported=self._gateway.history.etcd_revision(revision),
             is_full_etcd=False,
         )
         result = await run_in_steps(
@@ -101,6 +102,7 @@ class OptimisticWrites:
             applied.index,
             MAX_EXAMINED_BY_WRITE,
             step,
+            reported=view.reported,
             is_full_etcd=False,
         )
         return await run_in_steps(

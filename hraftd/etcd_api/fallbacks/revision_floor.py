@@ -72,7 +72,12 @@ class RevisionFloor(Service):
             self._revisions.require_floor(
                 gateway.history.client_index(status.last_log_index)
             )
-        server.on_change(self._poll)
+        server.on_change(self.poll)
+
+    def stopService(self) -> None:
+        """Bring the marker up to date, or a quick restart would miss the last floor."""
+        self._mark_term()
+        Service.stopService(self)
 
     def _read_mark(self) -> int:
         with suppress(OSError, ValueError):
@@ -80,7 +85,8 @@ class RevisionFloor(Service):
                 return int(self._mark.read_bytes())
         return 0
 
-    def _write_mark(self, term: int) -> None:
+    def _mark_term(self) -> None:
+        term = 0 if self._revisions.needs_floor else self._server.consensus.current_term
         if self._mark is not None and term != self._marked_term:
             # On a full disk, a later attempt may succeed.
             with suppress(OSError):
@@ -88,16 +94,16 @@ class RevisionFloor(Service):
                 self._mark.write_bytes(b"%d\n" % term)
                 self._marked_term = term
 
-    def _poll(self) -> None:
+    def poll(self) -> None:
+        """Check the members' versions. Call this as soon as a peer has connected."""
         if not self.running:
             return
         now = self._clock.seconds()
         outdated = self._gateway.gate.outdated_members(REVISIONS_VERSION)
         if any(map(self._version_of, outdated)):
             self._revisions.require_floor(self._gateway.applied_index)
-        needs_floor = self._revisions.needs_floor
-        self._write_mark(0 if needs_floor else self._server.consensus.current_term)
-        if outdated or not (needs_floor and self._server.has_caught_up):
+        self._mark_term()
+        if outdated or not (self._revisions.needs_floor and self._server.has_caught_up):
             self._due = None
         elif self._due is None:
             self._due = now + _SETTLE_SECONDS
