@@ -65,6 +65,7 @@ _LOCK = _txn(
 )
 
 REQUESTS: list[Any] = [
+    ("kv/range", {"key": A, "colour": {"key": 1}}),
     ("kv/put", kv("a", "1")),
     ("kv/put", kv("a", "2", prev_kv=True)),
     ("kv/put", kv("b", "ünïcode")),
@@ -152,7 +153,13 @@ REQUESTS: list[Any] = [
     ("kv/deleterange", {"key": b64("missing")}),
     ("kv/deleterange", {"key": b64("l"), "prev_kv": True}),
     _all(),
+    # Compactions. Only the first revision has the same number in both servers.
+    ("kv/compaction", {"revision": "1"}),
+    ("kv/compaction", {"revision": "1"}),
+    ("kv/compaction", {"revision": "99999999"}),
     # Leases.
+    ("lease/timetolive", {"ID": "-1"}),
+    ("kv/put", kv("a", "x", lease="-1")),
     ("lease/grant", {"TTL": 3, "ID": LEASE}),
     ("lease/grant", {"TTL": 3, "ID": LEASE}),
     ("lease/keepalive", {"ID": LEASE}),
@@ -193,12 +200,11 @@ def comparable(answers: list[tuple[int, Any]], events: list[Any]) -> list[Any]:
     """
     text = _ID.sub(r'"\1": "any"', json.dumps([*answers, events]))
     named = {int(n) for kind, n in _REVISION.findall(text) if "_" in kind}
-    ranks = {n: rank for rank, n in enumerate(sorted(named), 1)}
+    ranks = {n: rank for rank, n in enumerate(sorted({1, *named}))}
 
     def rank(match: re.Match[str]) -> str:
-        # A header may refer to a later entry that did not change any key.
-        best = max((ranks[n] for n in named if n <= int(match[2])), default=0)
-        return f'"{match[1]}": "#{best}"'
+        # Any other revision, in a header, is an entry that has changed no key.
+        return f'"{match[1]}": "#{ranks.get(int(match[2]), "none")}"'
 
     found: list[Any] = json.loads(_REVISION.sub(rank, text))
     return found

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from bisect import bisect_right
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from typing import TYPE_CHECKING, Any
@@ -40,8 +39,7 @@ class RevisionMap:
     """The mapping between hraftd's indexes and etcd's revisions."""
 
     #: For etcd's revisions from 1 on, the index at which hraftd reached that state.
-    _indexes: list[int] = field(factory=list)
-    _latest_index: int = 0
+    _indexes: list[int] = field(factory=lambda: [1])
 
     @property
     def current(self) -> int:
@@ -51,18 +49,13 @@ class RevisionMap:
         """Record the revisions in the headers of the two answers to a request."""
         if revision > self.current:
             assert revision == self.current + 1
-            assert index > self._latest_index, "a write has no revision of its own"
+            assert index > self._indexes[-1], "a write has no revision of its own"
             self._indexes.append(index)
-        assert index >= self._latest_index, "the revision decreased"
-        self._latest_index = index
 
     def for_etcd(self, revision: Revision) -> int:
         return revision.number + revision.offset
 
     def for_hraftd(self, revision: Revision) -> int:
-        if revision.is_last:
-            assert revision.number == self.current
-            return self._latest_index + revision.offset
         return self._indexes[revision.number - 1] + revision.offset
 
     def translate(self, name: str, value: Any) -> Any:
@@ -71,14 +64,12 @@ class RevisionMap:
             return {each: self.translate(each, value[each]) for each in value}
         if isinstance(value, list):
             return [self.translate(name, each) for each in value]
-        if name not in ("revision", "create_revision", "mod_revision", "rev"):
+        if not name.endswith(("revision", "rev")):
             return value
         assert isinstance(value, str)
-        revision = bisect_right(self._indexes, int(value))
-        # Only a header may name an entry that has changed no key.
-        if name != "revision" and self._indexes[revision - 1] != int(value):
+        if int(value) not in self._indexes:
             return f"index {value}, at which no key has changed"
-        return str(revision)
+        return str(self._indexes.index(int(value)) + 1)
 
 
 @frozen
@@ -106,8 +97,6 @@ class Pair:
         #: recognised by its errors, which have only a ``message``.
         refusal = self.etcd.ask("POST", "/v3/kv/range", {}).content
         self.has_new_gateway = "error" not in refusal
-        # This finds the index that stands for etcd's first revision.
-        self.compare("kv/range", {"key": b"a"})
 
     def close(self) -> None:
         self._exits.close()
@@ -154,6 +143,16 @@ class Pair:
         actual = self.revisions.translate("", actual)
         assert _normalised({}, actual) == _normalised({}, expected), bodies
         return Watch(fields, *streams, connections)
+
+    def compare_cancellation(self, watch: Watch) -> None:
+        """End a watch; assert that both servers cancel it for the same compaction."""
+        with watch.connections:
+            expected = json.loads(watch.at_etcd.readline())["result"]
+            actual = json.loads(watch.at_hraftd.readline())["result"]
+        # etcd leaves the revision out of this header.
+        del expected["header"], actual["header"]
+        assert expected["canceled"]
+        assert self.revisions.translate("", actual) == expected, watch.fields
 
     def compare_events(self, watch: Watch) -> int:
         """End a watch; assert that its events were the same, and return how many."""

@@ -50,7 +50,7 @@ _VALUES = (
     *("\xe9".encode(), "\uffff".encode(), "\U0001f600".encode()),
     *(b"7 7 7 text\nx", b"0 1 0 base64\neA==", bytes(range(256)), b"long" * 500),
 )
-_LEASES = (1, 10, 11, 2**53 + 1, 2**63 - 1)
+_LEASES = (1, 10, 11, 2**53 + 1, 2**63 - 1, -1, -(2**63))
 
 #: In seconds, long enough that no lease expires during a test.
 _TTLS = (3600, 86_400, 10**8)
@@ -63,8 +63,6 @@ class Revision:
     """An etcd revision, which has to be translated for hraftd."""
 
     number: int
-    #: Whether hraftd gets its last index with this state, rather than the first.
-    is_last: bool = False
     #: Added after the translation.
     offset: int = 0
 
@@ -76,6 +74,8 @@ class Generator:
     _random: Random
     #: etcd's current revision.
     revision: int = 1
+    #: The revision of the latest compaction.
+    compacted: int = 0
     #: Keys as etcd has recently returned them, for comparisons that hold.
     recent: list[Fields] = field(factory=list)
     _keys: list[bytes] = field(init=False)
@@ -98,6 +98,7 @@ class Generator:
             (1, "kv/lease/timetolive", self._time_to_live),
             (1, "lease/leases", dict),
             (1, "kv/lease/leases", dict),
+            (1, "kv/compaction", self._refused_compaction),
         )
         weights = [weight for weight, _, _ in weighted]
         [(_, path, make)] = self._random.choices(weighted, weights)
@@ -108,13 +109,12 @@ class Generator:
         fields = self._span()
         while _is_empty(fields["key"] or b"\0", fields.get("range_end", b"")):
             fields = self._span()
-        start = self._random.choice(
-            (
-                self._past_revision(),
-                Revision(self._past_revision().number, offset=1),
-                Revision(self.revision, is_last=True, offset=1),
-            )
-        )
+        # At the compacted revision itself, etcd has lost deletes and previous values.
+        past = max(self._past_revision().number, self.compacted)
+        starts = [Revision(past, offset=1), Revision(self.revision, offset=1)]
+        if past > self.compacted:
+            starts.append(Revision(past))
+        start = self._random.choice(starts)
         filters = [self._member(Filter)] * self._random.randint(0, 2)
         return fields | self._some(
             0.5,
@@ -125,6 +125,17 @@ class Generator:
             fragment=True,
             watch_id=0,
         )
+
+    def compaction(self) -> Fields:
+        """Return a compaction, which succeeds unless the last one has gone as far."""
+        revision = self._past_revision()
+        self.compacted = max(self.compacted, revision.number)
+        return {"revision": revision} | self._some(0.5, physical=True)
+
+    def compacted_watch(self) -> Fields:
+        """Return a watch that starts before the latest compaction, if that is not 1."""
+        start = Revision(max(self.compacted - self._random.randint(1, 3), 1))
+        return self.watch() | {"start_revision": start}
 
     # Choices.
 
@@ -166,6 +177,8 @@ class Generator:
         return {"key": key, "range_end": end} if end else {"key": key}
 
     def _past_revision(self) -> Revision:
+        if self._chance(0.1):
+            return Revision(max(self.compacted - self._random.randint(0, 1), 1))
         age = int(self._random.expovariate(1 / 15))
         return Revision(max(self.revision - age, 1))
 
@@ -190,7 +203,9 @@ class Generator:
 
     def _range(self) -> Fields:
         past = self._past_revision()
-        current = Revision(self.revision, is_last=self._chance(0.5))
+        current = Revision(self.revision)
+        # In a transaction, etcd counts a negative revision as compacted.
+        latest = 0 if self.compacted else -1
         return {
             **self._span(),
             **self._some(
@@ -201,7 +216,7 @@ class Generator:
             ),
             **self._some(
                 0.1,
-                revision=self._random.choice((current, past, past, -1, FUTURE)),
+                revision=self._random.choice((current, past, past, latest, FUTURE)),
                 serializable=True,
                 keys_only=True,
                 count_only=True,
@@ -270,6 +285,12 @@ class Generator:
             conflicts = set(_conflicts(txn))
             if conflicts != {Conflict.OVERLOOKED}:
                 return txn
+
+    def _refused_compaction(self) -> Fields:
+        # One that succeeds could cancel a watch that etcd is still replaying.
+        future = (FUTURE, Revision(self.revision, offset=1))
+        past = (Revision(self.compacted), Revision(1), 0, -1) if self.compacted else ()
+        return {"revision": self._random.choice((*future, *past))}
 
     def _grant(self) -> Fields:
         # With id 0, each server would choose a different id.
@@ -347,6 +368,8 @@ def spell(value: Any, random: Random) -> Any:
     match value:
         case dict():
             fields = {**_nulls(value, random), **value}
+            if random.random() < 0.03:
+                fields["unknown_field"] = random.choice((1, "a", None, [], {"key": 1}))
             return {
                 _camel_case(name) if random.random() < 0.2 else name: spell(
                     each, random

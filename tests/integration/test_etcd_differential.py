@@ -79,13 +79,12 @@ OLD_GATEWAY_ONLY = (
 
 #: Differences that ``docs/etcd.rst`` lists, with the statuses of etcd and hraftd.
 DOCUMENTED = (
-    ("kv/range", {**_A, "colour": 1}, 200, 400),
     ("kv/range", {**_A, "sort_order": 7}, 200, 400),
     ("kv/range", {**_A, "keys_only": "true"}, 400, 200),
     ("kv/txn", {"success": [_PUT_B, _DELETE_ALL]}, 200, 400),
     ("kv/txn", {"success": _NESTED}, 200, 400),
     ("kv/txn", {"compare": [_A] * 129}, 400, 200),
-    ("lease/grant", {"ID": -1, "TTL": 3600}, 200, 400),
+    ("kv/txn", {"success": [{"request_range": {**_A, "revision": -1}}]}, 400, 200),
     ("lease/grant", {"TTL": 9 * 10**9}, 200, 400),
     ("kv/lease/grant", {"TTL": 3600}, 404, 200),
     ("kv/unknown", {}, 404, 501),
@@ -142,9 +141,14 @@ def test_random_requests_get_the_same_responses_as_from_etcd(
                 watches.append(pair.watch(generator.watch()))
             errors[pair.compare(*generator.request()).get("message")] += 1
         events += sum(map(pair.compare_events, watches))
+        generator.revision = pair.revisions.current
+        pair.compare("kv/compaction", generator.compaction())
+        if generator.compacted > 1:
+            pair.compare_cancellation(pair.watch(generator.compacted_watch()))
     # Agreement means little if most requests are refused, or none is.
     assert errors[None] > errors.total() / 2
     assert len(errors) > 6
+    assert errors["etcdserver: mvcc: required revision has been compacted"]
     assert events > 500
 
 
@@ -153,6 +157,7 @@ def test_error_responses_match_etcd_except_for_documented_differences(
 ) -> None:
     """If one of the differences is gone, remove it from the documentation too."""
     pair.compare("kv/put", {"key": b"a"})
+    pair.compare("kv/compaction", {"revision": 1})
     servers = pair.etcd, pair.hraftd
     for body in MALFORMED:
         for server in servers:

@@ -90,8 +90,10 @@ def test_watch_gets_etcds_events_unless_a_snapshot_has_replaced_one(
             expected = replay(watch.at_etcd, revisions.for_etcd(last))
             actual = replay(watch.at_hraftd, revisions.for_hraftd(last))
             is_lost = int(expected["events"][0]["kv"]["mod_revision"]) <= snapshot
-            outcomes.add(is_lost)
-            assert revisions.translate("", actual) == (None if is_lost else expected)
+            outcomes.add(actual is None)
+            # A node can rebuild some of the events that its snapshot has replaced.
+            if actual is not None or not is_lost:
+                assert revisions.translate("", actual) == expected
         assert outcomes == {False, True}
         pair.etcd.close()
         pair.hraftd.close()
