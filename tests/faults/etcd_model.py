@@ -6,6 +6,10 @@ The checker replays the writes in that order on the simulator's model, which sha
 code with the store, and compares each response and each watch event with the model's.
 It also checks that the order respects real time, and that no lease expires early.
 
+A header names the last change to a key, so every revision but the first has events. A
+call that changes only a lease shares the revision of the write before it. A renewal has
+the revision of its node, which may lag, so it only has to fit some moment of the call.
+
 A revision that has events but no acknowledged write must be explained by a call whose
 outcome is unknown, or by the end of leases. Clients make that unambiguous:
 
@@ -41,6 +45,9 @@ ANCHORS = "anchor/"
 
 #: Stands for the error "requested lease not found", which has no revision.
 NO_LEASE = {"error": "lease not found"}
+
+#: The revision of a cluster that has never had a key.
+_FIRST = 1
 
 #: Seconds by which a lease may seem to expire early, since its clock is rounded.
 _ROUNDING = 0.01
@@ -87,9 +94,6 @@ class _State(EtcdModel):
         copy.revision = revision
         copy.keys, copy.leases = dict(self.keys), dict(self.leases)
         return copy
-
-    def differs_from(self, other: _State) -> bool:
-        return (self.keys, self.leases) != (other.keys, other.leases)
 
     def events_since(self, before: _State) -> list[Message]:
         """Return the events that lead from an earlier state to this one, by key."""
@@ -143,7 +147,7 @@ def check(calls: Sequence[Call], events: Mapping[int, list[Message]]) -> Summary
         seen = sorted(events.get(revision, ()), key=lambda event: event["kv"]["key"])
         replay.step(revision, seen)
     replay.check_real_time()
-    replay.check_refusals()
+    replay.check_unordered()
     return Summary(len(replay.settled), replay.check_expiries())
 
 
@@ -173,11 +177,19 @@ class _Replay:
         state = state or before.at(revision)
         if (expected := state.events_since(before)) != events:
             raise ViolationError(f"wrong events {events}; expected {expected}")
+        if not events and revision != _FIRST:
+            raise ViolationError(f"no key has changed at the revision of {calls[0]}")
         for call in calls:
+            if call.method == "lease/grant":
+                state.run(call)
+        for call in filter(_is_ordered, calls):
             if call not in self._writes:
                 after = state.at(revision)
                 response = after.run(call)
-                if response != call.response or after.differs_from(state):
+                if call.method == "lease/revoke" and call.request["ID"] in self._ends:
+                    # Its node has repeated it, and cannot tell what ended the lease.
+                    response = {}
+                if response != call.response or after.keys != state.keys:
                     raise ViolationError(
                         f"wrong response in {call}; expected {response}"
                     )
@@ -188,7 +200,7 @@ class _Replay:
     ) -> _State | None:
         for call in calls:
             state = before.at(revision)
-            if state.run(call) == call.response and state.differs_from(before):
+            if state.run(call) == call.response and state.keys != before.keys:
                 self._writes.add(call)
                 return state
         return None
@@ -215,7 +227,7 @@ class _Replay:
         return state
 
     def _placed(self) -> list[Call]:
-        return [call for call in (*self._calls, *self.settled) if call.revision]
+        return list(filter(_is_ordered, (*self._calls, *self.settled)))
 
     def check_real_time(self) -> None:
         """Check that no call is ordered before a call that ended before it began."""
@@ -234,21 +246,22 @@ class _Replay:
             if began_last is None or call.invoked > began_last.invoked:
                 began_last = call
 
-    def check_refusals(self) -> None:
-        """Check that each missing lease was missing at some time during the call."""
+    def check_unordered(self) -> None:
+        """Check that each refusal or renewal was right at some time during the call."""
         placed = self._placed()
         revisions = [state.revision for state in self._states]
         for call in self._calls:
-            if call.response != NO_LEASE:
+            if call.response is None or _is_ordered(call):
                 continue
             earlier = (
                 each.revision for each in placed if each.responded < call.invoked
             )
             later = (each.revision for each in placed if each.invoked > call.responded)
-            first = bisect_right(revisions, max(earlier, default=0)) - 1
+            first = max(bisect_right(revisions, max(earlier, default=0)) - 1, 0)
             end = bisect_right(revisions, min(later, default=inf))
-            if not any(_may_refuse(state, call) for state in self._states[first:end]):
-                raise ViolationError(f"the lease existed throughout {call}")
+            if not any(_explains(state, call) for state in self._states[first:end]):
+                was = "was gone" if "TTL" in call.response else "existed"
+                raise ViolationError(f"the lease {was} throughout {call}")
 
     def check_expiries(self) -> int:
         """Check that no lease has expired early, and return how many have expired."""
@@ -258,7 +271,9 @@ class _Replay:
             seen = (call.responded for call in placed if call.revision >= revision)
             ended_by = min(seen, default=inf)
             revocations = (call for call in own if call.method == "lease/revoke")
-            if any(c.response is None and c.invoked < ended_by for c in revocations):
+            if any(
+                c.response != NO_LEASE and c.invoked < ended_by for c in revocations
+            ):
                 continue
             expired += 1
             for call in own:
@@ -268,8 +283,12 @@ class _Replay:
         return expired
 
 
-def _may_refuse(state: _State, call: Call) -> bool:
+def _is_ordered(call: Call) -> bool:
+    return call.revision is not None and call.method != "lease/keepalive"
+
+
+def _explains(state: _State, call: Call) -> bool:
     # A lease that has no anchor yet may have expired without an event.
     copy = state.at(state.revision)
     copy.leases = {id_: ttl for id_, ttl in state.leases.items() if state.attached(id_)}
-    return copy.run(call) == NO_LEASE
+    return copy.run(call) == call.response

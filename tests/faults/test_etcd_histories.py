@@ -123,8 +123,8 @@ CALLS = {
     "lock": Call("kv/txn", TAKE, 4, 5, ran({}, kind="put"), 3),
     "unknown": Call("kv/txn", PUT_BOTH, 6),
     "read": Call("kv/txn", READ_BOTH, 7, 8, ran(found(A), found(B)), 4),
-    "renew": Call("lease/keepalive", {"ID": 7}, 9, 10, LEASE, 5),
-    "rival": Call("kv/txn", TAKE_TOO, 11, 12, {}, 6),
+    "renew": Call("lease/keepalive", {"ID": 7}, 9, 10, LEASE, 3),
+    "rival": Call("kv/txn", TAKE_TOO, 11, 12, {}, 4),
     "late": Call("lease/revoke", {"ID": 7}, 13, 20, NO_LEASE),
     "free": Call("kv/range", prefix("locks/"), 14, 21, {}, 7),
 }
@@ -145,9 +145,15 @@ ANOMALIES = {
         "stale",
     ),
     "phantom": (
-        {"rival": {"response": ran({}, kind="put")}},
+        {"rival": {"response": ran({}, kind="put"), "revision": 6}},
         {6: [{"kv": RIVAL}]},
         "wrong events",
+    ),
+    "revision without a change": ({"rival": {"revision": 6}}, {}, "no key has changed"),
+    "renewal of an ended lease": (
+        {"renew": {"invoked": 22, "responded": 23}},
+        {},
+        "the lease was gone",
     ),
     "lost write": ({}, {3: []}, "wrong events"),
     "half a transaction": ({}, {4: [{"kv": A}]}, "wrong events"),

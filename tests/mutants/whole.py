@@ -292,7 +292,7 @@ WHOLE_MUTANTS = (
     _bug(
         "a read at a revision ignores that the history is incomplete",
         "kv.etcd.undo",
-        "if is_reset or revision < history.complete_after(view.revision):",
+        "if is_reset or revision < history.revisions.complete_after:",
         "if is_reset:",
     ),
     _bug(
@@ -543,8 +543,8 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "an etcd watch is cancelled because a snapshot was loaded",
-        "kv.store",
-        "self.history.deletions.load(deletions)",
+        "kv.etcd.extras",
+        'history.deletions.load(found.get(deletions.MARK, b""))',
         "pass",
         only="interrupted saves",
     ),

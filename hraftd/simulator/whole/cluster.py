@@ -98,7 +98,9 @@ class Cluster:
     _counts: Counter[str] = field(factory=Counter)
 
     def __attrs_post_init__(self) -> None:
-        self.history = History(self.world, self.verdict, self._lowest_version)
+        self.history = History(
+            self.world, self.verdict, self._lowest_version, self._needs_floor
+        )
         self.availability = Availability(
             self.world, self.verdict, self.options.limits.may_overload
         )
@@ -122,6 +124,11 @@ class Cluster:
             (step.state.version if step else FIRST_VERSION for step in steps),
             default=FIRST_VERSION,
         )
+
+    def _needs_floor(self) -> bool:
+        """Return whether a running node reports its applied index to etcd's clients."""
+        nodes = (each.node for each in self.machines if each.node is not None)
+        return any(node.gateway.history.revisions.needs_floor for node in nodes)
 
     def _next(self, what: str) -> int:
         self._counts[what] += 1

@@ -23,7 +23,7 @@ from hraftd.raft.configuration import Server
 from hraftd.simulator.whole.checks.acknowledgements import Acknowledgements
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.snapshots import CheckedRestoration, checked_snapshot
-from hraftd.simulator.whole.checks.states import State
+from hraftd.simulator.whole.checks.states import FLOOR, State
 from hraftd.simulator.whole.checks.storage import SavedData
 from hraftd.simulator.whole.checks.timeline import LOCKS, Cause, Step, cause_of
 from hraftd.simulator.whole.long_work import LongWork
@@ -588,14 +588,16 @@ class _ObservedStore(KeyValueStore):
 
     def _observer(self, index: int, command: bytes) -> Callable[[], None]:
         """Return a function to call once the command has been applied."""
-        cause, is_upload = cause_of(self), kind_of(command) is BackupChunk
-        return lambda: self._record(index, cause(), is_upload=is_upload)
+        cause = cause_of(self)
+        return lambda: self._record(index, cause(), command)
 
-    def _record(self, log_index: int, cause: Cause, *, is_upload: bool) -> None:
+    def _record(self, log_index: int, cause: Cause, command: bytes) -> None:
+        is_upload = kind_of(command) is BackupChunk
         machine = self._machine
         cluster, timeline = machine.cluster, machine.timeline
         index, now = self.client_index(log_index), cluster.network.world.now
-        step, latest = Step(index, now, cause, State.of(self)), timeline.latest
+        latest = timeline.latest
+        step = Step(index, now, cause, State.of(self), is_floor=FLOOR in command)
         known = timeline.add(log_index, step)
         machine.applied = known
         if index != known.index:

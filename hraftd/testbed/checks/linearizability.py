@@ -45,6 +45,8 @@ class Listed:
     """The result of reading several keys: the index at which they were read."""
 
     index: int
+    #: If ``index`` is an etcd revision, the last index that has the same revision.
+    until: float = 0
 
 
 @define(eq=False)
@@ -146,8 +148,8 @@ def _position(operation: Operation, since: int, model: Model) -> int:
             )
         case Applied(index=index):
             return index
-        case Listed(index) if index >= since:
-            return index
+        case Listed(index, until) if max(index, until) >= since:
+            return max(index, since)
         case Read(found):
             seen = model.first_index_with(operation.key, found, since)
             if seen is not None:

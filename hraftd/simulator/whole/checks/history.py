@@ -69,6 +69,10 @@ class Start:
     highest: int
     #: The lowest wire version that any running node had recorded as required.
     lowest_version: int
+    #: The highest revision in the header of a linearizable etcd call.
+    revision: int
+    #: Whether any running node was reporting its applied index as etcd's revision.
+    needs_floor: bool
 
 
 @define(eq=False)
@@ -136,6 +140,7 @@ class History:
     _world: World
     _verdict: Verdict
     _lowest_version: Callable[[], int]
+    _needs_floor: Callable[[], bool]
     timelines: list[Timeline] = field(factory=lambda: [Timeline(0.0)])
     requests: list[Request] = field(factory=list)
     undone_at: float = -1.0
@@ -193,7 +198,12 @@ class History:
 
     def start(self) -> Start:
         return Start(
-            self._world.now, self.timeline, self._highest, self._lowest_version()
+            self._world.now,
+            self.timeline,
+            self._highest,
+            self._lowest_version(),
+            self.timeline.highest_revision,
+            self._needs_floor(),
         )
 
     def is_undone_since(self, start: Start) -> bool:
@@ -209,6 +219,20 @@ class History:
                 Promise.INDEXES, f"{what} got {index}, of over 14 digits"
             )
         self._highest = max(self._highest, index)
+
+    def record_revision(self, what: object, revision: int, start: Start) -> None:
+        """Check the revision in the header of a linearizable etcd call."""
+        timeline, details = start.timeline, f"{what} got the revision {revision}"
+        if timeline is not self.timeline:
+            return
+        if revision < start.revision:
+            self._verdict.fail(Promise.INDEXES, f"{details}, after {start.revision}")
+        # A recovered node, or one without its marker file, reports its applied index.
+        has_floor = any(step.is_floor for step in timeline.since(start.time))
+        if revision in timeline.revisions:
+            timeline.highest_revision = max(timeline.highest_revision, revision)
+        elif not (start.needs_floor or self._needs_floor() or has_floor):
+            self._verdict.fail(Promise.INDEXES, f"{details}, which changed no key")
 
     def begin(
         self,

@@ -11,12 +11,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from enum import Enum, auto
 from itertools import pairwise
+from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from hraftd.simulator.whole.checks.states import ETCD_KEYS, State
+from hraftd.simulator.whole.checks.states import COMPACTED, ETCD_KEYS, State
 from hraftd.testbed.checks.model import Model
 
 if TYPE_CHECKING:
@@ -64,6 +65,7 @@ class Step:
     time: float
     cause: Cause
     state: State
+    is_floor: bool = False
 
 
 class Timeline:
@@ -73,6 +75,8 @@ class Timeline:
     :ivar steps: the state that the cluster began with, at index 0, and one for each
         command that it has applied.
     :ivar acknowledged: the time and the index of each write's response.
+    :ivar revisions: the indexes at which etcd's revision has risen.
+    :ivar highest_revision: the highest in the header of a linearizable etcd call.
     :ivar latest_term: the highest term that has had a leader.
     :ivar is_replaced: whether another cluster has taken this one's place.
     """
@@ -83,18 +87,34 @@ class Timeline:
         self.latest_term = 0
         self.steps = [Step(0, time, Cause.RESTORE, recovered or State({}, 0, {}))]
         self.acknowledged: list[tuple[float, int]] = []
+        self.revisions = [1]
+        self.highest_revision = 0
         self._by_log_index: dict[int, Step] = {}
 
     @property
     def latest(self) -> Step:
         return self.steps[-1]
 
+    @property
+    def compacted(self) -> int:
+        """The highest etcd revision that a client has compacted."""
+        found = (step.state.keys.get(COMPACTED) for step in self.steps)
+        return max((int(each.value) for each in found if each), default=0)
+
     def add(self, log_index: int, step: Step) -> Step:
         """Add a step unless its entry has one already, and return the entry's step."""
         known = self._by_log_index.setdefault(log_index, step)
         if known is step:
+            changed = step.state.changed_since(self.latest.state)
+            has_changed = any(key.startswith(ETCD_KEYS) for key in changed)
+            if has_changed or step.is_floor or step.cause is Cause.RESTORE:
+                self.revisions.append(step.index)
             self.steps.append(step)
         return known
+
+    def end_of_revision(self, revision: int) -> float:
+        """Return the last index before etcd's revision rose above this one."""
+        return next((each - 1 for each in self.revisions if each > revision), inf)
 
     def at_entry(self, log_index: int) -> Step:
         """Return the last step up to an index of the log."""

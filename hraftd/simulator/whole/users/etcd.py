@@ -161,7 +161,7 @@ class Exchanges:
             # As in etcd, a request that changes nothing need not get a new revision.
             if deleted := int(reply.content.get("deleted", 0)):
                 return Applied(_revision(reply), deleted)
-            return Listed(_revision(reply))
+            return _at_revision(self._user, reply)
 
         if self._user.rng.random() < 0.3:
             http = post("kv/deleterange", **_ALL)
@@ -226,7 +226,12 @@ def _listed(
         shown = each["create_revision"], each["version"], each.get("lease", 0)
         if tuple(map(int, shown)) != metadata[:3]:
             user.verdict.fail(Promise.OWN_RESPONSE, f"{each} should have {metadata}")
-    return Listed(_revision(reply))
+    return _at_revision(user, reply)
+
+
+def _at_revision(user: User, reply: Reply) -> Listed:
+    revision = _revision(reply)
+    return Listed(revision, user.history.timeline.end_of_revision(revision))
 
 
 def _comparison(condition: Condition) -> dict[str, object]:
@@ -261,6 +266,8 @@ async def read_past(user: User, who: str) -> None:
             timeline, revision = rng.choice((*seen, *oldest.items()))
             keys = prefix + rng.choice(("", "a", "b", "idle", "idle/"))
             await _Watch(user, Watched(who, timeline, keys, revision)).sample()
+        elif rng.random() < 0.4:
+            await _watch_from_header(user, who, prefix)
         timeline, revision = rng.choice(seen)
         found = await _range_at(user, prefix, revision)
         if timeline is not user.history.timeline:
@@ -271,6 +278,25 @@ async def read_past(user: User, who: str) -> None:
             if timeline is user.history.timeline:
                 await memory.read(connection, prefix, revision)
             connection.close()
+
+
+async def _watch_from_header(user: User, who: str, prefix: str) -> None:
+    """Watch from a read's own revision, and try once more if that is cancelled."""
+    start, limits = user.history.start(), user.cluster.options.limits
+    for _ in range(2):
+        read = await _call(user, "kv/range", key=_encoded(prefix))
+        if read is None or user.history.is_undone_since(start):
+            return
+        after = int(read["header"]["revision"]) - 1
+        watch = _Watch(user, Watched(who, start.timeline, prefix, after))
+        await watch.sample()
+        if not watch.is_cancelled or start.timeline.compacted > after + 1:
+            return
+        await user.sleep(0.3)
+    is_calm = user.cluster.availability.has_been_calm(user.now - start.time)
+    if is_calm and _HISTORY_LIMITS.isdisjoint(limits.names):
+        details = f"{who} twice failed to watch from the revision in a header"
+        user.verdict.fail(Promise.WATCHES, details)
 
 
 class Memory:
@@ -291,6 +317,7 @@ class Memory:
         user = self._user
         step, limits = user.history.timeline.at(index), user.cluster.options.limits
         is_kept = step.time > self._forgotten_at and step.state.version >= VERSION_4
+        is_kept &= index >= user.history.timeline.compacted
         if is_kept and _HISTORY_LIMITS.isdisjoint(limits.names):
             details = f"{host} has forgotten {index} for no reason"
             user.verdict.fail(Promise.PAST, details)
@@ -423,17 +450,17 @@ async def watch_etcd(user: User, who: str) -> None:
 class _Watch:
     _user: User
     _watched: Watched
-    _is_cancelled: bool = False
+    is_cancelled: bool = False
     _unparsed: bytearray = field(factory=bytearray)
 
     async def run(self) -> None:
         """Watch until a node cancels the watch, or the cluster is replaced."""
         user, watched = self._user, self._watched
-        while not self._is_cancelled:
+        while not self.is_cancelled:
             connection = await Connection.open(user)
             # A client of etcd would notice by the cluster id in the responses.
             if watched.timeline is not user.history.timeline:
-                self._is_cancelled = True
+                self.is_cancelled = True
             elif connection is not None:
                 await self._stream(connection)
             if connection is not None:
@@ -454,6 +481,8 @@ class _Watch:
 
     def _check_cause(self, host: str, compact_revision: int) -> None:
         user, watched = self._user, self._watched
+        if watched.after + 1 < watched.timeline.compacted:
+            return
         is_forgetful = "undo_bytes" in user.cluster.options.limits.names
         has_gaps = is_forgetful or not watched.prefix.startswith(_PAST)
         if watched.timeline is user.history.timeline and not watched.may_have_missed(
@@ -483,7 +512,7 @@ class _Watch:
             message = json.loads(line).get("result", {})
             if message.get("canceled"):
                 self._check_cause(connection.host, int(message["compact_revision"]))
-                self._is_cancelled = True
+                self.is_cancelled = True
                 connection.close()
             for event in message.get("events", ()):
                 found, is_put = event["kv"], event.get("type") != "DELETE"

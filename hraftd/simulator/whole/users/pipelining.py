@@ -253,6 +253,10 @@ class _Batch:
                 history.end(request, ConditionFailed(found))
             else:
                 history.end(request, exchange.outcome(reply))
+            is_ordered = request.command is not None or request.is_fresh_read
+            if is_ordered and exchange.name.startswith("etcd") and reply.status == 200:
+                revision = int(reply.content["header"]["revision"])
+                history.record_revision(request, revision, request.start)
         except (InvalidResponse, LookupError):
             details = f"{request} got a {reply.status}: {reply.content!r:.200}"
             self._user.verdict.fail(Promise.OWN_RESPONSE, details)

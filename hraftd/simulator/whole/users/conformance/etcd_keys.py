@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from hraftd.simulator.whole.users.conformance.etcd_clients import GrpcClient, JsonClient
 from hraftd.simulator.whole.users.conformance.etcd_model import (
+    COMPACTED,
     FAILED_PRECONDITION,
     OUT_OF_RANGE,
     EtcdModel,
@@ -15,7 +16,7 @@ from hraftd.simulator.whole.users.conformance.etcd_model import (
     sparse,
 )
 from hraftd.simulator.whole.users.conformance.etcd_watch import EtcdWatches
-from hraftd.simulator.whole.users.conformance.rounds import TTLS
+from hraftd.simulator.whole.users.conformance.rounds import TTLS, Inconclusive
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -36,7 +37,6 @@ _NAMES = (
     b"\xff",
     b"\xff\xff",
 )
-_COMPACTED = OUT_OF_RANGE, "mvcc: required revision has been compacted"
 _UNIMPLEMENTED = 12
 _MAX_KEY_BYTES = 1015
 
@@ -75,6 +75,7 @@ class _EtcdKeys:
             self._names[0] = self._prefix.ljust(_MAX_KEY_BYTES, b"m")
         self._all = {"key": self._prefix, "range_end": self._prefix[:-1] + b"0"}
         self._lease_ids = [round_.rng.randrange(1, 2**62) for _ in range(2)]
+        self._lease_ids[0] *= round_.one_of(1, 1, -1)
         #: When each lease was last asked to start again.
         self._renewed_at: dict[int, float] = {}
 
@@ -225,16 +226,24 @@ class _EtcdKeys:
         """Make a request, and compare its response with what ``predict`` returns."""
         round_, model = self._round, self._model
         latest, changes = model.revision, len(model.events)
+        start, timeline = round_.user.history.start(), round_.start.timeline
         found: object
         try:
             response = await self._client.call(method, request)
         except Refused as refusal:
-            # A node may have forgotten any earlier revision.
-            if refusal.args == _COMPACTED and "'revision'" in repr(request):
+            # A node may have forgotten any earlier revision, but can still compact it.
+            is_valid = method == "compact" and request["revision"] > timeline.compacted
+            is_old = refusal.args == COMPACTED and "'revision'" in repr(request)
+            if is_old and not is_valid:
                 return
             response, found = {}, refusal.args
         else:
-            model.revision = response["header"]["revision"]
+            # A renewal has the revision of its node, which may lag behind.
+            if method != "keepalive":
+                model.revision = response["header"]["revision"]
+                round_.user.history.record_revision(method, model.revision, start)
+                if model.revision not in timeline.revisions:
+                    raise Inconclusive
             found = _without_headers(response)
         try:
             round_.expect(request, found, predict(response))
@@ -306,7 +315,7 @@ class _EtcdKeys:
         await self._call("leases", {}, predict)
 
     async def _other(self) -> None:
-        """Compact, which changes nothing, or call a method that hraftd lacks."""
+        """Compact, or call a method that hraftd lacks."""
         revision = self._round.one_of(self._any_revision(), 2**60, 0)
 
         def predict(_: Message) -> Message:
@@ -316,6 +325,9 @@ class _EtcdKeys:
                 )
             if not revision:
                 raise Refused(_UNIMPLEMENTED, "")
+            if revision <= self._model.compacted:
+                raise Refused(*COMPACTED)
+            self._model.compacted = revision
             return {}
 
         method = "compact" if revision else "unsupported"

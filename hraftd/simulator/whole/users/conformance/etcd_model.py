@@ -15,6 +15,8 @@ Message: TypeAlias = dict[str, Any]
 #: gRPC's status codes.
 INVALID_ARGUMENT, NOT_FOUND, FAILED_PRECONDITION, OUT_OF_RANGE = 3, 5, 9, 11
 
+COMPACTED = OUT_OF_RANGE, "mvcc: required revision has been compacted"
+
 _FIELDS = {
     "KEY": "key",
     "VERSION": "version",
@@ -96,6 +98,7 @@ class EtcdModel:
     The keys and leases of one round.
 
     :ivar revision: the latest revision that a response has shown.
+    :ivar compacted: the revision of the round's latest compaction.
     :ivar past: the keys as they were at each such revision.
     :ivar events: all changes, as a watch with ``prev_kv`` reports them.
     """
@@ -103,7 +106,7 @@ class EtcdModel:
     def __init__(self) -> None:
         self.keys: dict[bytes, Message] = {}
         self.leases: dict[int, int] = {}
-        self.revision = 0
+        self.revision = self.compacted = 0
         self.past: dict[int, dict[bytes, Message]] = {}
         self.events: list[Message] = []
 
@@ -127,6 +130,8 @@ class EtcdModel:
             each.get("revision", 0) > max(self.past, default=0) for _, each in chosen
         ):
             raise Refused(OUT_OF_RANGE, "mvcc: required revision is a future revision")
+        if any(0 < each.get("revision", 0) < self.compacted for _, each in chosen):
+            raise Refused(*COMPACTED)
         return self._run(kind, request, before)
 
     def _check_lease(self, put: Message) -> None:

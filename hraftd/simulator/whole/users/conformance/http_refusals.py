@@ -190,7 +190,6 @@ def _etcd(round_: Round, key: str) -> Iterator[tuple[int, bytes]]:
         nested = {"success": [{"request_txn": nested}]}
     too_long = b64encode(b"~" * 1014 + b"\xff").decode()
     requests: tuple[tuple[int, str, object], ...] = (
-        (400, "kv/range", {"key": "fg==", "unknown": 1}),
         (400, "kv/range", {"key": "not base64"}),
         (400, "kv/range", {"key": [1]}),
         (400, "kv/range", {"key": too_long}),
@@ -200,7 +199,6 @@ def _etcd(round_: Round, key: str) -> Iterator[tuple[int, bytes]]:
         (400, "kv/txn", {"success": [{}]}),
         (400, "kv/txn", {"success": [{"request_txn": {}, "request_range": {}}]}),
         (400, "kv/txn", nested),
-        (400, "lease/grant", {"ID": -1, "TTL": 1}),
         (400, "watch", {"create_request": {"key": "fg==", "start_revision": -1}}),
         (400, "watch", {"create_request": {"key": "fg==", "watch_id": 1}}),
         (412, "auth/authenticate", {"name": "a", "password": "b"}),
