@@ -180,8 +180,8 @@ WHOLE_MUTANTS = (
     _bug(
         "nodes do not look for a second cluster at their --join addresses",
         "node.joining.other_clusters",
-        "known = [*self._join, *(",
-        "known = [*(",
+        "known = [*self._join, *linked]",
+        "known = [*linked]",
         only="race recovery",
     ),
     _bug(
