@@ -63,7 +63,8 @@ def environment(more: Mapping[str, str]) -> dict[str, str]:
         name: value
         for name, value in os.environ.items()
         # A node refuses settings that it does not know, such as those of these tests.
-        if not name.startswith("HRAFTD_")
+        # Nor may it notify the service manager that runs the tests.
+        if not name.startswith(("HRAFTD_", "NOTIFY_SOCKET"))
     }
     return {**ours, "PYTHONPATH": str(ROOT), **more}
 

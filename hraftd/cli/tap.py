@@ -169,7 +169,8 @@ def _log_lines(options: Options) -> LogLines | None:
         escape_for_other_observers()
         return None
     try:
-        return LogLines(LogWriter(output_for(twistd)), options.log_level.name)
+        writer = LogWriter(output_for(twistd))
+        return LogLines(writer, options.log_level.name, options.reword)
     except (OSError, ValueError) as error:
         raise Exit(f"hraftd: cannot open the log: {error}") from error
 

@@ -6,7 +6,9 @@ from hraftd.web.parsing.target import quote_briefly
 
 #: What to do instead, by the start of the method's name in gRPC and in JSON.
 _ALTERNATIVES = {
-    ("Cluster/MemberAdd", "cluster/member/add"): "start the new node with --join",
+    ("Cluster/MemberAdd", "cluster/member/add"): (
+        "start the new node with --join, or with --initial-cluster-state existing"
+    ),
     ("Cluster/MemberUpdate", "cluster/member/update"): (
         "start the node with its new addresses and --join"
     ),

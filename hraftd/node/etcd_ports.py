@@ -8,6 +8,8 @@ requests that nodes send to each other (:mod:`hraftd.web.restricted`).
 
 from __future__ import annotations
 
+import re
+import socket
 import ssl
 from typing import TYPE_CHECKING, Any
 
@@ -96,11 +98,13 @@ class EtcdPorts:
         return Listener(self._reactor, port.endpoint, factory, option=option, **hooks)
 
     def announcement(self, server: RaftServer, gateway: Gateway) -> Periodic:
-        """Return a service that logs the line for which etcd's test fixtures wait."""
+        """Return a service that announces readiness to systemd and in the log."""
         readiness = Readiness(server, gateway, self._reactor)
 
         def announce(_: None) -> None:
             _log.info("ready to serve client requests")
+            if self._settings.notify_socket:
+                _notify_systemd(self._settings.notify_socket)
             service.stopService()
 
         def poll() -> object:
@@ -135,6 +139,16 @@ class _PeerAgent:
             advice = "check the --peer-* flags of both nodes"
             raise ConnectError(string=f"{reason_of(failure.value)}; {advice}")
         return failure
+
+
+def _notify_systemd(address: str) -> None:
+    """Do as ``sd_notify`` does, where ``@`` stands for the abstract namespace."""
+    try:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+            sender.setblocking(False)
+            sender.sendto(b"READY=1", re.sub("^@", "\0", address))
+    except OSError as error:
+        _log.warn("cannot notify systemd: {error}", error=error)
 
 
 def _load(files: CertificateFiles | None, prefix: str) -> OwnCertificates | None:

@@ -27,7 +27,7 @@ from hraftd.node.log_files import (
 from hraftd.node.log_writer import LogLine, LogOutput, LogWriter
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from twisted.logger import LogEvent
 
@@ -36,8 +36,11 @@ if TYPE_CHECKING:
 class LogLines:
     """A Twisted log observer that formats events and passes them to a writer."""
 
-    def __init__(self, writer: LogWriter, level: str) -> None:
+    def __init__(
+        self, writer: LogWriter, level: str, reword: Callable[[str], str] = str
+    ) -> None:
         self.writer = writer
+        self._reword = reword
         self._level = LogLevel.levelWithName(level)
 
     def __call__(self, event: LogEvent) -> None:
@@ -50,7 +53,7 @@ class LogLines:
         # Format it now: the objects in the event may change before the writer runs.
         text = eventAsText(event, includeTimestamp=False, includeSystem=False).rstrip()
         if text:
-            self.writer.add(LogLine(event["log_time"], level.name, text))
+            self.writer.add(LogLine(event["log_time"], level.name, self._reword(text)))
 
 
 def output_for(twistd: Mapping[str, Any]) -> LogOutput:

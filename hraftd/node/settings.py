@@ -52,6 +52,8 @@ class EtcdSettings:
     has_peer_url: bool
     #: What the nodes of a new cluster must have in common; ``None`` for a later member.
     token: str | None
+    #: Where systemd waits to hear that the node is ready.
+    notify_socket: str | None
 
 
 @frozen

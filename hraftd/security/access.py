@@ -76,12 +76,17 @@ class SecureEndpoint:
         return await last.connect(above)
 
 
-def reloading(files: Sequence[Path], read: Callable[[], _T]) -> Callable[[], _T]:
+def reloading(
+    files: Sequence[Path],
+    read: Callable[[], _T],
+    on_error: Callable[[SecurityError], object] = str,
+) -> Callable[[], _T]:
     """
     Return a function that returns an up-to-date result of ``read``.
 
     The function calls ``read`` again whenever one of ``files`` has changed. This lets
-    long-running programs pick up a new certificate authority.
+    long-running programs pick up a new certificate authority. If that fails, the
+    function calls ``on_error``, and returns the previous result.
     """
 
     def file_stamps() -> list[tuple[int, ...] | None]:
@@ -93,8 +98,10 @@ def reloading(files: Sequence[Path], read: Callable[[], _T]) -> Callable[[], _T]
         nonlocal seen, result
         if (now := file_stamps()) != seen:
             # The files may still be being copied, or may no longer be readable.
-            with suppress(SecurityError):
+            try:
                 result, seen = read(), now
+            except SecurityError as error:
+                on_error(error)
         return result
 
     return latest

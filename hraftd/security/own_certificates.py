@@ -11,9 +11,13 @@ import ssl
 from pathlib import Path
 from typing import TypeAlias
 
+from twisted.logger import Logger
+
 from hraftd.security.access import Access, reloading
 from hraftd.security.contexts import for_clients, for_http, load_certificate, trust
 from hraftd.security.errors import SecurityError
+
+_log = Logger()
 
 #: The paths of a certificate, its key, and the trusted authorities. Without the last,
 #: a server admits every client, and a client trusts the system's authorities.
@@ -26,7 +30,13 @@ class OwnCertificates:
     def __init__(self, files: CertificateFiles) -> None:
         """Read the files, or raise :exc:`SecurityError`."""
         paths = [Path(name).absolute() for name in files if name]
-        self._latest = reloading(paths, lambda: _read(paths))
+        self._problem = ""
+        self._latest = reloading(paths, lambda: _read(paths), self._warn)
+
+    def _warn(self, error: SecurityError) -> None:
+        if str(error) != self._problem:
+            self._problem = str(error)
+            _log.warn("still using the previous certificates: {error}", error=error)
 
     def server_context(self) -> ssl.SSLContext:
         return self._latest()[0]

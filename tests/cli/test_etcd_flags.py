@@ -52,7 +52,7 @@ def variable_for(name: str) -> str:
 
 def test_each_flag_of_etcd_is_in_exactly_one_table_and_in_the_manual() -> None:
     listed = [*flags.HONOURED, *flags.IGNORED, *flags.RESTRICTED]
-    assert sorted(listed) == sorted([*DEFAULTS, "config-file"])
+    assert sorted(listed) == sorted([*DEFAULTS, "config-file", "feature-gates"])
     page = re.split(r"\n\w+ flags\n-+\n", text_of("docs/etcd-command.rst"))
     tables = flags.HONOURED, flags.IGNORED, flags.RESTRICTED
     for section, names in zip(page[1:], tables, strict=True):
@@ -134,6 +134,8 @@ def test_go_syntax(line: str) -> None:
         ("--election-timeout 499", "--election-timeout"),
         ("--quota-backend-bytes 2GB", "--quota-backend-bytes"),
         ("--cors *", "--cors"),
+        ("--max-txn-ops many", "--max-txn-ops"),
+        ("--watch-progress-notify-interval soon", "watch-progress-notify-interval"),
     ],
 )
 def test_error_names_the_flag(line: str, named: str) -> None:
@@ -145,9 +147,45 @@ def test_variables() -> None:
     assert settings_for(ETCD_NAME="x", ETCD_TLS_SERVICE_PORT="1").me.id == "x"
     with pytest.raises(FlagError, match="ETCD_NAME conflicts"):
         settings_for("--name y", ETCD_NAME="x")
-    for name in ("ETCD_CA_FILE", "ETCD_ROOT_PASSWORD", "ETCD_CERT_FIEL"):
+    for name in ("CA_FILE", "ROOT_PASSWORD", "CERT_FIEL", "TRUSTED_CA", "CACERT"):
         with pytest.raises(FlagError, match=name):
-            settings_for(**{name: "x"})
+            settings_for(**{f"ETCD_{name}": "x"})
+
+
+def test_flags_may_be_spelled_as_in_etcd_3_6() -> None:
+    flag = "watch-progress-notify-interval"
+    Path("f").write_text(f"{flag}: 5s")
+    for settings in (
+        settings_for(f"--feature-gates=InitialCorruptCheck=true --{flag}=5s"),
+        settings_for("--config-file f"),
+        settings_for(**{variable_for(flag): "5s"}),
+    ):
+        assert settings.limits.max_idle_seconds == 5
+    with pytest.raises(FlagError, match="san-verification is not supported"):
+        settings_for("--peer-skip-client-san-verification=false")
+
+
+def test_default_initial_cluster_suits_any_name() -> None:
+    line = "--name x --initial-cluster default=http://localhost:2380"
+    assert settings_for(line).me.id == "x"
+
+
+def test_limit_on_operations_admits_three_full_lists_and_is_never_lowered() -> None:
+    assert settings_for("--max-txn-ops 20000").limits.max_operations == 3 * 20000
+    assert settings_for("--max-txn-ops 128").limits == settings_for().limits
+
+
+@pytest.mark.parametrize(
+    ("ours", "theirs"),
+    [
+        ("set --haddr on a", "set --advertise-client-urls on a"),
+        ("with --join a:1,b:2.", "with --initial-cluster-state existing."),
+        ("with --join and", "with --initial-cluster-state existing and"),
+        ("--quota-backend-bytes /a--id", "--quota-backend-bytes /a--id"),
+    ],
+)
+def test_messages_name_the_flags_of_etcd(ours: str, theirs: str) -> None:
+    assert flags.reword(ours) == theirs
 
 
 def test_configuration_file_replaces_other_flags_unless_they_concern_security() -> None:

@@ -41,7 +41,12 @@ class Cluster:
             (directory / f"{name}.pem").write_bytes(authority.issue(["localhost"]))
 
     def start(
-        self, name: str, *more: str, members: str = "abc", scheme: str = "https"
+        self,
+        name: str,
+        *more: str,
+        members: str = "abc",
+        scheme: str = "https",
+        **variables: str,
     ) -> Program:
         peers = {it: f"{scheme}://localhost:{self.peer[it]}" for it in members}
         line = [
@@ -56,7 +61,9 @@ class Cluster:
                 line += [f"{prefix}{it}-file={path}.pem" for it in ("cert", "key")]
                 line.append(f"{prefix}trusted-ca-file={path}.ca")
         (self.directory / name).mkdir(exist_ok=True)
-        program = Program(self.directory / name, line=[*COMMAND, *line, *more])
+        program = Program(
+            self.directory / name, line=[*COMMAND, *line, *more], environment=variables
+        )
         return self._stack.enter_context(program.running())
 
     def tls(self, kind: str | None) -> ssl.SSLContext:
@@ -221,11 +228,60 @@ def test_restart_keeps_the_peer_url_and_updates_the_client_url(
 
 
 def test_changed_authority_applies_to_new_connections(cluster: Cluster) -> None:
-    until_logged(READY, cluster.start("a", members="a"))
+    node = cluster.start("a", members="a")
+    until_logged(READY, node)
     old, new = cluster.tls("client"), cluster.tls("odd")
     os.replace(cluster.directory / "odd.ca", cluster.directory / "client.ca")
     assert ask(cluster.client["a"], new, *RANGE)[0] == 200
     assert ask(cluster.client["a"], old, *RANGE)[0] == 0
+    (cluster.directory / "client.pem").write_text("half a certificate")
+    assert ask(cluster.client["a"], new, *RANGE)[0] == 200
+    until_logged("still using the previous certificates", node)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="systemd")
+@pytest.mark.parametrize("prefix", ["", "@"])
+def test_systemd_is_notified_once_the_node_serves(
+    cluster: Cluster, prefix: str
+) -> None:
+    address = f"{prefix}{cluster.directory / 'notify'}"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(address.replace("@", "\0"))
+        systemd.settimeout(60)
+        cluster.start("a", members="ab", scheme="http", NOTIFY_SOCKET=address)
+        b = cluster.start("b", members="ab", scheme="http", NOTIFY_SOCKET="missing")
+        assert systemd.recv(100) == b"READY=1"
+    assert ask(cluster.client["a"], None, "/readyz")[0] == 200
+    until_logged("cannot notify systemd", b)
+
+
+def test_idle_watch_gets_progress_at_the_given_interval(cluster: Cluster) -> None:
+    flag = "--experimental-watch-progress-notify-interval=100ms"
+    until_logged(READY, cluster.start("a", flag, members="a", scheme="http"))
+    body = '{"create_request": {"key": "aw==", "progress_notify": true}}'
+    # The timeout is less than the usual interval.
+    with closing(HTTPConnection("localhost", cluster.client["a"], 10)) as connection:
+        connection.request("POST", "/v3/watch", body)
+        response = connection.getresponse()
+        assert b"created" in response.readline()
+        for _ in range(3):
+            assert list(json.loads(response.readline())["result"]) == ["header"]
+
+
+def test_advice_replaces_a_member_that_has_lost_its_data(cluster: Cluster) -> None:
+    a, b, c = (cluster.start(name) for name in "abc")
+    until_logged(READY, a, b, c)
+    client = cluster.tls("client")
+    until(lambda: len(cluster.members("b", client)) == 3, "three voters")
+    cluster.hraftd("set", "k", "v")
+    c.kill()
+    c = cluster.start("c", "--data-dir=empty")
+    until_logged("with: hraftd remove --endpoint CLIENT_URL c", c)
+    cluster.hraftd("remove", "c")
+    until(lambda: b'"v"' in ask(cluster.client["c"], client, "/key/k")[1], "the key")
+    until(lambda: len(cluster.members("b", client)) == 3, "three voters")
+    cluster.hraftd("remove", "a")
+    until_logged("to rejoin, start it with --initial-cluster-state existing", a)
 
 
 @pytest.mark.parametrize("flag", ["key-file", "peer-trusted-ca-file"])

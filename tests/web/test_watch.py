@@ -464,6 +464,16 @@ class KeepaliveTests(Watched):
         assert stream.received[-1] == Event(None, index, None)
         assert len(stream.received) == 3
 
+    def test_shorter_interval_leaves_a_slow_client_as_much_time(self) -> None:
+        self.watchers.alive_seconds = 1
+        stream = self.watch()
+        [watcher] = self.watchers._all
+        watcher.pauseProducing()
+        self.clock.pump([1] * int(STALLED_TIMES * ALIVE_SECONDS - 1))
+        assert len(self.watchers) == 1
+        self.clock.advance(1)
+        assert (len(self.watchers), stream.code) == (0, 200)
+
     def test_keepalive_never_reports_the_index_of_an_unsent_event(self) -> None:
         stream = self.watch()
         self.clock.advance(ALIVE_SECONDS - 0.001)

@@ -1,4 +1,4 @@
-"""The flags of etcd 3.4 and 3.5. Each one is honoured, ignored or restricted."""
+"""The flags of etcd 3.4 to 3.6. Each one is honoured, ignored or restricted."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ HONOURED = _names("""
     initial-cluster-token election-timeout snapshot-count quota-backend-bytes
     max-request-bytes cors log-level log-outputs debug cert-file key-file
     trusted-ca-file client-cert-auth peer-cert-file peer-key-file peer-trusted-ca-file
-    peer-client-cert-auth
+    peer-client-cert-auth max-txn-ops experimental-watch-progress-notify-interval
 """)
 
 _IGNORED_BECAUSE = {
@@ -43,10 +43,9 @@ _IGNORED_BECAUSE = {
         heartbeat-interval initial-election-tick-advance pre-vote strict-reconfig-check
         raft-read-timeout raft-write-timeout grpc-keepalive-interval
         grpc-keepalive-min-time grpc-keepalive-timeout max-concurrent-streams
-        max-txn-ops socket-reuse-address experimental-downgrade-check-time
+        socket-reuse-address experimental-downgrade-check-time
         experimental-enable-lease-checkpoint
-        experimental-enable-lease-checkpoint-persist
-        experimental-watch-progress-notify-interval
+        experimental-enable-lease-checkpoint-persist feature-gates
     """,
     "hraftd has its own log and metrics": """
         logger log-package-levels enable-log-rotation log-rotation-config-json metrics
@@ -121,9 +120,40 @@ BOOLEAN = _names("""
 """)
 
 _SECURITY = re.compile(
-    r"(^|-)((ca|key|crl)-file|cert|tls|cipher|auth|authentication|password|bcrypt|san"
-    r"|cors|whitelist)(-|$)"
+    r"(^|-)(ca|key-?file|crl|tls|ssl|auth|authentication|password|bcrypt|san|cors"
+    r"|whitelist)(-|$)|cert|cipher"
 )
+
+#: etcd's words for the options that a node's messages name.
+_ETCD_WORDS = {
+    "--id": "--name",
+    "--haddr": "--advertise-client-urls",
+    "--raddr": "--initial-advertise-peer-urls",
+    "--join": "--initial-cluster",
+    "--expect": "--initial-cluster-token",
+    "--max-value-bytes": "--max-request-bytes",
+    "--snapshot-threshold": "--snapshot-count",
+    "--quota": "--quota-backend-bytes",
+    "--allow-origin": "--cors",
+    "with --join": "with --initial-cluster-state existing",
+    "with --secure": "with https peer URLs",
+}
+
+#: The addresses after ``--join`` are client addresses, which etcd's flags do not take.
+_OPTION = re.compile(
+    rf"(?<![^ ])({'|'.join(_ETCD_WORDS)})(?![\w-])((?<=join) (ADDRESS|\S+:\d+))?"
+)
+
+
+def reword(message: str) -> str:
+    """Replace hraftd's options in a message with etcd's flags."""
+    return _OPTION.sub(lambda option: _ETCD_WORDS[option[1]], message)
+
+
+def canonical(name: str) -> str:
+    """Restore the prefix ``experimental-``, which etcd 3.6 has dropped."""
+    older = f"experimental-{name}"
+    return older if older in ALL and name not in ALL else name
 
 
 def is_about_security(name: str) -> bool:

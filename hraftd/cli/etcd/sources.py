@@ -46,7 +46,7 @@ def parse_command_line(arguments: Sequence[str]) -> dict[str, str]:
         parsed = re.fullmatch(r"--?([^-=][^=]*)(?:=(.*))?", word, re.DOTALL)
         if parsed is None:
             raise FlagError(f"{word!r} is not a valid flag")
-        name, value = parsed.groups()
+        name, value = flags.canonical(parsed[1]), parsed[2]
         if name not in flags.ALL and name not in flags.BOOLEAN:
             raise FlagError(f"flag provided but not defined: --{name}")
         if value is None:
@@ -82,7 +82,7 @@ def _add_variables(given: dict[str, str], environment: Mapping[str, str]) -> Non
     for variable, value in sorted(environment.items()):
         if not (variable.startswith("ETCD_") and value):
             continue
-        name = variable.removeprefix("ETCD_").lower().replace("_", "-")
+        name = flags.canonical(variable.removeprefix("ETCD_").lower().replace("_", "-"))
         if name in flags.ALL:
             typed = given.get(name)
             given[name] = _normalize(name, value)
@@ -126,4 +126,5 @@ def _flatten(section: object, prefix: str) -> Iterator[tuple[str, str]]:
         # YAML reads an unquoted "off" as false.
         items = ["off"] if (key, value) == ("proxy", False) else value
         items = items if isinstance(items, list) else [items]
-        yield f"{prefix}{key}", ",".join(str(it) for it in items if it is not None)
+        text = ",".join(str(it) for it in items if it is not None)
+        yield flags.canonical(f"{prefix}{key}"), text

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from hashlib import sha256
 from typing import TYPE_CHECKING, NamedTuple
@@ -9,18 +10,20 @@ from typing import TYPE_CHECKING, NamedTuple
 from attrs import evolve
 from twisted.logger import Logger
 
-from hraftd.cli.etcd.flags import FlagError
+from hraftd.cli.etcd.flags import FlagError, reword
 from hraftd.cli.node_options import Exit, Options
 from hraftd.common.addresses import advertised_address, is_loopback, listening_endpoint
 from hraftd.common.environment import SECURE
+from hraftd.common.parsing import parse_duration
 from hraftd.node.data_directory import has_database
 from hraftd.node.memory import memory_bytes
 from hraftd.node.quota_monitor import default_quota
 from hraftd.node.settings import EtcdSettings, Port
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
+    from hraftd.gateway.limits import Limits
     from hraftd.security.own_certificates import CertificateFiles
 
 _log = Logger()
@@ -35,17 +38,8 @@ _DEFAULTS = {
     "max-request-bytes": "1572864",
 }
 
-#: The flag behind each option of a node, to name it in errors.
-_FLAG_OF = {
-    "--id": "--name",
-    "--haddr": "--advertise-client-urls",
-    "--raddr": "--initial-advertise-peer-urls",
-    "--join": "--initial-cluster",
-    "--max-value-bytes": "--max-request-bytes",
-    "--snapshot-threshold": "--snapshot-count",
-    "--quota": "--quota-backend-bytes",
-    "--allow-origin": "--cors",
-}
+#: In seconds. As in etcd, shorter intervals are raised to this one.
+_LEAST_PROGRESS_INTERVAL = 0.1
 
 
 class _Url(NamedTuple):
@@ -89,6 +83,10 @@ class EtcdOptions(Options):
     def __init__(self, flags: Mapping[str, str]) -> None:
         super().__init__()
         self._flags = {**_DEFAULTS, **flags}
+        self.reword = reword
+        if flags.get("initial-cluster") == "default=http://localhost:2380":
+            # This is etcd's default, which it adapts to the member's name.
+            del self._flags["initial-cluster"]
 
     def parseOptions(self, options: list[str] | None = None) -> None:
         """Set :attr:`settings` and :attr:`log_level`, or raise :exc:`FlagError`."""
@@ -130,6 +128,7 @@ class EtcdOptions(Options):
             peer_scheme=peer.scheme,
             has_peer_url=bool(own),
             token=self._token(members) if is_new else None,
+            notify_socket=os.environ.get("NOTIFY_SOCKET"),
         )
         self.settings = evolve(self.settings, data_dir=directory, etcd=etcd)
 
@@ -138,27 +137,38 @@ class EtcdOptions(Options):
             super().parseOptions(line)
         except Exit as error:
             text = re.sub(r"^hraftd: | \(see hraftd --help\)$", "", str(error))
-            raise FlagError(
-                re.sub(r"--[a-z-]+", lambda it: _FLAG_OF.get(it[0], it[0]), text)
-            ) from error
+            raise FlagError(reword(text)) from error
+
+    def _amount(self, flag: str, parse: Callable[[str], float] = int) -> float:
+        """Return a flag's numeric value, or 0, which etcd takes to mean its default."""
+        try:
+            return parse(self._flags.get(flag, "0"))
+        except ValueError as error:
+            raise FlagError(f"--{flag}: invalid value {self._flags[flag]!r}") from error
+
+    def _limits(self) -> Limits:
+        usual = super()._limits()
+        # etcd limits each of a transaction's three lists, and hraftd their sum.
+        most = max(usual.max_operations, 3 * int(self._amount("max-txn-ops")))
+        flag = "experimental-watch-progress-notify-interval"
+        seconds = self._amount(flag, lambda text: float(parse_duration(text)))
+        interval = max(seconds or usual.max_idle_seconds, _LEAST_PROGRESS_INTERVAL)
+        return evolve(usual, max_operations=most, max_idle_seconds=interval)
 
     def _tuning(self) -> list[str]:
         """Return the options that do not concern addresses."""
         flags = self._flags
         level = "debug" if flags.get("debug") == "true" else flags.get("log-level")
-        quota = flags.get("quota-backend-bytes", "0")
-        if not quota.removeprefix("-").isdecimal():
-            raise FlagError(f"--quota-backend-bytes: expected a number, not {quota!r}")
-        lowers_quota = 0 < float(quota) <= default_quota(memory_bytes())
-        if float(quota) and not lowers_quota:
+        quota = self._amount("quota-backend-bytes")
+        lowers_quota = 0 < quota <= default_quota(memory_bytes())
+        if quota and not lowers_quota:
             _log.info("--quota-backend-bytes is ignored: it can only lower the quota")
         options = {
             # Clients may be unable to reach the other members.
             "on-follower": "forward",
             "election-timeout": f"{flags['election-timeout']}ms",
             "max-value-bytes": flags["max-request-bytes"],
-            # etcd takes 0 to mean its default.
-            "snapshot-threshold": flags.get("snapshot-count", "").lstrip("0"),
+            "snapshot-threshold": self._amount("snapshot-count"),
             "quota": quota if lowers_quota else None,
             "allow-origin": flags.get("cors"),
             "log-level": "critical" if level in ("panic", "fatal") else level,

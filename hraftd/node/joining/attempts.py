@@ -221,17 +221,19 @@ class JoinAttempts:
         if listed and listed.suffrage == "voter" and not self._server.is_member:
             # Without its data this node could vote twice in one term, and it would lack
             # entries whose commitment relied on its copy.
+            how = (
+                f"curl -XDELETE 'http://{target}/nodes/{quote(self._me.id, safe='')}"
+                "?forward' -- or use a different --id and different addresses, with an "
+                "empty data directory. In a secure cluster, remove it with: hraftd "
+                f"remove --secure DIR --endpoint {target} {self._me.id}"
+            )
             if self._port == "raft":
                 # The target is a peer port, which does not remove members.
-                target = "HOST:CLIENT_PORT"
+                how = f"hraftd remove --endpoint CLIENT_URL {self._me.id}"
             raise NotJoined(
                 f"{self._me.id} is already a voter in that cluster, but this node has "
                 "no data from it: either another node uses this id, or this node has "
-                "lost its data. Remove the old member first, with: curl -XDELETE "
-                f"'http://{target}/nodes/{quote(self._me.id, safe='')}?forward' -- or "
-                "use a different --id and different addresses, with an empty data "
-                "directory. In a secure cluster, remove it with: hraftd remove "
-                f"--secure DIR --endpoint {target} {self._me.id}"
+                f"lost its data. Remove the old member first, with: {how}"
             )
         await self._check_addresses(target, status)
         self._server.expect_cluster(cluster)
