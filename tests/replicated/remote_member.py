@@ -132,10 +132,17 @@ class Controls:
         will cover.
         """
         self._member._service._sender.wants_checkpoint = True
-        return self._member._node.gateway.store.journal.end
+        return self._journal().end
 
     def checkpoint_position(self):
-        return self._member._node.gateway.store.journal.start
+        return self._journal().start
+
+    def _journal(self):
+        node = self._member._node
+        # This also runs with releases up to 0.7.0, where it has another name.
+        return (
+            node.gateway if hasattr(node, "gateway") else node.requests
+        ).store.journal
 
 
 class Server(ThreadingMixIn, SimpleXMLRPCServer):
