@@ -8,13 +8,10 @@ import msgspec
 
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.execution import EtcdRequests
-from hraftd.etcd_api.fallbacks.revision_floor import set_floor
+from hraftd.etcd_api.fallbacks.revision_floor import raise_revision
 from hraftd.etcd_api.rights import writable_by
 from hraftd.etcd_api.waiters import Waiters
-from hraftd.gateway.pending import Pending
-from hraftd.gateway.reads import ReadLevel
 from hraftd.kv.etcd.layout import COMPACTED, compacted_revision
-from hraftd.server.refusals import Refusal
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -51,14 +48,8 @@ class Backend:
 
     def raise_revision(self) -> None:
         """Make the revision rise soon, without changing a key."""
-        if self._raising is not None and not self._raising.called:
-            return
-        if self.store.history.revisions.needs_floor:
-            # Any entry will do, and it is too early for a floor.
-            entry = Pending.run(self.until_fresh(ReadLevel.STRONG)).as_deferred()
-            self._raising = entry.addErrback(lambda failure: failure.trap(Refusal))
-        else:
-            self._raising = set_floor(self._context.gateway)
+        if self._raising is None or self._raising.called:
+            self._raising = raise_revision(self._context.gateway)
 
     def header(self, revision: int) -> wire.Header:
         """Return the header that every response has."""

@@ -37,8 +37,8 @@ from hraftd.kv.etcd.errors import lease_not_found
 from hraftd.kv.etcd.keys import KeyEvaluation
 from hraftd.kv.etcd.past_ranges import past_ranges, read_ahead
 from hraftd.kv.etcd.read_view import ReadView
-from hraftd.kv.etcd.requests import FULL_ETCD_VERSION, Grant, Range, Txn
-from hraftd.kv.etcd.view import MAX_EXAMINED_BY_READ, View
+from hraftd.kv.etcd.requests import FULL_ETCD_VERSION, DeleteRange, Grant, Range, Txn
+from hraftd.kv.etcd.view import MAX_EXAMINED_BY_READ, MAX_EXAMINED_BY_WRITE, View
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, unavailable
 
@@ -216,7 +216,7 @@ class EtcdRequests:
             elif not self.is_full_etcd:
                 return _NO_LEASE, 0
         result, index = await self._write(request, writable)
-        if deletes_too_many(request, result):
+        if deletes_too_many(request, result) and await self._would_pass(request):
             await self._require_full_etcd()
             return await self._write(request, writable)
         return result, index
@@ -225,6 +225,15 @@ class EtcdRequests:
     def is_full_etcd(self) -> bool:
         """Whether the log takes negative lease ids, and deletes of any size."""
         return self._gateway.store.version >= FULL_ETCD_VERSION
+
+    async def _would_pass(self, request: WriteRequest) -> bool:
+        """Return whether a request would succeed if deleted keys did not count."""
+        if isinstance(request, DeleteRange) and not request.prev_kv:
+            return True
+        await self.until_fresh()
+        trial = partial(evaluate, request=request, rights=None)
+        result, _ = await self._evaluate(trial, limit=MAX_EXAMINED_BY_WRITE)
+        return result.status == 200
 
     async def _require_full_etcd(self) -> None:
         """Raise the cluster's wire version, which is refused if a member is too old."""

@@ -66,6 +66,18 @@ class CompatibilityTests(WithNode):
             assert self.successResultOf(deleting).json["deleted"] == str(count)
             assert self.node.store.version == version
 
+    @pytest.mark.medium
+    def test_request_that_stays_refused_does_not_require_version_5(self) -> None:
+        self.node.gateway.write(Set(tuple((f"etcd/key/a{n}", "") for n in range(999))))
+        compare = {"key": A, "range_end": b64("b"), "result": "GREATER"}
+        delete = {"request_delete_range": {"key": b64("x"), "range_end": b64("y")}}
+        running = self.begin("kv/txn", compare=[compare] * 110, success=[delete])
+        while not running.called:
+            self.clock.advance(0.001)
+            self.browser.network.settle()
+        assert self.successResultOf(running).code == 413
+        assert self.node.store.version == 4
+
     def test_unknown_fields_are_ignored_at_any_depth(self) -> None:
         put = {"requestPut": kv("a", colour={"key": 1}), "size": []}
         assert self.response_to("kv/txn", success=[put], colour=1)["succeeded"]

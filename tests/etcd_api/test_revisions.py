@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.etcd_api.fallbacks.revision_floor import set_floor
+from hraftd.etcd_api.fallbacks.revision_floor import raise_revision
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set, Timestamped
+from hraftd.kv.commands import Delete, Set, Timestamped
 from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.requests import Grant, Put
 from hraftd.kv.store import KeyValueStore
 from tests.etcd_api import WithNode, b64, kv
+from tests.etcd_api.test_resuming import load
 from tests.etcd_api.test_watching import results
 
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
@@ -50,10 +51,22 @@ class RevisionTests(WithNode):
         before = self.revision_of("kv/range", key=b64("a"))
         assert before == gateway.applied_index
         keys = len(self.node.store)
-        set_floor(gateway)
+        gateway.write(Delete("etcd/floor"))
         floor = self.revision_of("lease/grant", ID=7, TTL=60)
         assert before < floor == self.revision_of("lease/revoke", ID=7)
         assert len(self.node.store) == keys
+
+    def test_need_for_a_floor_reaches_other_nodes_by_log_and_by_snapshot(self) -> None:
+        self.node.gateway.history.revisions.require_floor(0)
+        raise_revision(self.node.gateway)
+        self.ask("lease/grant", TTL=60)
+        by_log, by_snapshot = KeyValueStore(), KeyValueStore()
+        by_log.apply(5, encode_command(Delete("etcd/floor-needed")))
+        load(by_snapshot, list(self.node.store.snapshot()))
+        for store in by_log, by_snapshot:
+            assert store.history.etcd_revision(90) == 90
+            store.apply(91, encode_command(Delete("etcd/floor")))
+            assert store.history.etcd_revision(99) == 91
 
     def test_compaction_ends_earlier_reads_watches_and_compactions(self) -> None:
         first, second = (self.revision_of("kv/put", **kv("a")) for _ in range(2))

@@ -18,7 +18,7 @@ from twisted.application.service import Service
 
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.commands import REVISIONS_VERSION, Delete
-from hraftd.kv.etcd.layout import FLOOR
+from hraftd.kv.etcd.layout import FLOOR, FLOOR_NEEDED
 from hraftd.server.refusals import Refusal
 
 if TYPE_CHECKING:
@@ -38,9 +38,14 @@ _MARK = "hraftd.sqlite3-revisions"
 _SETTLE_SECONDS = 1.5
 
 
-def set_floor(gateway: Gateway) -> Deferred[Any]:
+def raise_revision(gateway: Gateway) -> Deferred[Any]:
     """Raise the revision without changing a key. A refusal is ignored."""
-    written = gateway.write(Delete(FLOOR), OnFollower.FORWARD)
+    is_too_early = gateway.history.revisions.needs_floor
+    return _delete(gateway, FLOOR_NEEDED if is_too_early else FLOOR)
+
+
+def _delete(gateway: Gateway, name: str) -> Deferred[Any]:
+    written = gateway.write(Delete(name), OnFollower.FORWARD)
     return written.addErrback(lambda failure: failure.trap(Refusal))
 
 
@@ -67,6 +72,7 @@ class RevisionFloor(Service):
         self._marked_term = self._read_mark()
         #: When the floor may be set; ``None`` while a member may be too old.
         self._due: float | None = None
+        self._writing: Deferred[Any] | None = None
         status = server.status()
         if status.term > self._marked_term:
             self._revisions.require_floor(
@@ -103,10 +109,18 @@ class RevisionFloor(Service):
         if any(map(self._version_of, outdated)):
             self._revisions.require_floor(self._gateway.applied_index)
         self._mark_term()
-        if outdated or not (self._revisions.needs_floor and self._server.has_caught_up):
+        if not (self._revisions.needs_floor and self._server.has_caught_up):
+            self._due = None
+        elif self._revisions.announced <= self._revisions.floor:
+            self._write(FLOOR_NEEDED)
+        elif outdated:
             self._due = None
         elif self._due is None:
             self._due = now + _SETTLE_SECONDS
         elif now >= self._due:
-            self._due = None
-            set_floor(self._gateway)
+            self._write(FLOOR)
+
+    def _write(self, name: str) -> None:
+        self._due = None
+        if self._writing is None or self._writing.called:
+            self._writing = _delete(self._gateway, name)

@@ -27,8 +27,8 @@ def items_of(state: StoreState) -> list[tuple[str, bytes]]:
     uses_etcd = _uses_etcd(state)
     if history.deletions.start is not None and uses_etcd:
         parts.append(history.deletions.encode())
-    last = history.revisions.last
-    if last > revisions.FIRST or (last and uses_etcd):
+    last, announced = history.revisions.last, history.revisions.announced
+    if last > revisions.FIRST or (last and (uses_etcd or announced)):
         parts.append(history.revisions.encode())
     return [("done", part) for part in (*parts, b"")] if parts else []
 

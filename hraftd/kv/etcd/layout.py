@@ -20,7 +20,7 @@ How etcd keys and leases are stored as hraftd keys.
     etcd key changes in any way.
 ``etcd/compacted``
     The revision of the latest compaction.
-``etcd/floor``
+``etcd/floor``, ``etcd/floor-needed``
     Never stored, only deleted; see :mod:`hraftd.kv.etcd.revisions`.
 
 hraftd 0.3.0 used the same layout, but did not record pauses and never wrote
@@ -46,6 +46,7 @@ PAUSED = "etcd/paused"
 CREATED = "etcd/created"
 COMPACTED = "etcd/compacted"
 FLOOR = "etcd/floor"
+FLOOR_NEEDED = "etcd/floor-needed"
 TRACKS_ALL = "changed"
 
 #: Sorts after every character that a name can have.

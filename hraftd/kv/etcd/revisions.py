@@ -5,7 +5,8 @@ Releases up to 0.7.0 report the applied index instead, which is higher. So a nod
 has met such a release does the same, until the cluster sets a *floor*: it deletes the
 absent key :data:`~hraftd.kv.etcd.layout.FLOOR`. Every release can apply that entry, and
 it changes nothing, but newer releases count it as a change. The revision therefore
-never falls (:mod:`hraftd.etcd_api.fallbacks.revision_floor`).
+never falls (:mod:`hraftd.etcd_api.fallbacks.revision_floor`). A delete of
+``FLOOR_NEEDED`` tells the nodes that have not met the older release themselves.
 
 Snapshots carry these numbers, but older releases drop them. So no change to the state
 may depend on them.
@@ -20,7 +21,7 @@ from attrs import define
 #: Begins the encoded numbers, followed by the number of their format.
 MARK = b"\0etcd revisions "
 _FORMAT = MARK + b"1\n"
-_NUMBERS = Struct(">QQ")
+_NUMBERS = Struct(">QQQ")
 
 #: The revision of a cluster that has never had a key, as in etcd.
 FIRST = 1
@@ -35,8 +36,9 @@ class Revisions:
     last: int = FIRST
     #: The history has every change to an etcd key after this index.
     complete_after: int = 0
-    #: The index of the latest floor.
+    #: The indexes of the latest floor, and of the latest entry that said one is needed.
     floor: int = 0
+    announced: int = 0
     #: An older release may have reported indexes up to this one; -1 if none has.
     _reported: int = -1
 
@@ -53,12 +55,16 @@ class Revisions:
         """Report the applied index until there is a floor above ``index``."""
         self._reported = max(self._reported, index)
 
+    def announce(self, index: int) -> None:
+        self.announced = index
+        self.require_floor(index)
+
     def set_floor(self, index: int) -> None:
         self.last = self.floor = index
 
     def forget(self) -> None:
         """Record that the state was replaced."""
-        self.last = 0
+        self.last = self.announced = 0
 
     def resume(self, index: int) -> None:
         """Start again, knowing only that no etcd key has changed after an index."""
@@ -66,11 +72,13 @@ class Revisions:
 
     def encode(self) -> bytes:
         """Encode the numbers for a snapshot. :attr:`last` must be known."""
-        return _FORMAT + _NUMBERS.pack(self.last, self.floor)
+        return _FORMAT + _NUMBERS.pack(self.last, self.floor, self.announced)
 
     def load(self, encoded: bytes) -> None:
         """Take the numbers from a snapshot, unless their format is unknown."""
         numbers = encoded.removeprefix(_FORMAT)
         if numbers != encoded and len(numbers) == _NUMBERS.size:
-            last, self.floor = _NUMBERS.unpack(numbers)
+            last, self.floor, announced = _NUMBERS.unpack(numbers)
             self.resume(last)
+            if announced:
+                self.announce(announced)
