@@ -96,7 +96,7 @@ def test_etcd_metrics_repeat_our_own() -> None:
         ("auth/user/add", "hraftd user"),
         ("auth/role/list", "hraftd user"),
         ("auth/enable", "hraftd secure"),
-        ("cluster/member/add", "--join"),
+        ("cluster/member/add", "--join, or with --initial-cluster-state existing"),
         ("cluster/member/remove", "hraftd remove"),
     ],
 )

@@ -31,7 +31,13 @@ from tests.web.secure import Connection, Directory, request
 KNOWN = set(KNOWN_HEADERS.values())
 
 #: The modules whose routes only twisted.web serves.
-SLOW_ROUTES = {"routes.cluster", "routes.operations", "routes.page", "routes.watch"}
+SLOW_ROUTES = {
+    "restricted",
+    "routes.cluster",
+    "routes.operations",
+    "routes.page",
+    "routes.watch",
+}
 #: Headers that are read only in OPTIONS requests, which twisted.web serves.
 PREFLIGHT = {
     b"Access-Control-Request-Method",
