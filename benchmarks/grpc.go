@@ -38,6 +38,7 @@ type rangeRequest struct {
 	Key          []byte `protobuf:"bytes,1,opt,name=key,proto3"`
 	RangeEnd     []byte `protobuf:"bytes,2,opt,name=rangeend,proto3"`
 	Limit        int64  `protobuf:"varint,3,opt,name=limit,proto3"`
+	Revision     int64  `protobuf:"varint,4,opt,name=revision,proto3"`
 	Serializable bool   `protobuf:"varint,7,opt,name=serializable,proto3"`
 	KeysOnly     bool   `protobuf:"varint,8,opt,name=keysonly,proto3"`
 }
@@ -45,11 +46,14 @@ type rangeRequest struct {
 type keyValue struct {
 	Key         []byte `protobuf:"bytes,1,opt,name=key,proto3"`
 	ModRevision int64  `protobuf:"varint,3,opt,name=modrevision,proto3"`
+	Value       []byte `protobuf:"bytes,5,opt,name=value,proto3"`
 }
 
 // A rangeResponse whose keys are decoded.
 type revisionsResponse struct {
-	Kvs []*keyValue `protobuf:"bytes,2,rep,name=kvs,proto3"`
+	Header *responseHeader `protobuf:"bytes,1,opt,name=header,proto3"`
+	Kvs    []*keyValue     `protobuf:"bytes,2,rep,name=kvs,proto3"`
+	More   bool            `protobuf:"varint,3,opt,name=more,proto3"`
 }
 
 type rangeResponse struct {
@@ -435,6 +439,45 @@ func updater(connection *grpc.ClientConn, given *settings, place int, stored map
 	}
 }
 
+// The limit of a page of the kind "pages".
+const largePage = 500
+
+// makeBinary gives every key a value that is not text, unless an earlier turn has.
+func makeBinary(connection *grpc.ClientConn, given *settings) {
+	value, found := append([]byte{0xff}, given.Value[1:]...), &revisionsResponse{}
+	mustCall(connection, given, "KV/Range", &rangeRequest{Key: []byte(given.key(0))}, found)
+	if found.Kvs[0].Value[0] == value[0] {
+		return
+	}
+	for number := uint64(0); number < given.Keys.Count; number++ {
+		mustCall(connection, given, "KV/Put", &putRequest{Key: []byte(given.key(number)), Value: value}, &putResponse{})
+	}
+}
+
+// pager returns the calls of one client that lists all keys again and again.
+func pager(connection *grpc.ClientConn, given *settings) func(context.Context) error {
+	first := rangeRequest{Key: firstKey, RangeEnd: endOfKeys, Limit: largePage}
+	request, left := first, int(given.Keys.Count)
+	return func(ctx context.Context) error {
+		page := &revisionsResponse{}
+		if err := connection.Invoke(ctx, "/etcdserverpb.KV/Range", &request, page); err != nil {
+			return err
+		}
+		left -= len(page.Kvs)
+		isGood := page.More == (left > 0) && (len(page.Kvs) == largePage || left == 0)
+		for _, each := range page.Kvs {
+			isGood = isGood && len(each.Value) == len(given.Value)
+		}
+		if isGood && page.More {
+			request.Key = append(page.Kvs[largePage-1].Key, 0)
+			request.Revision = page.Header.Revision
+		} else {
+			request, left = first, int(given.Keys.Count)
+		}
+		return expect(nil, isGood)
+	}
+}
+
 // closedLoop runs the clients, and returns what each has seen, and the time they took.
 func closedLoop(given *settings) ([]outcome, time.Duration) {
 	connections := connect(given, given.Connections)
@@ -444,6 +487,8 @@ func closedLoop(given *settings) ([]outcome, time.Duration) {
 		response := &leaseResponse{}
 		mustCall(connections[0], given, "Lease/LeaseGrant", &leaseRequest{TTL: given.TTL}, response)
 		given.lease = response.ID
+	case "pages":
+		makeBinary(connections[0], given)
 	case "update":
 		response := &revisionsResponse{}
 		mustCall(connections[0], given, "KV/Range", &rangeRequest{Key: firstKey, RangeEnd: endOfKeys, KeysOnly: true}, response)
@@ -465,6 +510,8 @@ func closedLoop(given *settings) ([]outcome, time.Duration) {
 		}
 		if given.Kind == "update" {
 			call = updater(connection, given, place, stored)
+		} else if given.Kind == "pages" {
+			call = pager(connection, given)
 		}
 		running.Add(1)
 		go func(seen *outcome) {

@@ -170,6 +170,13 @@ LOADS: dict[str, tuple[Load, ...]] = {
             is_secure=True,
         ),
         _grpc(
+            "grpc-pages",
+            "Pages of 500 values of 2 KB",
+            Kind.PAGES,
+            clients=4,
+            setting=Setting(keys=5000, value_bytes=2000),
+        ),
+        _grpc(
             "grpc-renew",
             "Renewals of 20,000 leases on one stream",
             Kind.RENEW,

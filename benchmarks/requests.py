@@ -79,6 +79,9 @@ class Kind(Enum):
     WATCH = "watch"
     #: Renews as many leases as there are keys, together on one stream. Only for gRPC.
     RENEW = "renew"
+    #: Lists all keys, with binary values, in pages of 500 at one revision, as
+    #: Kubernetes does. The pages are counted. Only for gRPC.
+    PAGES = "pages"
     #: Reads :data:`PAGE_KEYS` keys from the node's own state.
     LIST = "list"
     #: Reads a key from the node's own state, which may be stale.
