@@ -14,12 +14,12 @@ from hraftd.etcd_api.rights import narrowed, require, writable_by
 from hraftd.gateway.reads import is_former_member, not_a_member
 from hraftd.kv.etcd import requests
 from hraftd.kv.etcd.errors import OUT_OF_RANGE, EtcdError
-from hraftd.kv.etcd.layout import LEASES
+from hraftd.kv.etcd.layout import LEASES, omit_defaults
 from hraftd.web.responses import KeysAndRanges
 
 if TYPE_CHECKING:
     from hraftd.etcd_api.backend import Backend
-    from hraftd.etcd_api.renewals import Outcomes
+    from hraftd.etcd_api.renewals import Outcome, Outcomes
     from hraftd.etcd_api.wire import Answer, Methods
     from hraftd.web.any_request import AnyRequest
     from hraftd.web.context import SiteContext
@@ -60,9 +60,9 @@ class LeaseService:
         self, request: AnyRequest, fields: requests.KeepAlive
     ) -> Answer:
         outcomes = await self.renew(request, [fields.ID])
-        text, _ = wire.answer_of(request, outcomes[fields.ID])
+        ttl = ttl_of(request, outcomes[fields.ID])
         # As in etcd, a renewal reports the revision of the node that it was sent to.
-        return text, self._backend.revision
+        return self._backend.respond(omit_defaults(ID=fields.ID, TTL=ttl))
 
     async def renew(self, request: AnyRequest, leases: list[int]) -> Outcomes:
         """Renew leases, if this node is a member and the user may manage leases."""
@@ -87,6 +87,15 @@ class LeaseService:
             fields, readable, ReadLevel.LINEARIZABLE
         )
         return wire.answer_of(request, outcome)
+
+
+def ttl_of(request: AnyRequest, outcome: Outcome) -> int:
+    """Return a renewed lease's TTL, or 0 if it is gone; may raise ``Refusal``."""
+    result, index = outcome
+    if not isinstance(result, int):
+        raise wire.etcd_refusal(result.status, result.text, result.grpc)
+    request.record_outcome(index, ran_else=False)
+    return result
 
 
 def _record_lease(request: AnyRequest, lease: int) -> None:

@@ -5,13 +5,15 @@ Programs take a page that is shorter than its limit for the last page. So a resp
 takes room from the budget as it grows. If there is none, the read gives up what it has,
 waits for more, and starts again. A large response is encoded and sent in pieces,
 because even copying it in one step would delay heartbeats.
+
+A request whose response is not JSON has the methods ``encode_key`` and ``encode``.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from twisted.internet.task import deferLater
@@ -25,10 +27,12 @@ from hraftd.server.refusals import unavailable
 from hraftd.web.output import STALLED_TICKS, TICK_SECONDS
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.etcd_api.backend import Backend
-    from hraftd.kv.etcd.layout import Response
+    from hraftd.kv.etcd.layout import KeyValue, Response
     from hraftd.kv.etcd.requests import KeyRequest
     from hraftd.kv.etcd.view import Steps
     from hraftd.web.any_request import AnyRequest
@@ -46,14 +50,6 @@ _WARNING_SECONDS = 60
 _log = Logger()
 
 
-@runtime_checkable
-class HasEncoding(Protocol):
-    """A request whose response is not JSON."""
-
-    def encode(self, response: Response, pieces: deque[bytes]) -> Steps[None]:
-        """Append a response's encoding to ``pieces``."""
-
-
 class _NoRoom(Exception):
     """Other responses occupy the room that a read needs."""
 
@@ -61,7 +57,8 @@ class _NoRoom(Exception):
 class _Share:
     """One read's share of the output budget; a :class:`.read_view.Room`."""
 
-    def __init__(self, output: Output) -> None:
+    def __init__(self, output: Output, encode_key: Callable[[KeyValue], bytes]) -> None:
+        self.encode_key = encode_key
         self._output, self._budget = output, output.budget
         self.limit = self._budget.max_response_bytes
         #: Up to this size, the request's ordinary reservation is enough.
@@ -77,6 +74,12 @@ class _Share:
                 self._wanted = min(2 * size, self.limit)
                 raise _NoRoom
             self.held = size
+
+    def hold_exactly(self, size: int) -> None:
+        """Replace all estimates with the size of the encoded response."""
+        self._output.release()
+        self._budget.add(size - self.held)
+        self.held = size
 
     def record_short_page(self) -> None:
         self.has_short_page = True
@@ -110,17 +113,18 @@ class Reader:
     async def answer(
         self, request: AnyRequest, fields: KeyRequest
     ) -> wire.Answer | bytes:
-        """Return the answer to a read; if it is large, send it and return ``b""``."""
-        share = _Share(request.output)
+        """Return a small answer in JSON; or send it, and return ``b""``."""
+        encode_key = getattr(request, "encode_key", _key_in_json)
+        share = _Share(request.output, encode_key)
         try:
             response, revision = await self._read(fields, share)
             ran_else = isinstance(fields, Txn) and "succeeded" not in response
             request.record_outcome(revision, ran_else=ran_else)
             if share.has_short_page:
                 self._warn(request, share.limit)
-            if not share.held:
+            if encode_key is _key_in_json and not share.held:
                 return msgspec.json.encode(response).decode(), revision
-            header = msgspec.Raw(wire.HEADER % self._backend.header(revision))
+            header = msgspec.json.decode(wire.HEADER % self._backend.header(revision))
             response = {"header": header, **response}
             await run_in_steps(_send(request, response, share), self._clock.callLater)
             return b""
@@ -145,25 +149,32 @@ class Reader:
             )
 
 
+def _key_in_json(found: KeyValue) -> bytes:
+    return msgspec.json.encode(found.shown())
+
+
 def _send(request: AnyRequest, response: Response, share: _Share) -> Steps[None]:
     """Move a response to the request's output, which then counts it in the budget."""
     pieces: deque[bytes] = deque()
-    if isinstance(request, HasEncoding):
+    if hasattr(request, "encode"):
         yield from request.encode(response, pieces)
     else:
         yield from _encode_json(response, pieces)
         pieces.append(b"\n")
         request.describe(200, b"application/json", sum(map(len, pieces)))
     response.clear()
+    share.hold_exactly(sum(map(len, pieces)))
     # Output queues only what is not small.
-    step_bytes = 2 * request.output.budget.small_bytes
+    step_bytes = 4 * request.output.budget.small_bytes
     while pieces:
-        yield
-        data = bytearray()
-        while pieces and len(data) < step_bytes:
-            data += pieces.popleft()
-        share.release(len(data))
-        request.write(bytes(data))
+        some, size = [], 0
+        while pieces and size < step_bytes:
+            some.append(pieces.popleft())
+            size += len(some[-1])
+        share.release(size)
+        request.write(b"".join(some))
+        if pieces:
+            yield
 
 
 def _encode_json(value: Any, pieces: deque[Any]) -> Steps[None]:

@@ -27,7 +27,7 @@ from hraftd.interfaces import Applied
 from hraftd.kv.commands import ETCD_VERSION, Expire, Set, Transaction
 from hraftd.kv.conditions import Absent, ChangedAt
 from hraftd.kv.etcd.commands import Evaluated
-from hraftd.kv.etcd.layout import LEASES, PAUSED, omit_defaults, parse_numbers
+from hraftd.kv.etcd.layout import LEASES, PAUSED, parse_numbers
 from hraftd.kv.etcd.leases import all_keys_permitted, lease_value
 from hraftd.kv.etcd.requests import KeepAlive
 from hraftd.kv.etcd.view import View
@@ -44,8 +44,9 @@ if TYPE_CHECKING:
     from hraftd.kv.etcd.layout import Stored
     from hraftd.kv.etcd.leases import Prefixes
 
-#: The result and the revision of each lease's renewal.
-Outcomes: TypeAlias = dict[int, tuple[Evaluated, int]]
+#: A lease's TTL (0 if it is gone) or the result that refused it, and the log index.
+Outcome: TypeAlias = tuple[int | Evaluated, int]
+Outcomes: TypeAlias = dict[int, Outcome]
 
 #: How many leases share a transaction, which fails if any of them has changed.
 _GROUP_LEASES = 50
@@ -129,8 +130,10 @@ class Renewals:
             except Refusal:
                 # One command waits for a leader, or fails as any other write would.
                 failed = Pending[Applied](is_done=True, outcome=Failure())
-                outcomes[leases[-1]] = await self._etcd.complete(
-                    KeepAlive(leases[-1]), writable, end, failed
+                outcomes[leases[-1]] = _outcome_of(
+                    await self._etcd.complete(
+                        KeepAlive(leases[-1]), writable, end, failed
+                    )
                 )
             finally:
                 for pending, _ in groups:
@@ -167,12 +170,14 @@ class Renewals:
     ) -> Outcomes:
         """Renew leases concurrently, with a command for each."""
 
-        async def renew(lease: int) -> tuple[Evaluated, int]:
+        async def renew(lease: int) -> Outcome:
             if lease < 0 and not self._etcd.is_full_etcd:
                 await self._etcd.until_fresh()
                 if not self._etcd.is_full_etcd:
-                    return _result(lease, 0), self._gateway.applied_index
-            return await self._etcd.complete(KeepAlive(lease), writable, end)
+                    return 0, self._gateway.applied_index
+            return _outcome_of(
+                await self._etcd.complete(KeepAlive(lease), writable, end)
+            )
 
         running = {lease: Pending.run(renew(lease)) for lease in dict.fromkeys(leases)}
         try:
@@ -190,9 +195,11 @@ def _unchanged(name: str, stored: Stored | None) -> ChangedAt | Absent:
 def _outcomes_of(applied: Applied, ttls: dict[int, int]) -> Outcomes:
     if not (isinstance(applied.result, TransactionResult) and applied.result.succeeded):
         return {}
-    return {lease: (_result(lease, ttl), applied.index) for lease, ttl in ttls.items()}
+    return {lease: (ttl, applied.index) for lease, ttl in ttls.items()}
 
 
-def _result(lease: int, seconds: int) -> Evaluated:
-    text = msgspec.json.encode(omit_defaults(ID=lease, TTL=seconds)).decode()
-    return Evaluated(200, 0, text, ran_else=False)
+def _outcome_of(completed: tuple[Evaluated, int]) -> Outcome:
+    result, index = completed
+    if result.status != 200:
+        return completed
+    return int(msgspec.json.decode(result.text).get("TTL", 0)), index

@@ -16,6 +16,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hraftd.kv.codec import encode_command
+from hraftd.kv.codec.messagepack import check_write
 from hraftd.kv.commands import BatchedWrite, Delete, Idempotent, Set
 from hraftd.kv.idempotency import digest_of
 from hraftd.kv.records import INDEX_BYTES, Versioned, encode_index
@@ -43,7 +44,7 @@ def batched(write: Write, idempotency_key: str | None) -> BatchedWrite:
         surface only when the committed batch is decoded, and would stop every node.
     """
     if idempotency_key is None:
-        encode_command(write)
+        check_write(write)
         return BatchedWrite(write)
     return BatchedWrite(
         write,

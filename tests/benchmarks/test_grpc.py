@@ -110,8 +110,9 @@ def test_only_requests_that_take_effect_count_as_successful(tmp_path: Path) -> N
         assert load(port, Kind.PUT_WITH_TTL, "c").errors == 0
         assert ["lease" in pair for pair in stored(port)] == [True] * 10
         assert load(port, Kind.LINEARIZABLE_READ).good > 0
-        result = load(port, Kind.RENEW)
-        assert result.good > 0 == result.errors
+        for kind in (Kind.RENEW, Kind.PAGES):
+            result = load(port, kind, "c")
+            assert result.good > 0 == result.errors
 
         # Without a majority, only serializable reads are answered.
         for node in cluster.nodes:

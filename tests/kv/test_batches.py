@@ -12,12 +12,14 @@ from hypothesis import strategies as st
 
 from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.encoding.entries import CodecError
+from hraftd.kv.batches import batched
 from hraftd.kv.codec import decode_command, encode_command, version_of
 from hraftd.kv.commands import (
     BackupChunk,
     Batch,
     BatchedWrite,
     Delete,
+    Expire,
     Get,
     Idempotent,
     RequireVersion,
@@ -200,3 +202,18 @@ def test_snapshots_keep_the_old_format_until_a_batch_command_is_applied() -> Non
         store.apply(3 + number, encode_command(BackupChunk("name", number, piece)))
     assert store.knows_idempotency_key("t")
     assert store.version == 4
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        Set((("k", "\ud800"),)),
+        Set((("k", "v"),), 0),
+        Set((("k", "v"),), 2**64),
+        Transaction((), (Expire("k", 0),)),
+    ],
+    ids=ascii,
+)
+def test_write_that_would_stop_every_node_is_kept_out_of_a_batch(write) -> None:
+    with pytest.raises(CodecError):
+        batched(write, None)

@@ -75,6 +75,7 @@ class GrpcRequest(msgspec.Struct, eq=False):
     """One message, as an :class:`~hraftd.web.any_request.AnyRequest`."""
 
     method, query = b"POST", b""
+    encode_key = staticmethod(messages.encode_key)
 
     call: Call
     body: bytes
@@ -125,7 +126,7 @@ class GrpcRequest(msgspec.Struct, eq=False):
         self.code = code
 
     def encode(self, response: dict[str, Any], pieces: deque[bytes]) -> Steps[None]:
-        """See :class:`hraftd.etcd_api.reading.HasEncoding`."""
+        """Append the encoding of a read's response to ``pieces``."""
         kind = self.call.method.response
         size = yield from messages.encode_pieces(kind, response, pieces)
         pieces.appendleft(size.to_bytes(PREFIX_BYTES))

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, TypedDict
 import msgspec
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError
-from msgspec.structs import asdict
+from msgspec.structs import astuple
 
-from hraftd.etcd_api.grpc.protocol import ENUMS, MESSAGES
+from hraftd.etcd_api.grpc.protocol import ENUMS, MESSAGES, METHODS
 from hraftd.etcd_api.wire import TOO_MANY_OPERATIONS, etcd_refusal
 from hraftd.kv.etcd.checks import NESTED_TOO_DEEPLY
 
@@ -83,6 +83,8 @@ def _build_classes() -> dict[str, Any]:
 
 
 _CLASSES = _build_classes()
+_RENEWAL = METHODS["Lease/LeaseKeepAlive"]
+_COUNT_OF_ONE: bytes = _CLASSES["RangeResponse"](count=1).SerializeToString()
 
 #: The name of each field, whether it holds messages, and whether it is a list. Asking a
 #: descriptor is slow.
@@ -248,11 +250,37 @@ def encode_header(header: Header) -> bytes:
     return serialized
 
 
+def encode_key(found: KeyValue) -> bytes:
+    """Return a key as a field of a range's response."""
+    response = _CLASSES["RangeResponse"]()
+    it = response.kvs.add()
+    # This is faster than keyword arguments.
+    it.key, it.value, it.create_revision, it.mod_revision, it.version, it.lease = (
+        astuple(found)
+    )
+    serialized: bytes = response.SerializeToString()
+    return serialized
+
+
 def encode_found(found: KeyValue) -> bytes:
     """Return what follows the header in the response to a read that found one key."""
-    response = _CLASSES["RangeResponse"](count=1)
-    response.kvs.add(**asdict(found))
-    serialized: bytes = response.SerializeToString()
+    return encode_key(found) + _COUNT_OF_ONE
+
+
+def lease_in(renewal: bytes) -> int:
+    """Return the lease id in a renewal; raise ``Refusal`` if that is malformed."""
+    try:
+        lease: int = _CLASSES[_RENEWAL.request].FromString(renewal).ID
+    except _PARSE_ERRORS:
+        raise etcd_refusal(400, _MALFORMED) from None
+    return lease
+
+
+def encode_renewal(lease: int, ttl: int) -> bytes:
+    """Return what follows the header in the response to a renewal."""
+    serialized: bytes = _CLASSES[_RENEWAL.response](
+        ID=lease, TTL=ttl
+    ).SerializeToString()
     return serialized
 
 
@@ -275,30 +303,26 @@ def encode_pieces(
     message: str, response: dict[str, Any], pieces: deque[bytes]
 ) -> Steps[int]:
     """
-    Append the encoding of a very large response to ``pieces``, and return its size.
+    Append the encoding of a read's response to ``pieces``, and return its size.
 
-    :param response: its keys are ``msgspec.Raw``. It is emptied, to free their memory.
+    :param response: its keys come from :func:`encode_key`, and are moved out of it.
     """
-    size = paused_at = 0
+    keys = response.pop("kvs", ())
+    size = paused_at = sum(map(len, keys))
     for number, name, kind, is_repeated in _NESTED[message].values():
         if name not in response:
             continue
-        values = deque(response.pop(name) if is_repeated else [response.pop(name)])
-        tag = _varint(number << 3 | _LENGTH_PREFIXED)
-        while values:
+        for value in response.pop(name) if is_repeated else [response.pop(name)]:
             inner: deque[bytes] = deque()
-            if isinstance(value := values.popleft(), msgspec.Raw):
-                inner.append(_serialize(kind, _json_decoder(kind).decode(value)))
-                length = len(inner[0])
-            else:
-                length = yield from encode_pieces(kind, value, inner)
-            prefix = tag + _varint(length)
+            length = yield from encode_pieces(kind, value, inner)
+            prefix = _varint(number << 3 | _LENGTH_PREFIXED) + _varint(length)
             pieces.append(prefix)
             pieces += inner
             size += len(prefix) + length
             if size - paused_at >= SLICE_BYTES:
                 paused_at = size
                 yield
+    pieces += keys
     pieces.append(encode(message, msgspec.json.encode(response).decode()))
     return size + len(pieces[-1])
 

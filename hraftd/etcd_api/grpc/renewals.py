@@ -22,7 +22,7 @@ from hraftd.etcd_api.grpc import messages
 from hraftd.etcd_api.grpc.calls import Call
 from hraftd.etcd_api.grpc.status import TOO_MANY_REQUESTS
 from hraftd.etcd_api.grpc.streams import PREFIX_BYTES
-from hraftd.etcd_api.wire import answer_of
+from hraftd.etcd_api.leases import ttl_of
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
@@ -65,36 +65,40 @@ class RenewalCall(Call, kw_only=True):
     _waiting: dict[bytes, _Renewal] = {}
     #: An item for each message that has had no response, oldest first.
     _unanswered: list[_Renewal] = []
-    #: How many of those items :meth:`_count` has yet to see.
+    #: How many of those items :meth:`_count` has yet to see, and their messages' size.
     _uncounted: int = 0
+    _uncounted_bytes: int = 0
     #: How many messages have been counted since the last poll or request began.
     _arrivals: int = 0
     _poll_timer: IDelayedCall | None = None
 
     def data_received(self, data: bytes, is_last: bool) -> None:
-        # A backlog shrinks only if its repeats cost next to nothing.
-        renewal = self._waiting.get(data)
-        if renewal is None or is_last or self._received:
+        # A backlog shrinks only if its messages cost next to nothing.
+        is_whole = int.from_bytes(data[:PREFIX_BYTES]) == len(data) - PREFIX_BYTES
+        if is_whole and not (is_last or self._received or self.is_over):
+            self._add(data)
+        else:
             super().data_received(data, is_last)
-            return
-        self._unanswered.append(renewal)
-        self._uncounted += 1
-        if self._uncounted >= _BURST_MESSAGES:
-            self._count(0)
 
     def message_received(self, message: bytes) -> None:
-        framed, size = len(message).to_bytes(PREFIX_BYTES) + message, 0
+        self._add(len(message).to_bytes(PREFIX_BYTES) + message)
+
+    def _add(self, framed: bytes) -> None:
         if (renewal := self._waiting.get(framed)) is None:
             renewal = self._waiting[framed] = _Renewal(self.site.seconds())
-            size = len(framed)
+            self._uncounted_bytes += len(framed)
         self._unanswered.append(renewal)
         self._uncounted += 1
-        self._count(size)
-        self._proceed()
+        if self._uncounted >= _BURST_MESSAGES or not (
+            self._pending or self._poll_timer
+        ):
+            self._count(0)
+            self._proceed()
 
     def _count(self, size: int) -> None:
         """Apply the limits to the uncounted messages, and to ``size`` more bytes."""
         count, self._uncounted = self._uncounted, 0
+        size, self._uncounted_bytes = size + self._uncounted_bytes, 0
         self._arrivals += count
         self.hold(size + count * _RENEWAL_BYTES)
         if len(self._unanswered) > MAX_RENEWALS:
@@ -134,22 +138,19 @@ class RenewalCall(Call, kw_only=True):
     async def answer(self, request: GrpcRequest) -> None:
         """Renew the leases that have waited longest, and send the responses."""
         self.admit(request)
-        api, method = self.api, self.method
+        api = self.api
         count = min(max(int(len(self._waiting) * _SHARE), _MIN_LEASES), _MAX_LEASES)
         oldest = [*islice(self._waiting, count)]
         renewals = [*map(self._waiting.pop, oldest)]
         request.complete_at = renewals[0].arrived_at
-        leases = [
-            messages.decode_at_once(method.request, it[PREFIX_BYTES:], 0).get("ID", 0)
-            for it in oldest
-        ]
+        leases = [messages.lease_in(it[PREFIX_BYTES:]) for it in oldest]
         outcomes = await api.leases.renew(request, leases)
-        self.hold(-sum(map(len, oldest)))
+        self._count(-sum(map(len, oldest)))
         header = messages.encode_header(api.backend.header(api.backend.revision))
         try:
             for lease, renewal in zip(leases, renewals, strict=True):
-                json, _ = answer_of(request, outcomes[lease])
-                renewal.response = header + messages.encode(method.response, json)
+                ttl = ttl_of(request, outcomes[lease])
+                renewal.response = header + messages.encode_renewal(lease, ttl)
         finally:
             # The messages before a refused one still get their responses.
             self._send_responses()

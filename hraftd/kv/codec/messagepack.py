@@ -22,7 +22,7 @@ from hraftd.kv.codec.headers import (
     kind_of,
     read_envelope,
 )
-from hraftd.kv.commands import NEWEST_VERSION, Batch
+from hraftd.kv.commands import NEWEST_VERSION, Batch, Write
 from hraftd.kv.declarations import letter_of, required_version
 from hraftd.kv.etcd.commands import EtcdCommand
 
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 LAST_UNPREFIXED_VERSION = 4
 
 _ENCODER = msgspec.msgpack.Encoder()
+_decode_write = msgspec.msgpack.Decoder(Write).decode
 _ETCD, _decode_etcd = (
     letter_of(EtcdCommand),
     msgspec.msgpack.Decoder(EtcdCommand).decode,
@@ -86,6 +87,14 @@ def decode_etcd(data: bytes) -> tuple[int, EtcdCommand] | None:
 def encode_messagepack(command: Command) -> bytes:
     """Encode a command as its letter and its fields, without validating them."""
     return letter_of(type(command)) + _ENCODER.encode(command)
+
+
+def check_write(write: Write) -> None:
+    """Raise ``CodecError`` unless every node can decode a write in a batch."""
+    try:
+        _decode_write(_ENCODER.encode(write))
+    except (msgspec.DecodeError, OverflowError, TypeError, UnicodeEncodeError) as error:
+        raise CodecError(f"the write is invalid: {error}") from error
 
 
 def encode_versioned(command: Command, version: int) -> bytes:

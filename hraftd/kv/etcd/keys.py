@@ -219,15 +219,16 @@ class KeyEvaluation:
             names = yield from self._selected(names, fields, at)
         elif fields.sort_order == "DESCEND":
             names.reverse()
-        keys_only = fields.keys_only
+        keys_only, may_stop = fields.keys_only, False
         found: list[object] = []
         for name in names[:limit]:
             each = view.key_value(name, at=at)
             assert each is not None
-            can_stop = fields.limit > 0 and found
-            if can_stop and view.ends_page(each, keys_only=keys_only):
+            shown = view.show(each, keys_only=keys_only, may_stop=may_stop)
+            if shown is None:
                 break
-            found.append(view.show(each, keys_only=keys_only))
+            found.append(shown)
+            may_stop = fields.limit > 0
             if view.should_yield():
                 yield
         return omit_defaults(kvs=found, more=len(names) > len(found), count=count)

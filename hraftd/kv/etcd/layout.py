@@ -32,12 +32,14 @@ from __future__ import annotations
 
 import binascii
 import re
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from contextlib import suppress
+from functools import lru_cache
 from itertools import takewhile
 from typing import Any, TypeAlias
 
 import msgspec
+import pybase64
 
 KEYS = "etcd/key/"
 LEASES = "etcd/lease/"
@@ -99,7 +101,13 @@ def parse_numbers(stored: Stored | None) -> tuple[int, int]:
 
     A missing number is returned as 0. If the value is malformed, both are 0.
     """
-    match = None if stored is None else _NUMBERS.fullmatch(stored[1])
+    return (0, 0) if stored is None or len(stored[1]) > 31 else _numbers_in(stored[1])
+
+
+@lru_cache(256)
+def _numbers_in(value: bytes) -> tuple[int, int]:
+    """Parse a short value. Most leases have one of a few values."""
+    match = _NUMBERS.fullmatch(value)
     return (0, 0) if match is None else (int(match[1]), int(match[2] or 0))
 
 
@@ -165,6 +173,16 @@ def common_prefix(first: str, second: str) -> str:
     return "".join(one for one, _ in same)
 
 
+def _from_base64(value: bytes) -> bytes:
+    try:
+        return pybase64.b64decode(value, validate=True)
+    except binascii.Error:
+        # Every release must read a malformed value alike.
+        with suppress(binascii.Error):
+            return b64decode(value)
+        return value
+
+
 class KeyValue(msgspec.Struct, frozen=True):
     """A key with its value and etcd metadata."""
 
@@ -185,13 +203,12 @@ class KeyValue(msgspec.Struct, frozen=True):
         """
         index, text = stored
         line = _LINE.match(text)
-        if line and (signed or not line[3].startswith(b"-")):
+        if line and ((lease := int(line[3])) >= 0 or signed):
             value = text[line.end() :]
             if line[4] == b"base64":
-                with suppress(binascii.Error):
-                    value = b64decode(value)
-            created, version, lease = int(line[1]), int(line[2]), int(line[3])
-            return cls(key_of(name), value, created or index, index, version, lease)
+                value = _from_base64(value)
+            created = int(line[1]) or index
+            return cls(key_of(name), value, created, index, int(line[2]), lease)
         return cls(key_of(name), text, index, index)
 
     def written(self) -> str:
@@ -201,7 +218,7 @@ class KeyValue(msgspec.Struct, frozen=True):
         try:
             kind, text = "text", self.value.decode()
         except UnicodeDecodeError:
-            kind, text = "base64", b64encode(self.value).decode("ascii")
+            kind, text = "base64", pybase64.b64encode_as_string(self.value)
         return f"{created} {self.version} {self.lease} {kind}\n{text}"
 
     def shown(self, *, keys_only: bool = False) -> Response:

@@ -5,10 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
-from hraftd.kv.etcd.view import View, response_too_large, shown_size
+from hraftd.kv.etcd.view import CHANGE_WORK, View, response_too_large
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from hraftd.kv.etcd.layout import KeyValue
 
 #: The most that a key's metadata takes in JSON.
@@ -20,6 +23,8 @@ class Room(Protocol):
 
     #: The size of the largest response that could ever fit.
     limit: int
+    #: Encodes a key in the format that the client receives.
+    encode_key: Callable[[KeyValue], bytes]
 
     def require(self, size: int) -> None:
         """Hold ``size`` bytes in all, or raise an error that ends the evaluation."""
@@ -42,15 +47,19 @@ class ReadView(View):
             raise response_too_large(self._room.limit)
         self._room.require(self._size)
 
-    def ends_page(self, found: KeyValue, *, keys_only: bool) -> bool:
-        is_full = self._size + _in_json(shown_size(found, keys_only)) > self._room.limit
-        if is_full:
-            self._room.record_short_page()
-        return is_full
-
-    def show(self, found: KeyValue, *, keys_only: bool = False) -> msgspec.Raw:
-        fields = super().show(found, keys_only=keys_only)
-        return msgspec.Raw(msgspec.json.encode(fields))
+    def show(
+        self, found: KeyValue, *, keys_only: bool = False, may_stop: bool = False
+    ) -> msgspec.Raw | None:
+        room = self._room
+        if keys_only:
+            found = replace(found, value=b"")
+        size = len(found.key) + len(found.value)
+        if may_stop and self._size + _in_json(size) > room.limit:
+            room.record_short_page()
+            return None
+        self.count_bytes(size)
+        self.count(CHANGE_WORK)
+        return msgspec.Raw(room.encode_key(found))
 
 
 def _in_json(size: int) -> int:

@@ -58,10 +58,7 @@ class EtcdState(msgspec.Struct, frozen=True):
         return stored_in(self.records.get(name))
 
     def names(self, prefix: str, first: str) -> Iterator[str]:
-        if first.startswith(prefix) and self.records.get(first) is not None:
-            yield first
-        for name, _ in self.records.items(prefix, first):
-            yield name
+        return self.records.keys(prefix, first)
 
     def deadline(self, name: str) -> int | None:
         written = self.deadlines.get(name)

@@ -9,7 +9,10 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Generator
+from functools import partial
+from itertools import islice, takewhile
 from math import inf
+from operator import gt
 from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar
 
 from hraftd.kv.etcd.errors import EtcdError
@@ -50,7 +53,7 @@ _KEY_OVERHEAD = 50
 
 #: The cost of finding the start of a range, and of changing a key.
 _RANGE_WORK = 20
-_CHANGE_WORK = 3
+CHANGE_WORK = 3
 
 
 class KeyState(Protocol):
@@ -191,10 +194,6 @@ class View:
         if self._response_bytes > MAX_RESPONSE_BYTES:
             raise response_too_large(MAX_RESPONSE_BYTES)
 
-    def ends_page(self, found: KeyValue, *, keys_only: bool) -> bool:
-        """Return whether a page must end before this key. A write fails instead."""
-        return False
-
     # Reading. With ``at``, that state is read, without the request's own changes.
 
     def get(self, name: str, *, at: KeyState | None = None) -> Stored | None:
@@ -225,25 +224,31 @@ class View:
             last = bisect_left(self._created, span.end or span.prefix + LAST_CHARACTER)
             created = self._created[first:last]
             self.count(len(created))
-        found = []
-        for name in state.names(span.prefix, span.first):
-            if span.end is not None and name >= span.end:
-                break
-            if changes.get(name, name) is not None:
-                found.append(name)
-            self.count(1)
+        found: list[str] = []
+        names = state.names(span.prefix, span.first)
+        if span.end is not None:
+            names = takewhile(partial(gt, span.end), names)
+        # Listing a name takes far less time than the other work that counts as one.
+        while some := [*islice(names, 10 * self.step)]:
+            self.count(len(some))
+            found += [it for it in some if changes.get(it, True)] if changes else some
             if self.should_yield():
                 yield
         return sorted(found + created) if created else found
 
-    def show(self, found: KeyValue, *, keys_only: bool = False) -> object:
+    def show(
+        self, found: KeyValue, *, keys_only: bool = False, may_stop: bool = False
+    ) -> object:
         """
         Format a key-value pair for the response.
 
         This counts towards the limits on the request's cost and the response's size.
+
+        :param may_stop: whether a read may return ``None`` to end its page before this
+            key, because the response is full. A write fails instead.
         """
-        self.count_bytes(shown_size(found, keys_only))
-        self.count(_CHANGE_WORK)
+        self.count_bytes(len(found.key) + (0 if keys_only else len(found.value)))
+        self.count(CHANGE_WORK)
         return found.shown(keys_only=keys_only)
 
     def is_unchanged_since(self, revision: int) -> bool:
@@ -267,7 +272,7 @@ class View:
         self, name: str, before: KeyValue | None, after: KeyValue | None
     ) -> None:
         """Set or delete an etcd key, and update the marker key for its lease."""
-        self.count(_CHANGE_WORK)
+        self.count(CHANGE_WORK)
         self.has_changed_keys = True
         self.changes[name] = None if after is None else (after.written(), None)
         if before is None:
@@ -303,8 +308,3 @@ def too_many_keys(limit: float) -> EtcdError:
 def response_too_large(limit: int) -> EtcdError:
     message = f"the response exceeds {limit} bytes; set a limit in the request"
     return EtcdError(413, message)
-
-
-def shown_size(found: KeyValue, keys_only: bool) -> int:
-    """Return how many bytes of a key and its value a response contains."""
-    return len(found.key) + (0 if keys_only else len(found.value))
