@@ -64,7 +64,7 @@ def test_terminating_signals_cause_a_clean_shutdown(
     node.send(getattr(signal, name))
     assert node.ended() == TERMINATED
     assert f"stopping on {name}" in node.log
-    assert [file.name for file in node.data_dir.iterdir()] == ["hraftd.sqlite3"]
+    assert node.database_files() == ["hraftd.sqlite3"]
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
@@ -108,7 +108,7 @@ def test_node_shuts_down_cleanly_when_running_as_pid_1(processes: Processes) -> 
     os.kill(child, signal.SIGTERM)
     # Only SIGKILL from outside can make process 1 die from a signal.
     assert node.ended() == 0
-    assert [file.name for file in node.data_dir.iterdir()] == ["hraftd.sqlite3"]
+    assert node.database_files() == ["hraftd.sqlite3"]
 
 
 @pytest.mark.parametrize("is_paused", [False, True])

@@ -55,7 +55,7 @@ def test_single_node_keeps_its_data_after_a_second_termination_signal(
     with suppress(ProcessLookupError):
         node.terminate()
     assert node.ended() == TERMINATED
-    assert [file.name for file in node.data_dir.iterdir()] == ["hraftd.sqlite3"]
+    assert node.database_files() == ["hraftd.sqlite3"]
     assert "Traceback" not in node.log
     node.start()
     node.learns("foo", "bar")
