@@ -95,6 +95,6 @@ class SnapshotImpossible(Exception):
         self.cause = cause
 
 
-# Names from earlier releases; docs/upgrading.rst lists them.
+# Names from earlier releases; docs/reference/upgrading.rst lists them.
 NotReached = LeaderUnreachable
 Unanswered = NoResponse

@@ -7,8 +7,8 @@ Sphinx-only markup. This extension turns ordinary markup into links:
 - An inline literal such as ``hraftd.raft.log.Log.truncate`` links to its definition. A
   quotation links to the quoted lines, as in ``self._configurations.pop()`` in
   ``hraftd.raft.log.Log.truncate`` (see :mod:`docs.extensions.places`).
-- ``docs/tour.rst`` and ``hraftd/server/raft_server.py`` become links to that document
-  and that file, and so do relative links to ``.rst`` files and their sections.
+- ``docs/learning/tour.rst`` and ``hraftd/server/raft_server.py`` become links to that
+  document and that file, and so do relative links to ``.rst`` files and their sections.
 - Names in docstrings that are not in the API reference link to the source.
 
 The extension also generates a source page for each module, with an anchor for each

@@ -83,11 +83,11 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
     blocked event loop or a container's CPU limit, count toward the call's timeout but
     not against the node.
 
-    The client limits its concurrent calls to each node (``docs/limits.rst``). The limit
-    applies to each event loop, and to all threads of a blocking client together.
-    Renewals of locks and of ``present`` keys have as many connections of their own, and
-    each watch, mirror or backup has one. The client closes unused connections within a
-    minute.
+    The client limits its concurrent calls to each node (``docs/reference/limits.rst``).
+    The limit applies to each event loop, and to all threads of a blocking client
+    together. Renewals of locks and of ``present`` keys have as many connections of
+    their own, and each watch, mirror or backup has one. The client closes unused
+    connections within a minute.
     """
 
     # Twisted runs a generator as a coroutine that yields Deferreds.

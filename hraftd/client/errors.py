@@ -164,6 +164,6 @@ class OutcomeUnknown(HraftdError):
     """A write or a cluster change may or may not have taken effect."""
 
 
-# Names from earlier releases; docs/upgrading.rst lists them.
+# Names from earlier releases; docs/reference/upgrading.rst lists them.
 NotMet = PreconditionFailed
 Unknown = OutcomeUnknown

@@ -10,7 +10,8 @@ returns a wrapper that holds the lock while it runs, or stops it and raises
 The rule is applied to results, because a lambda or a wrapper can return anything. The
 function is inspected only to act sooner when its kind of result is certain.
 
-``docs/client.rst`` has a table of what each client does with each kind of result.
+``docs/reference/client.rst`` has a table of what each client does with each kind of
+result.
 """
 
 from __future__ import annotations

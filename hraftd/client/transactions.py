@@ -1,7 +1,7 @@
 """
 Transactions: conditions, operations and results.
 
-Their names follow those of ``POST /txn`` in docs/http-api.rst.
+Their names follow those of ``POST /txn`` in docs/reference/http-api.rst.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ Bytes are base64-encoded, and numbers may be strings. As in etcd, base64 may con
 line breaks, names may be in camelCase, ``null`` means the default, and unknown fields
 are ignored.
 
-"Rare cases" in ``docs/etcd.rst`` lists the other differences from etcd.
+"Rare cases" in ``docs/reference/etcd.rst`` lists the other differences from etcd.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ new index. Other clients keep writing during the upload, so the restore is compl
 only if their writes cannot have reached that index. Otherwise a key's index could fall,
 and a comparison with an index from before the restore could succeed.
 
-``docs/recovery.rst`` says when a node aborts the download of a backup.
+``docs/reference/recovery.rst`` says when a node aborts the download of a backup.
 
 A restore waits for the clock if it is at most five seconds behind, so two restores in
 quick succession take about two seconds longer.

@@ -23,7 +23,7 @@ A good order in which to read the modules:
 To add an option, add it to ``optParameters`` or ``optFlags`` in
 :mod:`hraftd.cli.node_options`, add a field to ``Settings``, and use that field in
 :mod:`~hraftd.node.node`. Put any details that do not fit in ``--help`` in
-``docs/reference.rst``.
+``docs/reference/node.rst``.
 """
 
 from hraftd.node.node import CannotStart, Node

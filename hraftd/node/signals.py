@@ -2,7 +2,7 @@
 How a node handles signals from operators, terminals and supervisors.
 
 By default most of these signals would end the process immediately, before a leader
-could transfer its leadership. ``docs/reference.rst`` lists what each signal does.
+could transfer its leadership. ``docs/reference/node.rst`` lists what each signal does.
 Windows has only a few of them.
 """
 

@@ -1,7 +1,7 @@
 """
 Users, their passwords and client certificates, and their access rights.
 
-``docs/security.rst`` describes what each access right allows.
+``docs/reference/security.rst`` describes what each access right allows.
 
 Passwords are randomly generated and have 192 bits of entropy. They cannot be guessed,
 so it is enough to store each as a plain SHA-256 digest. Only the administrator may

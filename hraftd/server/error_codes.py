@@ -3,7 +3,7 @@ The values of ``code`` in the error responses of the HTTP API.
 
 Programs depend on these strings, so a released code is never renamed or removed, and
 keeps its statuses. Add a code only if a program would react to it differently from the
-existing ones. ``docs/errors.rst`` explains each code.
+existing ones. ``docs/reference/errors.rst`` explains each code.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ Suggested reading order:
 
 From a :mod:`~hraftd.simulator.recording`, :mod:`hraftd.simulator.diagram` draws an SVG
 diagram and :mod:`hraftd.simulator.page` builds an interactive page. See
-``docs/simulator.rst`` for how to use them.
+``docs/learning/simulator.rst`` for how to use them.
 
 With ``--whole``, the command runs :mod:`hraftd.simulator.whole` instead: complete nodes
 and clients on a simulated operating system. That level covers SQLite, AMP, HTTP and

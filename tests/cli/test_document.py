@@ -1,4 +1,4 @@
-"""Checks ``docs/command-line.rst`` against the commands."""
+"""Checks ``docs/reference/command-line.rst`` against the commands."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from hraftd.cli.commands import COMMANDS
 
 from .real import ROOT
 
-TEXT = (ROOT / "docs" / "command-line.rst").read_text("utf-8")
+TEXT = (ROOT / "docs" / "reference/command-line.rst").read_text("utf-8")
 
 
 def test_every_command_is_documented() -> None:

@@ -53,7 +53,7 @@ def variable_for(name: str) -> str:
 def test_each_flag_of_etcd_is_in_exactly_one_table_and_in_the_manual() -> None:
     listed = [*flags.HONOURED, *flags.IGNORED, *flags.RESTRICTED]
     assert sorted(listed) == sorted([*DEFAULTS, "config-file", "feature-gates"])
-    page = re.split(r"\n\w+ flags\n-+\n", text_of("docs/etcd-command.rst"))
+    page = re.split(r"\n\w+ flags\n-+\n", text_of("docs/reference/etcd-command.rst"))
     tables = flags.HONOURED, flags.IGNORED, flags.RESTRICTED
     for section, names in zip(page[1:], tables, strict=True):
         assert set(names) <= set(re.findall(r"``--([\w-]+)", section))

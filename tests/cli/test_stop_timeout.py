@@ -8,7 +8,7 @@ from hraftd.cli.tap import Options, _NodeService
 from hraftd.node import Node
 from hraftd.node.log_writer import WAIT_SECONDS
 
-#: From docs/operations.rst.
+#: From docs/reference/operations.rst.
 PROMISED_SECONDS = 2.0
 
 

@@ -401,7 +401,7 @@ def test_method_signatures_match_the_twisted_client(module: Any) -> None:
 
 
 def test_client_reference_documents_every_argument() -> None:
-    text = (ROOT / "docs/python-api.rst").read_text("utf-8")
+    text = (ROOT / "docs/reference/python-api.rst").read_text("utf-8")
     for client in (Client, blocking.Client, aio.Client):
         name = f"{client.__module__}.Client".replace("client.client", "client")
         [written] = re.findall(rf"autoclass:: {name}\((.*)\)\n", text)

@@ -1,5 +1,5 @@
 """
-The recipes of ``docs/recipes.rst``, on three nodes.
+The recipes of ``docs/reference/recipes.rst``, on three nodes.
 
 The leader is killed while they run, and then there is no majority for a while.
 """
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node
 
-RECIPES = Examples("recipes.rst", print=lambda *_: None)
+RECIPES = Examples("reference/recipes.rst", print=lambda *_: None)
 
 #: Seconds without a majority; longer than the TTL of the election recipe.
 OUTAGE = 12
@@ -229,7 +229,7 @@ def client(address: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[blocking.C
 
 def module_with(text: str) -> dict[str, Any]:
     """Run the recipe that contains a text, and return the names that it defines."""
-    [recipe] = (block for block in all_blocks("recipes.rst") if text in block)
+    [recipe] = (block for block in all_blocks("reference/recipes.rst") if text in block)
     names = {"__name__": "recipe"}
     exec(recipe, names)
     return names

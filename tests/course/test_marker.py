@@ -70,7 +70,8 @@ def test_story_has_the_students_output_and_is_the_one_in_the_manual(marker_of):
     source = with_mistake("counts late votes")
     story, _, what, *rest = tell(marker_of(source, 1).mark()).split("\n\n")
     assert all(
-        line in text_of("docs/course.rst") for line in [*story.split("\n"), what]
+        line in text_of("docs/learning/course.rst")
+        for line in [*story.split("\n"), what]
     )
     assert "role='leader'" in rest[0]
     assert rest[-1].startswith("Look at on_vote_response")

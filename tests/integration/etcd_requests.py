@@ -1,7 +1,8 @@
 """
 Random requests for etcd's API, and the ways in which a client may spell them.
 
-The generator avoids only the differences from etcd that ``docs/etcd.rst`` lists.
+The generator avoids only the differences from etcd that ``docs/reference/etcd.rst``
+lists.
 """
 
 from __future__ import annotations

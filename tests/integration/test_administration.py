@@ -73,7 +73,7 @@ def test_user_subcommand_changes_access_rights_on_a_running_node(
 
 def printed_backups() -> list[str]:
     """Return the documented backup commands, including the cron job."""
-    text = "".join(path.read_text("utf-8") for path in (ROOT / "docs").glob("*.rst"))
+    text = "".join(path.read_text("utf-8") for path in (ROOT / "docs").rglob("*.rst"))
     [daily] = re.findall(
         r"^    15 3 \* \* \* backup /\S+/(hraftd backup .*)$", text, re.M
     )
@@ -169,7 +169,7 @@ def test_documented_scripts_restore_one_prefix_and_delete_another(
     run("backup", backup, "--endpoint", node.http)
     assert node.set(**sessions, **{"config/color": "blue", "other": "2"}).status == 200
     run("restore", backup, "--yes", "--endpoint", copy.http)
-    page = sections(text_of("docs/recovery.rst"))
+    page = sections(text_of("docs/reference/recovery.rst"))
     for program in blocks(page["Restore some of the keys"], "python"):
         here = program.replace("localhost:11009", copy.http)
         here = here.replace("localhost:11000", node.http)

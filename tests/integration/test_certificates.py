@@ -57,7 +57,7 @@ def test_nodes_and_cli_connect_even_if_the_http_certificate_is_from_a_public_ca(
 def test_ca_can_be_rotated_without_interrupting_clients(
     processes: Processes, secure_directory: Path, tmp_path: Path
 ) -> None:
-    """The steps are those in ``docs/security.rst``."""
+    """The steps are those in ``docs/reference/security.rst``."""
     secure = ("--secure", str(secure_directory))
     user = f"app:{add_user(secure_directory, 'app', ['write:app/'])}"
     # As conf/README.rst does it for Kubernetes.

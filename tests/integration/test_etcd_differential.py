@@ -77,7 +77,8 @@ OLD_GATEWAY_ONLY = (
     ("kv/txn", {"success": [_PUT_B | _DELETE_B]}, 200, 400),
 )
 
-#: Differences that ``docs/etcd.rst`` lists, with the statuses of etcd and hraftd.
+#: Differences that ``docs/reference/etcd.rst`` lists, with the statuses of etcd and
+#: hraftd.
 DOCUMENTED = (
     ("kv/range", {**_A, "sort_order": 7}, 200, 400),
     ("kv/range", {**_A, "keys_only": "true"}, 400, 200),

@@ -259,8 +259,8 @@ def test_failover_never_produces_two_primaries(
         measured("bootstrap", lambda: first.role() == "primary")
         second.launch()
         measured("replica", second.streams)
-        # This is the command that ``docs/teaching.rst`` says to watch.
-        [line] = re.findall(r'watch "(.*)"', text_of("docs/teaching.rst"))
+        # This is the command that ``docs/learning/teaching.rst`` says to watch.
+        [line] = re.findall(r'watch "(.*)"', text_of("docs/learning/teaching.rst"))
         for port, member in zip(("8000", "8001"), members, strict=True):
             line = line.replace(f":{port}/", f":{member.api_port}/")
         roles = 'role": "primary"\nrole": "replica"'

@@ -1,4 +1,4 @@
-"""The proxy and Prometheus settings in ``docs/security.rst``, run for real."""
+"""The proxy and Prometheus settings in ``docs/reference/security.rst``."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node, Processes
 
-PAGE = Path(__file__).parents[2] / "docs/security.rst"
+PAGE = Path(__file__).parents[2] / "docs/reference/security.rst"
 
 #: An authority that the cluster does not know.
 PUBLIC = Authority("public")
@@ -39,7 +39,7 @@ CLIENT = ("127.0.0.2", 0)
 pytestmark = pytest.mark.usefixtures("as_tls_admin")
 
 
-#: What ``docs/security.rst`` says to write for a proxy that speaks HTTP.
+#: What ``docs/reference/security.rst`` says to write for a proxy that speaks HTTP.
 HTTP_MODE = "mode http\n    option forwardfor"
 IN_TLS = "ssl sni str(node.hraftd)"
 

@@ -17,7 +17,7 @@ from tests.project.pages import ROOT, blocks, commands, literals, sections, text
 if TYPE_CHECKING:
     from pathlib import Path
 
-PAGE = text_of("docs/afternoon.rst")
+PAGE = text_of("docs/learning/afternoon.rst")
 
 
 def subsections(title: str) -> list[str]:
@@ -52,7 +52,7 @@ def test_each_function_is_included_from_the_file_that_defines_it() -> None:
     functions = subsections("Read eight functions")
     assert len(functions) == 8
     for text in functions:
-        [path] = re.findall(r"literalinclude:: \.\./(.+)", text)
+        [path] = re.findall(r"literalinclude:: \.\./\.\./(.+)", text)
         [method] = re.findall(r":pyobject: (.+)", text)
         name = f"{path.removesuffix('.py').replace('/', '.')}.{method}"
         assert name in literals(text)

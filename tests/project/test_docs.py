@@ -131,7 +131,9 @@ def _part(value: ast.expr) -> str:
             return "{}"
 
 
-@pytest.mark.parametrize("page", ["docs/reference.rst", "docs/errors.rst"])
+@pytest.mark.parametrize(
+    "page", ["docs/reference/node.rst", "docs/reference/errors.rst"]
+)
 def test_documented_log_and_error_messages_exist_in_the_source(page: str) -> None:
     """
     Every documented log line and error message exists in the source.
@@ -148,7 +150,7 @@ def test_documented_log_and_error_messages_exist_in_the_source(page: str) -> Non
 
 
 def test_documented_error_codes_and_their_statuses_match_the_source() -> None:
-    rows = table_after(text_of("docs/errors.rst"), "codes")
+    rows = table_after(text_of("docs/reference/errors.rst"), "codes")
     assert [(name, statuses) for name, statuses, _ in rows] == [
         (f"``{code.value}``", ", ".join(map(str, code.statuses))) for code in ErrorCode
     ]
@@ -160,14 +162,14 @@ def test_reference_lists_every_node_option_with_its_default() -> None:
     declared |= {name: default or "" for name, _, default, _ in options.optParameters}
     declared["snapshot-threshold"] = str(policy.threshold_entries)
     declared["snapshot-trailing"] = str(policy.trailing_entries)
-    text = sections(text_of("docs/reference.rst"))["Options"]
+    text = sections(text_of("docs/reference/node.rst"))["Options"]
     terms = " ".join(re.findall(r"^``--.+", text, re.M))
     listed = re.findall(r"``--([a-z-]+)``(?: \((.+?)\))?", terms)
     assert sorted(listed) == sorted(declared.items())
 
 
 def test_manual_lists_every_protected_variable() -> None:
-    text = text_of("docs/programs.rst").split("\nProtected variables")[1]
+    text = text_of("docs/reference/programs.rst").split("\nProtected variables")[1]
     listed = literals(text.partition("\n\n")[0])
     names = [name.removesuffix("_*") for name in listed]
     assert names == re.findall(r"[A-Z]\w+", _PROTECTED.pattern)
@@ -182,7 +184,7 @@ def test_help_shows_the_real_snapshot_defaults() -> None:
 
 def test_documented_routes_match_the_http_api() -> None:
     """Every API route is listed, and has its own section."""
-    pages = "http-api", "cluster-api", "remote-calls"
+    pages = "reference/http-api", "reference/cluster-api", "classes/remote-calls"
     text = "".join(text_of(f"docs/{page}.rst") for page in pages)
     apps = [api.app for api in APIS if api is not PageAPI]
     rules = [rule for app in apps for rule in app.url_map.iter_rules()]

@@ -127,7 +127,7 @@ def test_front_page_includes_the_readme(html: Path) -> None:
     """The whole README is included, and its links lead to HTML pages."""
     page = (html / "index.html").read_text("utf-8")
     assert "Three nodes, and one that is killed" in page
-    assert "docs/quick-start.rst" not in page
+    assert "docs/guide/first-cluster.rst" not in page
 
 
 #: Every member of these modules' classes is public, unless its name begins with an

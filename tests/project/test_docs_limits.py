@@ -71,7 +71,7 @@ LIMITS = {
 def documented(what: str) -> list[int]:
     """Return the figures in a row of the table, with sizes in bytes."""
     row = rf"^{re.escape(what)}  +(.+?)(?:  |$)"
-    [cell] = re.findall(row, text_of("docs/limits.rst"), re.M)
+    [cell] = re.findall(row, text_of("docs/reference/limits.rst"), re.M)
     figures = re.findall(r"([\d,]+) ?([KM]iB)?", cell)
     return [int(number.replace(",", "")) * UNITS[unit] for number, unit in figures]
 

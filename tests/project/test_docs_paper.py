@@ -97,7 +97,7 @@ CALLED = {"last_included_index": "last_index", "last_included_term": "last_term"
 @cache
 def rows() -> dict[str, list[list[str]]]:
     """Return the rows by heading: a rule, its code, its name in the specification."""
-    parts = re.split(r"\n([^\n]+)\n-{4,}\n", text_of("docs/paper-to-code.rst"))
+    parts = re.split(r"\n([^\n]+)\n-{4,}\n", text_of("docs/learning/paper-to-code.rst"))
     found = {}
     for heading, text in zip(parts[1::2], parts[2::2], strict=True):
         _, _, *rows = re.split(r"\n   \* - ", text.rstrip())

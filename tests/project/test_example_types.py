@@ -79,7 +79,7 @@ def annotate(tree: ast.Module) -> None:
 
 
 def as_blocking(source: str) -> str:
-    """Rewrite an example for the blocking client, as ``docs/client.rst`` says to."""
+    """Rewrite an example for the blocking client, as the manual says to."""
     return re.sub(r"\b(async|await) ", "", source).replace(".guard(", ".guard(lambda: ")
 
 

@@ -7,7 +7,7 @@ Also pass any names that the documents mention only in prose::
     PYTHONPATH=. python .../tests/released/make.py .../tests/released/VERSION NAME...
 
 To find those names, start from the previous release's ``offered.json``, and check the
-table of former names in ``docs/upgrading.rst``. Also run ``make_formats.py``,
+table of former names in ``docs/reference/upgrading.rst``. Also run ``make_formats.py``,
 ``make_clusters.py``, ``make_zones.py`` and ``make_course.py``, and write a
 ``program.py`` that uses what the version's manual added.
 

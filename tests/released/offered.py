@@ -51,7 +51,7 @@ _SAME_MEMBERS = {
 
 def _pages(docs: Path) -> dict[str, str]:
     """Return the text of each page for application programmers, by its file name."""
-    pages = (page for pattern in _FOR_PROGRAMS for page in docs.glob(pattern))
+    pages = (page for pattern in _FOR_PROGRAMS for page in docs.rglob(pattern))
     return {page.name: page.read_text("utf-8") for page in pages}
 
 

@@ -245,7 +245,7 @@ def test_manual_shows_the_entry_that_its_example_needs():
         return Application(make_dataclass("Theatre", [seats])).stored_version
 
     [entry] = suggested(version(RENAMED).advice(["seats[]"], version(ORIGINAL)))
-    manual = (ROOT / "docs" / "replicated-classes.rst").read_text("utf-8")
+    manual = (ROOT / "docs" / "classes/replicated-classes.rst").read_text("utf-8")
     assert f'hraftd_accept_changes = ["{entry}"]' in manual
 
 

@@ -92,7 +92,7 @@ def test_printed_seed_reproduces_a_failure_caused_by_an_unsafe_retry():
 
 @pytest.mark.slow
 def test_simulation_example_in_the_docs_passes():
-    jobs, simulation, *_ = blocks(text_of("docs/embedding.rst"), "python")
+    jobs, simulation, *_ = blocks(text_of("docs/classes/embedding.rst"), "python")
     namespace = {"__name__": __name__}
     exec(jobs.partition("with Member")[0] + simulation, namespace)
     namespace["test_queue"]()

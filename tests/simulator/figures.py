@@ -1,5 +1,5 @@
 """
-The figures in docs/simulator.rst, and how to regenerate them.
+The figures in docs/learning/simulator.rst, and how to regenerate them.
 
 Each figure is the output of the command below it. Whenever the simulator draws one more
 random number than before, a seed produces a different history and the figure's test
@@ -24,7 +24,7 @@ from hraftd.simulator.runs import silence
 from hraftd.simulator.story import part_of, sentences
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
-PAGE = DOCS / "simulator.rst"
+PAGE = DOCS / "learning/simulator.rst"
 
 #: How many seeds are tried.
 MOST_SEEDS = 300

@@ -1,4 +1,4 @@
-"""The figures in docs/simulator.rst match the commands below them."""
+"""The figures in docs/learning/simulator.rst match the commands below them."""
 
 from __future__ import annotations
 
@@ -20,4 +20,4 @@ def test_every_svg_image_is_a_known_figure_used_in_the_docs() -> None:
     paths = {path.name: path for path in (DOCS / "images").glob("*.svg")}
     assert set(paths) == {figure.path.name for figure in FIGURES}
     for name in paths:
-        assert f".. image:: images/{name}" in PAGE.read_text("utf-8")
+        assert f".. image:: ../images/{name}" in PAGE.read_text("utf-8")

@@ -201,7 +201,7 @@ class TestReading:
     def test_documented_sqlite3_query_shows_payloads_as_text(
         self, data_dir: Path
     ) -> None:
-        documented = (DOCS / "reference.rst").read_text(encoding="utf-8")
+        documented = (DOCS / "reference/node.rst").read_text(encoding="utf-8")
         [query] = re.findall(r"SELECT log\.\"index\".*?;", documented, re.DOTALL)
         with closing(sqlite3.connect(data_dir / FILE)) as connection:
             # The last entry is not text.

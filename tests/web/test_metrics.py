@@ -70,7 +70,9 @@ def our_families() -> list[Any]:
     return [one for name, one in families().items() if name.startswith("hraftd_")]
 
 
-@pytest.mark.parametrize("page", ["docs/operations.rst", "docs/reference.rst"])
+@pytest.mark.parametrize(
+    "page", ["docs/reference/operations.rst", "docs/reference/node.rst"]
+)
 def test_documented_metrics_are_served(page: str) -> None:
     found = re.findall(r"\bhraftd_[a-z_]+", " ".join(literals(text_of(page))))
     assert found

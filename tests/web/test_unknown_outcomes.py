@@ -65,7 +65,7 @@ def test_write_can_take_effect_after_a_linearizable_read(cluster: Cluster) -> No
     advice = re.compile(r"(see|check) whether the write took effect|check the current")
     for page in PAGES:
         assert not advice.search(" ".join(text_of(page).lower().split())), page
-    assert "A read does not settle it" in text_of("docs/errors.rst")
+    assert "A read does not settle it" in text_of("docs/reference/errors.rst")
 
 
 def test_plain_write_can_overwrite_a_later_write(cluster: Cluster) -> None:

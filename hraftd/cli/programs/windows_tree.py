@@ -3,7 +3,7 @@ Manages a program and its descendants on Windows, using a job object.
 
 Only the guard has a handle to the job, so Windows kills the job if the guard dies.
 
-``docs/programs.rst`` says which arguments of a batch file are refused.
+``docs/reference/programs.rst`` says which arguments of a batch file are refused.
 """
 
 from __future__ import annotations

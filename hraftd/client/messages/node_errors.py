@@ -12,7 +12,7 @@ code, so :mod:`hraftd.client.messages.fallbacks` recognizes them by what else th
 If in doubt, an error counts as a proxy's. That is the safe mistake: a 4xx still raises
 ``Refused``, and a write that got a 5xx has an unknown outcome.
 
-``docs/client.rst`` says which responses of a proxy are retried.
+``docs/reference/client.rst`` says which responses of a proxy are retried.
 
 A proxy's own errors say nothing about the data, even if they are JSON. Its 404 is not
 a missing key, and after its 503 the outcome of a write is unknown. The client

@@ -12,6 +12,6 @@ API.
    :mod:`.renewals`.
 4. :mod:`.shortcuts` serves the most common calls more quickly.
 
-``docs/etcd.rst`` describes what clients can rely on, and ``docs/limits.rst`` has the
-limits that protect the node.
+``docs/reference/etcd.rst`` describes what clients can rely on, and
+``docs/reference/limits.rst`` has the limits that protect the node.
 """

@@ -2,7 +2,7 @@
 One request's view of the state, with its own changes and resource limits.
 
 A request may examine only so many keys. This limit bounds the work per request, so
-expensive steps are weighted, as ``docs/etcd.rst`` describes.
+expensive steps are weighted, as ``docs/reference/etcd.rst`` describes.
 """
 
 from __future__ import annotations

@@ -228,9 +228,9 @@ class Remote(_BaseRemote[_State]):
         After ten seconds, each retry states its age, and a member runs it only if the
         cluster has forgotten no call of that age. The outcome is unknown if all members
         have discarded the call's result, or have forgotten calls that may be less than
-        twice as old as this call. ``docs/limits.rst`` says how many calls the cluster
-        remembers. The time for which a member was down does not count towards a call's
-        age.
+        twice as old as this call. ``docs/reference/limits.rst`` says how many calls the
+        cluster remembers. The time for which a member was down does not count towards a
+        call's age.
 
         :raises Failed: if the command has not run, and never will.
         :raises OutcomeUnknown: if the command may have run, or may still run. It never

@@ -6,7 +6,7 @@ what clients may rely on. One test compares its paths with the routes in
 :mod:`hraftd.web.routes`. Another sends the requests that it describes to a running
 node, and checks the responses.
 
-``docs/http-api.rst`` is the more detailed reference for human readers.
+``docs/reference/http-api.rst`` is the more detailed reference for human readers.
 """
 
 from __future__ import annotations

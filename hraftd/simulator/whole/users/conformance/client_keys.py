@@ -1,4 +1,4 @@
-"""Rounds that use the client's methods for keys, as ``docs/client.rst`` describes."""
+"""Rounds that use the client's methods for keys (``docs/reference/client.rst``)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rounds that use the routes for keys, as ``docs/http-api.rst`` describes them."""
+"""Rounds that use the routes for keys (``docs/reference/http-api.rst``)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 """
-Requests that a node must refuse, with the status and code in ``docs/errors.rst``.
+Requests that a node must refuse, as ``docs/reference/errors.rst`` lists them.
 
 They name a round's keys, so its later reads and its watch show if one had an effect.
 """

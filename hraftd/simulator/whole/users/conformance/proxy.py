@@ -1,4 +1,4 @@
-"""A reverse proxy with the quirks that ``docs/client.rst`` says the client survives."""
+"""A reverse proxy with the quirks that the manual says the client survives."""
 
 from __future__ import annotations
 
