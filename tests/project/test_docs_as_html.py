@@ -119,7 +119,7 @@ def test_code_tour_and_paper_to_code_pages_link_to_source_lines(
 ) -> None:
     """Names and quotations in the code tour and the paper-to-code map are links."""
     for name in ("tour", "paper-to-code"):
-        links = pages[html / f"{name}.html"].links
+        links = pages[html / "learning" / f"{name}.html"].links
         assert sum("code/hraftd/" in link and "#line-" in link for link in links) > 40
 
 
@@ -143,7 +143,7 @@ LOW_LEVEL = ("hraftd.errors", "hraftd.server", "hraftd.storage")
 @pytest.fixture(scope="module")
 def entries(html: Path) -> dict[str, str]:
     """Return the text of each entry in the API reference that has a description."""
-    page = (html / "python-api.html").read_text("utf-8")
+    page = (html / "reference" / "python-api.html").read_text("utf-8")
     found = {}
     for entry in page.split('<dt class="sig sig-object py" id="')[1:]:
         name, _, markup = entry.partition('">')
