@@ -20,10 +20,7 @@ A good order in which to read the modules:
    has lost its majority; :mod:`hraftd.cli.recover` is the command-line interface for
    it.
 
-To add an option, add it to ``optParameters`` or ``optFlags`` in
-:mod:`hraftd.cli.node_options`, add a field to ``Settings``, and use that field in
-:mod:`~hraftd.node.node`. Put any details that do not fit in ``--help`` in
-``docs/reference/node.rst``.
+``hraftd/README.rst`` explains how to add an option.
 """
 
 from hraftd.node.node import CannotStart, Node

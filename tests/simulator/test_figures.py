@@ -18,6 +18,9 @@ def test_figure_matches_the_output_of_its_command(figure: Figure) -> None:
 
 def test_every_svg_image_is_a_known_figure_used_in_the_docs() -> None:
     paths = {path.name: path for path in (DOCS / "images").glob("*.svg")}
+    # The one picture that no command draws.
+    tour = (DOCS / "learning/tour.rst").read_text("utf-8")
+    assert f".. image:: ../images/{paths.pop('architecture.svg').name}" in tour
     assert set(paths) == {figure.path.name for figure in FIGURES}
     for name in paths:
         assert f".. image:: ../images/{name}" in PAGE.read_text("utf-8")
