@@ -1,15 +1,15 @@
-"""The README's paragraph of headline figures, which is generated from full runs."""
+"""The README's headline figures, which are generated from full runs."""
 
 from __future__ import annotations
 
 import re
+from operator import itemgetter
 from textwrap import fill
 from typing import TYPE_CHECKING
 
 from benchmarks.loads import LOADS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
     from pathlib import Path
 
     from benchmarks.load import Load
@@ -22,6 +22,14 @@ _OPENING = "On one machine with"
 
 _WIDTH = 100
 
+#: The loads that the table always shows, and what it calls them.
+_ROWS = {
+    "post": "Writes",
+    "single-client": "Writes from one client",
+    "get-linearizable": "Linearizable reads",
+    "grpc-put": "Writes through etcd's gRPC API",
+}
+
 
 def _median(results: Results, name: str, contender: str, figure: str) -> float:
     summary = results.summary(name, contender, figure)
@@ -30,83 +38,69 @@ def _median(results: Results, name: str, contender: str, figure: str) -> float:
     return summary.median
 
 
+def _rate(results: Results, name: str, contender: str) -> str:
+    rounded = float(f"{_median(results, name, contender, 'rate'):.2g}")
+    return f"{rounded:,.0f}"
+
+
 def headline(results: Results) -> str:
     """
-    Return the paragraph, with its figures rounded to two digits.
+    Return a paragraph and a table, with their figures rounded to two digits.
 
     :raises LookupError: if one of them was not measured.
     """
-
-    def rate(name: str, contender: str = "hraftd") -> str:
-        rounded = float(f"{_median(results, name, contender, 'rate'):.2g}")
-        return f"{rounded:,.0f}"
-
+    table = _table(results)
     text = (
-        f"{_OPENING} {results.record['machine']['cores']} cores and 64 clients, a "
-        f"three-node cluster handles {rate('post')} plain writes a second, or "
-        f"{rate('get-linearizable')} linearizable reads. A single thread using the "
-        f"Python client makes {rate('client-get', 'blocking')} reads or "
-        f"{rate('client-set', 'blocking')} writes a second. Writes resume about "
+        f"{_OPENING} {results.record['machine']['cores']} cores, writes resume about "
         f"{_median(results, 'failover', 'hraftd', 'failover_s'):.1f} s after the "
-        f"leader is killed. {_beside_etcd(results)}"
+        "leader is killed. These are median rates for three nodes, 64 clients and "
+        "each system's own API, unless a row says otherwise. The last row is hraftd's "
+        "worst against etcd:"
     )
-    return fill(text, _WIDTH, break_on_hyphens=False)
+    return f"{fill(text, _WIDTH, break_on_hyphens=False)}\n\n{table}"
 
 
-def _ratios(results: Results, loads: Iterable[Load]) -> dict[str, float]:
-    """Return hraftd's throughput divided by etcd's, by the title of each load."""
-    found = {it.title: results.ratio(it.name, "hraftd", "etcd") for it in loads}
-    return {title: ratio.median for title, ratio in found.items() if ratio}
-
-
-def _in_a_sentence(title: str) -> str:
-    """Return a row's title without its asterisk, and without a sentence's capital."""
-    first, space, rest = title.replace(" *", "").partition(" ")
-    return (first.lower() if first.istitle() else first) + space + rest
-
-
-def _beside_etcd(results: Results) -> str:
-    """Return the sentences that compare hraftd with etcd, and say where etcd wins."""
-    own = _ratios(results, (load for load in LOADS["requests"] if load.clients > 1))
-    grpc = _ratios(results, (load for load in LOADS["grpc"] if load.features.grpc))
-    version = results.record["versions"]["etcd"].partition(" ")[0]
-    lowest, highest = min(grpc.values()), max(grpc.values())
-    if highest < 1:
-        with_grpc = f"etcd is {1 / highest:.1f} to {1 / lowest:.1f} times as fast"
-    else:
-        with_grpc = f"hraftd has {lowest:.1f} to {highest:.1f} times etcd's throughput"
-    text = (
-        f"With each system's own API, hraftd has {min(own.values()):.1f} to "
-        f"{max(own.values()):.1f} times the throughput of etcd {version}, depending on "
-        f"the request. For programs that use etcd's gRPC API, {with_grpc}."
-    )
-    others = [it for group in LOADS.values() for it in group if not it.features.grpc]
-    wins = [
-        _in_a_sentence(title)
-        for title, ratio in _ratios(results, others).items()
-        if ratio <= 1
+def _worst(results: Results) -> Load:
+    """Return the load for which hraftd has the smallest share of etcd's throughput."""
+    shares = [
+        (ratio.median, load)
+        for group in LOADS.values()
+        for load in group
+        if (ratio := results.ratio(load.name, "hraftd", "etcd"))
     ]
-    ours, theirs = (
-        _median(results, "wan-snapshot", system, "catch_up_s")
-        for system in ("hraftd", "etcd")
-    )
-    if theirs < ours:
-        wins.append("catching up from a large snapshot")
-    if not wins:
-        return text
-    *first, last = wins
-    listed = f"{', '.join(first)} and {last}" if first else last
-    return f"{text} etcd is also faster for {listed}."
+    if not shares:
+        raise LookupError("etcd was not measured")
+    _, load = min(shares, key=itemgetter(0))
+    return load
+
+
+def _table(results: Results) -> str:
+    """Return the usual rows and then the worst one, as reStructuredText."""
+    worst = _worst(results)
+    title = worst.title.replace(" *", "") + (" (gRPC)" if worst.features.grpc else "")
+    titles = dict(_ROWS)
+    # If the worst row is one of the usual ones, it moves to the end.
+    titles[worst.name] = titles.pop(worst.name, title)
+    version = results.record["versions"]["etcd"].partition(" ")[0]
+    rows = [("Per second", "hraftd", f"etcd {version}")]
+    rows += [
+        (title, _rate(results, name, "hraftd"), _rate(results, name, "etcd"))
+        for name, title in titles.items()
+    ]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    rule = "  ".join("=" * width for width in widths)
+    header, *body = ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    return "\n".join([rule, header, rule, *body, rule])
 
 
 def update_readme(results: Results, readme: Path) -> None:
     """
-    Replace the paragraph in the README.
+    Replace the paragraph and the table in the README.
 
     :raises LookupError: if a figure or the paragraph is missing.
     """
     text, count = re.subn(
-        rf"^{_OPENING}.*(\n.+)*",
+        rf"^{_OPENING}.*(\n.+)*(\n\n=.*(\n.+)*)?",
         headline(results),
         readme.read_text("utf-8"),
         flags=re.MULTILINE,

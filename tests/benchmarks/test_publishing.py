@@ -11,6 +11,7 @@ import pytest
 if not sys.platform.startswith("linux"):
     pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
+from benchmarks.headline import headline
 from benchmarks.publishing import LEAST_RUNS, publish
 from benchmarks.results import Results
 from tests.benchmarks.test_report import everything
@@ -43,7 +44,7 @@ def test_complete_runs_replace_the_figures(runs: list[Results], root: Path) -> N
     saved = Results(json.loads((folder / "results.json").read_text("utf-8")))
     assert saved.runs == LEAST_RUNS
     assert f":runs: {LEAST_RUNS}" in (folder / "figures.rst").read_text("utf-8")
-    assert "1,000 plain writes" in (root / "README.rst").read_text("utf-8")
+    assert headline(saved) in (root / "README.rst").read_text("utf-8")
 
 
 @pytest.mark.parametrize(

@@ -199,36 +199,36 @@ def test_updating_the_readme_replaces_only_the_performance_summary(
     tmp_path: Path,
 ) -> None:
     readme = tmp_path / "README.rst"
-    old = "Before.\n\nOn one machine with\na core.\n\nAfter.\n"
+    old = "Before.\n\nOn one machine with\na core.\n\n= =\na b\n= =\n\nAfter.\n"
     readme.write_text(old)
-    with pytest.raises(LookupError, match="post was not measured"):
+    with pytest.raises(LookupError, match="etcd was not measured"):
         update_readme(results(), readme)
     assert readme.read_text() == old
     update_readme(everything(), readme)
     assert readme.read_text() == f"Before.\n\n{headline(everything())}\n\nAfter.\n"
 
 
-def test_readme_summary_names_the_requests_for_which_etcd_is_faster() -> None:
+@pytest.mark.parametrize(
+    ("worst", "title", "count"),
+    [
+        ("grpc-txn", "Txn (gRPC)", 5),
+        ("txn", "POST /txn", 5),
+        ("single-client", "Writes from one client", 4),
+    ],
+)
+def test_readme_table_ends_with_the_worst_row(
+    worst: str, title: str, count: int
+) -> None:
     run = everything()
     for each in run.record["turns"]:
         if each["contender"] == "etcd":
-            is_faster = each["measurement"].startswith(("gateway-put", "grpc"))
-            each["figures"].update(rate=4000.0 if is_faster else 500.0, catch_up_s=0.5)
-    assert " ".join(headline(run).split()).endswith(
-        "2.0 to 2.0 times the throughput of etcd 3.5.1, depending on the request. "
-        "For programs that use etcd's gRPC API, etcd is 4.0 to 4.0 times as fast. "
-        "etcd is also faster for /v3/kv/put and catching up from a large snapshot."
-    )
-
-
-def test_readme_summary_gives_our_share_if_etcd_does_not_win_every_grpc_row() -> None:
-    run = everything()
-    for each in run.record["turns"]:
-        if each["contender"] == "etcd":
-            is_slower = each["measurement"] == "grpc-watch-16"
-            each["figures"].update(rate=500.0 if is_slower else 2000.0)
-    text = " ".join(headline(run).split())
-    assert "gRPC API, hraftd has 0.5 to 2.0 times etcd's throughput." in text
+            each["figures"]["rate"] = 4321.0 if each["measurement"] == worst else 500.0
+    _, table = headline(run).split("\n\n")
+    _, header, _, *rows, _ = (re.split("  +", line) for line in table.splitlines())
+    assert header == ["Per second", "hraftd", "etcd 3.5.1"]
+    assert rows[0] == ["Writes", "1,000", "500"]
+    assert rows[-1] == [title, "1,000", "4,300"]
+    assert len(rows) == count
 
 
 def test_report_files_are_identical_for_identical_results(tmp_path: Path) -> None:
