@@ -68,15 +68,12 @@ _FOR_MACHINES = "conf/README.rst"
 #: the test restarts the page.
 _ATTEMPTS = 3
 
-#: The installation steps that precede the README's first command.
-_INSTALLS = re.compile(r"(python3 -m venv venv && )?venv/bin/pip install \. && ")
-
 
 def shortened(line: str) -> str:
     for end, options in SHORTER.items():
         if re.search(f"{end}$", bare := line.partition("#")[0].strip()):
             return f"{bare} {options}"
-    return _INSTALLS.sub("", line)
+    return line
 
 
 def typed(text: str) -> list[Command]:
@@ -138,6 +135,7 @@ def start_member(terminal: Terminal, source: str) -> None:
 _WITHOUT_CLUSTER = {
     *(
         "README.rst",
+        "docs/guide/installation.rst",
         "docs/guide/first-cluster.rst",
         "docs/reference/security.rst",
         "docs/learning/teaching.rst",

@@ -1,7 +1,6 @@
 """The programs in ``docs/examples``, each as three processes that lose their leader."""
 
 import re
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -14,7 +13,6 @@ import pytest
 from tests.nodes import Connection, leader_among
 from tests.ports import free_port
 from tests.processes import DEADLINE, ROOT, until
-from tests.project.pages import blocks, text_of
 from tests.replicated.clusters import processes, until_voters
 
 __all__ = ["processes"]
@@ -49,13 +47,6 @@ def kill_leader(nodes):
     leader = leader_among(nodes)
     leader.kill()
     return leader, *(node for node in nodes if node is not leader)
-
-
-def test_example_in_the_readme_runs_when_pasted(tmp_path):
-    [program] = [x for x in blocks(text_of("README.rst"), "python") if "Member(" in x]
-    line = [sys.executable, "-c", program]
-    output = subprocess.check_output(line, cwd=tmp_path, text=True, timeout=DEADLINE)
-    assert output == "['mail']\n"
 
 
 def test_job_queue_example_loses_no_jobs_in_simulation(monkeypatch):
