@@ -1,11 +1,10 @@
-"""The proxy and Prometheus settings in ``docs/reference/security.rst``."""
+"""The proxy and Prometheus settings in the manual."""
 
 from __future__ import annotations
 
 import json
 import re
 import shutil
-import textwrap
 from base64 import b64encode
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
@@ -21,6 +20,7 @@ from tests.etcd_json import decoded, encoded
 from tests.nodes import leader_among
 from tests.ports import free_port
 from tests.processes import DEADLINE, Program, until
+from tests.project.pages import blocks, text_of
 from tests.security.authority import Authority
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node, Processes
 
-PAGE = Path(__file__).parents[2] / "docs/reference/security.rst"
+PAGES = ("docs/reference/security.rst", "docs/guide/production.rst")
 
 #: An authority that the cluster does not know.
 PUBLIC = Authority("public")
@@ -58,16 +58,14 @@ def program_at(name: str) -> str | None:
 
 
 def recipe(language: str, nodes: list[Node], directory: Path) -> str:
-    """Return the page's code block in a language, adapted to these nodes."""
-    text = PAGE.read_text("utf-8")
-    [block] = re.findall(
-        rf"^\.\. code-block:: {language}\n\n((?:    .*\n|\n)+)", text, re.M
-    )
+    """Return the code block in a language, adapted to these nodes."""
+    found = (one for page in PAGES for one in blocks(text_of(page), language))
+    [block] = (one for one in found if "10.0.0." in one)
     for number, node in enumerate(nodes):
         block = block.replace(f"10.0.0.1{number}:11000", f"127.0.0.1:{node.http_port}")
     assert "10.0.0." not in block
     block = re.sub(r"/etc/\w+/hraftd-ca\.pem", str(directory / "ca.pem"), block)
-    return textwrap.dedent(block)
+    return block
 
 
 @pytest.fixture
@@ -245,7 +243,7 @@ def test_prometheus_scrapes_all_nodes_and_alerts_when_they_are_down(
     password.write_text(passwords["prometheus"] + "\n")
     text = recipe("yaml", nodes, secure_directory)
     configuration = tmp_path / "prometheus.yml"
-    rules = (PAGE.parents[1] / "conf/hraftd.rules.yml").read_text("utf-8")
+    rules = text_of("conf/hraftd.rules.yml")
     (tmp_path / "rules.yml").write_text(re.sub(r"(?m)for: \d+.$", "for: 0s", rules))
     configuration.write_text(
         "global: {scrape_interval: 1s, evaluation_interval: 1s}\n"

@@ -1,5 +1,5 @@
 """
-The systemd unit, and the multi-machine commands in ``conf/README.rst``.
+The systemd unit, and the multi-machine commands in the guide.
 
 The commands run in one container that has the addresses of three machines. Its files
 are those of the host, under an in-memory overlay that disappears with the test.
@@ -19,7 +19,7 @@ import pytest
 from hraftd import __version__
 from hraftd.cli.tap import STOP_TIMEOUT
 from tests.processes import ROOT, until
-from tests.project.pages import commands, text_of
+from tests.project.pages import blocks, commands, text_of
 
 UNIT = ROOT / "conf/hraftd@.service"
 
@@ -41,48 +41,40 @@ mount --rbind /dev "$1/dev" && mount -t proc proc "$1/proc"
 exec chroot "$1" sh -ec "cd /checkout; $2"
 """
 
-_PATH = "/opt/hraftd/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-_ADD_NODE2 = """
-    systemctl enable --now hraftd@node2
-    curl --fail --retry 60 --retry-delay 1 --retry-all-errors 10.0.0.12:11000/readyz"""
+_GUIDE = text_of("docs/guide/production.rst")
+[_SETTINGS] = blocks(_GUIDE, "ini")
+[_VARIABLES] = blocks(_GUIDE, "sh")
+[_PROGRAM] = blocks(_GUIDE, "python")
 
-#: Steps that the README describes only in prose, keyed by the start of the next
-#: command.
+#: Steps that the guide describes only in prose, keyed by the start of the next command.
 _MEANWHILE = {
-    "systemctl daemon-reload": """
-        ip address add 10.0.0.10 dev lo
-        for i in 1 2; do
+    "chown -R": f"""
+        for i in 0 1 2; do
             ip address add 10.0.0.1$i dev lo
-            sed "s/0.10:/0.1$i:/" /etc/hraftd/node0.env >/etc/hraftd/node$i.env
+            echo '{_SETTINGS}' | sed "/ADDR=/s/0.10:/0.1$i:/" >/etc/hraftd/node$i.env
         done""",
-    # The node has created its own cluster by mistake.
-    "systemctl stop hraftd@node1": """
-        systemctl enable --now hraftd@node1
-        until hraftd nodes --endpoint 10.0.0.11:11000; do sleep 0.1; done
-        for i in 1 2; do
-            echo HRAFTD_OPTIONS=--join 10.0.0.10:11000,10.0.0.11:11000 \\
-                >>/etc/hraftd/node$i.env
-        done""",
-    "systemctl disable": _ADD_NODE2,
-    "systemctl restart": _ADD_NODE2,
+    "systemctl enable --now hraftd@node0": """
+        systemctl enable --now hraftd@node1 hraftd@node2""",
+    # The program has only the variables that the guide gives it.
+    "journalctl": f"""
+        unset HRAFTD_SECURE HRAFTD_ENDPOINTS
+        cd /tmp && cp /etc/hraftd/secure/ca.pem .
+        {_VARIABLES.replace("app:PASSWORD", "$(cat /root/app)")}
+        /opt/hraftd/bin/python -c '{_PROGRAM}'""",
+    "hraftd remove": """
+        systemctl disable --now hraftd@node2
+        rm -r /var/lib/hraftd/node2""",
     # The next release is this one under another number.
-    "mkdir /opt/hraftd-0.8.0": """
-        sed -i 's/^__version__ = .*/__version__ = "0.8.0"/' hraftd/__init__.py""",
+    "mkdir /opt/hraftd-0.9.0": """
+        sed -i 's/^__version__ = .*/__version__ = "0.9.0"/' hraftd/__init__.py""",
     # The test skipped the dependencies, which are slow to install a second time.
-    "ln -sfT /opt/hraftd-0.8.0": """
-        cd /opt/hraftd-0.7.0
+    "ln -sfT /opt/hraftd-0.9.0": """
+        cd /opt/hraftd-0.8.0
         for each in lib/*/site-packages/*; do
             case $each in */hraftd*) continue;; esac
-            cp -rlu "$each" "../hraftd-0.8.0/${each%/*}"
-        done""",
-    "hraftd secure": """
-        systemctl stop hraftd@node0 hraftd@node1 hraftd@node2
-        rm -r /var/lib/hraftd/*""",
-    "hraftd status --secure": """
-        for i in 0 1 2; do
-            echo HRAFTD_SECURE=/etc/hraftd/secure >>/etc/hraftd/node$i.env
-            systemctl start hraftd@node$i
+            cp -rlu "$each" "../hraftd-0.9.0/${each%/*}"
         done""",
 }
 
@@ -102,6 +94,8 @@ class Machine:
         self._outside = ["nsenter", f"--target={self._files.pid}", "--mount"]
         root = Path(f"/proc/{self._files.pid}/root{folder}/root")
         self._printed: dict[str, str] = {}
+        #: The ``export`` commands typed so far.
+        self.exports = ""
         # Links must not be followed: Wine leaves one to the root directory in build/.
         ignore = shutil.ignore_patterns("venv", "build", ".*")
         shutil.copytree(ROOT, root / "checkout", symlinks=True, ignore=ignore)
@@ -119,7 +113,7 @@ class Machine:
 
     def type(self, line: str, shown: str = "") -> None:
         """Run a command in the checkout until it succeeds and prints ``shown``."""
-        words = [*self._inside, "sh", "-ec", f"cd /checkout\n{line}"]
+        words = [*self._inside, "sh", "-ec", f"cd /checkout\n{self.exports}{line}"]
         if "pip " in line or "venv" in line:
             words = [*self._outside, "unshare", "--mount", "sh", "-ec", _INSTALL]
             words += ["sh", f"{self._folder}/root", line]
@@ -152,26 +146,32 @@ class Machine:
     reason="needs root, and in Debian: apt install systemd-container",
 )
 def test_documented_systemd_commands_work(tmp_path: Path) -> None:
-    text, _ = text_of("conf/README.rst").split("\nContainers\n---")
+    text = _GUIDE + text_of("docs/guide/backups-and-upgrades.rst")
     machine = Machine(tmp_path)
-    # What the status must show after the upgrade, and after the rollback.
-    versions = [
-        f"Version: {__version__} on node0, node1; 0.8.0 on node2\n",
+    # The status after the setup, the replacement, the upgrade and the rollback.
+    statuses = [
+        *["3 of 3 members reachable; can lose 1"] * 2,
+        f"Version: {__version__} on node0, node1; 0.9.0 on node2\n",
         f"Version: {__version__} on node0, node1, node2\n",
     ]
     try:
         for command in commands(text):
+            line = command.line
             for beginning, meanwhile in _MEANWHILE.items():
-                if command.line.removeprefix("/opt/hraftd/bin/").startswith(beginning):
+                if line.startswith(beginning):
                     machine.type(meanwhile)
-            if "hraftd status --endpoint" in command.line:
-                machine.type(command.line, versions.pop(0))
-            elif command.line.startswith("mkdir /opt/hraftd-"):
-                machine.type(f"export PIP_NO_DEPS=1; {command.line}")
+            if line.startswith("export "):
+                machine.exports += f"{line}\n"
+            elif line == "hraftd status":
+                machine.type(line, statuses.pop(0))
+            elif line.startswith("hraftd user /etc/hraftd/secure app "):
+                machine.type(f"{line} >/root/app")
+            elif line.startswith("mkdir /opt/hraftd-"):
+                machine.type(f"export PIP_NO_DEPS=1; {line}")
             else:
-                machine.type(command.line)
-        assert not versions
-        machine.type(command.line, "3 of 3 members reachable")
+                machine.type(line)
+        assert not statuses
+        machine.type("hraftd get app/color", "blue")
     finally:
         machine.end()
 

@@ -149,6 +149,15 @@ def test_documented_log_and_error_messages_exist_in_the_source(page: str) -> Non
                 assert piece.strip() in said(), f"nothing says {sentence!r}"
 
 
+def test_messages_quoted_for_troubleshooting_exist_in_the_source() -> None:
+    terms = re.findall(r"^``.+``$", text_of("docs/guide/troubleshooting.rst"), re.M)
+    assert len(terms) >= 15
+    for message in literals(" ".join(terms)):
+        if not message.startswith("curl: "):
+            for piece in message.split("..."):
+                assert piece.strip() in said(), f"nothing says {message!r}"
+
+
 def test_documented_error_codes_and_their_statuses_match_the_source() -> None:
     rows = table_after(text_of("docs/reference/errors.rst"), "codes")
     assert [(name, statuses) for name, statuses, _ in rows] == [
