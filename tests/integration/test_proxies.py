@@ -7,7 +7,6 @@ import re
 import shutil
 from base64 import b64encode
 from http.client import HTTPConnection, HTTPSConnection
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -25,6 +24,7 @@ from tests.security.authority import Authority
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
     from tests.nodes import Node, Processes
 
