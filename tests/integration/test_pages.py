@@ -179,7 +179,7 @@ def prepare(terminal: Terminal, part: str) -> None:
                 script = terminal.folder / "bin" / tool
                 script.write_text(f"#!/bin/sh\ncat '{sample}'\n")
                 script.chmod(0o755)
-        case "docs/reference/etcd.rst":
+        case "docs/guide/replacing-etcd.rst":
             terminal.type(Command("hraftd secure secure"))
         case "docs/reference/recipes.rst":
             start_cluster(terminal)
