@@ -181,11 +181,6 @@ def prepare(terminal: Terminal, part: str) -> None:
                 script.chmod(0o755)
         case "docs/guide/replacing-etcd.rst":
             terminal.type(Command("hraftd secure secure"))
-        case "docs/reference/recipes.rst":
-            start_cluster(terminal)
-            script = terminal.folder / "report.sh"
-            script.write_text('#!/bin/sh\ntest "$HRAFTD_FENCING_TOKEN" -gt 0\n')
-            script.chmod(0o755)
         case "docs/reference/node.rst":
             start_cluster(terminal, 1)
             terminal.type(Command("curl -XPUT localhost:11000/key/greeting -d hello"))
