@@ -62,6 +62,11 @@ def blocks(text: str, language: str = "console") -> list[str]:
     ]
 
 
+def without_blocks(text: str) -> str:
+    """Return a text without the contents of its literal blocks."""
+    return _BLOCK.sub(lambda found: found[0].removesuffix(found["text"]), text)
+
+
 def commands(text: str) -> Iterator[Command]:
     """Find all commands of a page, or of a part of one."""
     for block in blocks(text):

@@ -24,7 +24,7 @@ from hraftd.web.parsing.target import PARAMETERS
 from hraftd.web.root import APIS
 from hraftd.web.routes.page import PageAPI
 from tests.integration.releases import RELEASED
-from tests.project.pages import PAGES, ROOT, literals, sections, text_of
+from tests.project.pages import PAGES, ROOT, literals, sections, text_of, without_blocks
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -83,6 +83,23 @@ def test_front_page_links_to_every_page_of_the_manual() -> None:
 def test_contributing_guide_lists_the_commit_of_each_tested_release() -> None:
     listed = re.findall(r"^([\d.]+) +(\w+)$", text_of("docs/contributing.rst"), re.M)
     assert dict(listed) == RELEASED
+
+
+#: Besides the changelog. The benchmarks' figures record which release was measured.
+_MAY_NAME_RELEASES = (
+    "docs/reference/upgrading.rst",
+    "docs/contributing.rst",
+    "docs/benchmarks/figures.rst",
+)
+
+
+@pytest.mark.parametrize("page", [p for p in PAGES if p not in _MAY_NAME_RELEASES])
+def test_page_names_no_old_release(page: str) -> None:
+    """A command or its output may show any version."""
+    releases = "|".join(map(re.escape, RELEASED))
+    old = re.compile(rf"(?<![\d.])({releases})(?!\.?\d)")
+    lines = without_blocks(text_of(page)).splitlines()
+    assert [line for line in lines if old.search(line)] == []
 
 
 def test_changelog_dates_every_release() -> None:
