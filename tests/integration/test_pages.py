@@ -205,7 +205,7 @@ def prepare(terminal: Terminal, part: str) -> None:
         ):
             start_cluster(terminal)
             terminal.nodes["node2"].kill()
-        case "Recover when a majority is lost":
+        case "docs/guide/troubleshooting.rst":
             start_cluster(terminal)
             terminal.end()
             [members] = blocks(parts()[part], "json")
