@@ -107,8 +107,8 @@ class ClusterIdentity:
             self.belong_to(cluster_id)
         elif ours is None:
             raise WrongCluster(
-                f"{me} does not belong to a cluster, and is not trying to join cluster "
-                f"{cluster_id}"
+                f"{me} does not belong to a cluster, and has not yet asked to join "
+                f"cluster {cluster_id}"
             )
         else:
             reason = f"{me} belongs to cluster {ours}, not to {cluster_id}"

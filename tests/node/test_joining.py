@@ -298,6 +298,20 @@ class BootstrapTests(SynchronousTestCase):
         assert self.group.leader().status().configuration.voter_ids == set("abcd")
         assert servers["c"].status().waits_for is None
 
+    @pytest.mark.medium
+    def test_node_that_has_found_enough_nodes_does_not_wait_for_more(self) -> None:
+        for server_id in "abc":
+            self.start(server_id)
+        said = set()
+
+        def has_formed() -> bool:
+            said.add(self.group.servers["a"].status().waits_for or "")
+            return None not in self.clusters()
+
+        self.until(has_formed)
+        assert [text for text in said if text.startswith("a, b, c to agree on")]
+        assert not [text for text in said if "found a, b, c" in text]
+
     def lose(self, server_id: str) -> None:
         """Stop a node permanently, and discard its data."""
         self.joiners[server_id].stopService()

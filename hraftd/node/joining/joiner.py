@@ -131,7 +131,10 @@ class _BootstrapProgress:
             )
         elif founder in ("", self._me):
             there = ", ".join(sorted([self._me, *promises]))
-            text = f"{self._expected} nodes to form a cluster; found {there}"
+            if len(promises) + 1 < self._expected:
+                text = f"{self._expected} nodes to form a cluster; found {there}"
+            else:
+                text = f"{there} to agree on which of them creates the cluster"
         else:
             text = f"{founder} to create the cluster"
         if text != self._logged:
