@@ -171,7 +171,7 @@ LOADS: dict[str, tuple[Load, ...]] = {
         ),
         _grpc(
             "grpc-pages",
-            "Pages of 500 values of 2 KB",
+            "Pages of 500 values of 2 KB for four clients",
             Kind.PAGES,
             clients=4,
             setting=Setting(keys=5000, value_bytes=2000),
