@@ -6,4 +6,4 @@ hraftd includes a pytest plugin, so pytest would otherwise try to rewrite the mo
 and would warn whenever a program has imported hraftd before calling ``pytest.main``.
 """
 
-__version__ = "0.8.0"
+__version__ = "0.9.0.dev0"

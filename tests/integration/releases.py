@@ -27,6 +27,7 @@ RELEASED = {
     "0.5.0": "df311aaa",
     "0.6.0": "2495b424",
     "0.7.0": "9e002ea2",
+    "0.8.0": "f9c70dc4",
 }
 
 #: The newest release.
@@ -47,11 +48,15 @@ BEFORE_0_6 = *BEFORE_0_5, "0.5.0"
 #: of etcd's deletions and the pairing of the write-ahead log.
 BEFORE_0_7 = *BEFORE_0_6, "0.6.0"
 
-#: The releases to which the manual promises a rollback.
-ROLLBACK_TARGETS = "0.6.0", PREVIOUS
+#: The releases without a quota, comparisons of replicas, ``hraftd-etcd`` and wire
+#: version 5.
+BEFORE_0_8 = *BEFORE_0_7, "0.7.0"
 
-#: A release of each wire version, for tests that depend on nothing else. Version 4 is
-#: represented by each release that a cluster can be rolled back to.
+#: The releases to which the manual promises a rollback.
+ROLLBACK_TARGETS = "0.6.0", "0.7.0", PREVIOUS
+
+#: A release of each wire version, for tests that depend on nothing else. Versions 4 and
+#: 5 are represented by each release that a cluster can be rolled back to.
 EACH_WIRE_VERSION = *BEFORE_WIRE_4, *ROLLBACK_TARGETS
 
 #: Runs the command that follows with the hraftd package next to this script. ``twistd``
@@ -132,6 +137,11 @@ def is_before_0_6(released: Path) -> bool:
 def is_before_0_7(released: Path) -> bool:
     """Return whether the program from :func:`released` lacks the features of 0.7.0."""
     return released.parent.name in BEFORE_0_7
+
+
+def is_before_0_8(released: Path) -> bool:
+    """Return whether the program from :func:`released` lacks the features of 0.8.0."""
+    return released.parent.name in BEFORE_0_8
 
 
 def upgrade(node: Node, more_options: Sequence[str] = ()) -> None:

@@ -119,7 +119,8 @@ def until_abandoned_keys_are_gone(nodes: Sequence[Node]) -> None:
     ("released", "leading"),
     [
         *(("0.3.0", "old"), ("0.3.0", "new")),
-        *(("0.4.0", "new"), ("0.5.0", "old"), ("0.6.0", "new"), (PREVIOUS, "new")),
+        *(("0.4.0", "new"), ("0.5.0", "old"), ("0.6.0", "new"), ("0.7.0", "new")),
+        (PREVIOUS, "old"),
     ],
     indirect=["released"],
 )
