@@ -16,6 +16,7 @@ import re
 import subprocess
 import sys
 from enum import Enum
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from attrs import NOTHING
@@ -23,7 +24,6 @@ from zope.interface.interface import InterfaceClass, Method
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
-    from pathlib import Path
     from types import ModuleType
 
 _DIRECTIVE = re.compile(r"^\.\. (?:auto\w+|interface):: (hraftd[\w.]*)", re.MULTILINE)
@@ -240,3 +240,11 @@ def options(command: str) -> dict[str, list[str]]:
             text = " ".join(part.split())
             found[option[1]] = re.findall(r"=|[\w:]+", option[2]) + _VALUE.findall(text)
     return found
+
+
+def etcd_flags() -> dict[str, list[str]]:
+    """Return the flags that ``hraftd-etcd`` honours, and those that it ignores."""
+    line = [Path(sys.executable).with_name("hraftd-etcd"), "--help"]
+    text = subprocess.check_output(line, text=True, timeout=60)
+    lists = re.findall(r"^(Honoured|Ignored):\n((?:  --.+\n)+)", text, re.M)
+    return {heading.lower(): flags.split() for heading, flags in lists}

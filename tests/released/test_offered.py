@@ -19,7 +19,15 @@ from typing import Any, Protocol
 import pytest
 
 from hraftd.web.openapi.document import DESCRIPTION
-from tests.released.offered import describe, listed_members, look_up, options, promised
+from tests.integration.releases import BEFORE_0_8
+from tests.released.offered import (
+    describe,
+    etcd_flags,
+    listed_members,
+    look_up,
+    options,
+    promised,
+)
 from tests.web.test_metrics import served
 
 RELEASED = Path(__file__).parent
@@ -194,6 +202,14 @@ def test_released_command_line_options_still_exist(version: str) -> None:
         for option, takes in before.items():
             takes = set(takes) - RENAMED.get((command, option), set())
             assert takes <= set(now[option]), (command, option)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", [v for v in VERSIONS if v not in BEFORE_0_8])
+def test_released_etcd_flags_are_still_accepted_and_honoured(version: str) -> None:
+    before, now = offered(version)["etcd flags"], etcd_flags()
+    assert set(before["honoured"]) <= set(now["honoured"])
+    assert set(before["ignored"]) <= {*now["honoured"], *now["ignored"]}
 
 
 @pytest.mark.parametrize("version", VERSIONS)

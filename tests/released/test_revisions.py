@@ -1,0 +1,49 @@
+"""
+The revisions, compactions and leases of etcd that a released version has stored.
+
+``make_revisions.py`` says how the data was made, and what is in it.
+"""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.etcd_json import call, encoded, prefix
+from tests.released.test_formats import chunks_of, node, start  # noqa: F401
+
+ARCHIVES = sorted(Path(__file__).parent.glob("*/revisions.zip"))
+
+
+@pytest.fixture(params=ARCHIVES, ids=lambda archive: archive.parent.name)
+def data(request, tmp_path):
+    """Return a folder with all the data that a version left."""
+    shutil.unpack_archive(request.param, tmp_path / "data")
+    return tmp_path / "data"
+
+
+def test_archive_has_the_record_of_revisions_and_the_marker_files(data):
+    assert chunks_of(data / "log") == []
+    assert b"\0etcd revisions 1\n" in b"".join(chunks_of(data / "snapshot"))
+    for marker in "quota", "revisions":
+        assert (data / "snapshot" / f"hraftd.sqlite3-{marker}").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["log", "snapshot"])
+def test_node_keeps_the_revision_the_compaction_and_a_negative_lease(node, data, name):  # noqa: F811
+    seen = json.loads((data / "expected.json").read_text("utf-8"))
+    (data / name).rename(node.data_dir)
+    start(node)
+
+    found = call(node, "kv/range", prefix("app/"))
+    assert found["kvs"] == seen["etcd"]
+    assert found["header"]["revision"] == seen["revision"]
+
+    again = encoded({"revision": seen["compacted"]})
+    assert "compacted" in node.ask("POST", "/v3/kv/compaction", again).content["error"]
+
+    call(node, "lease/revoke", {"ID": seen["lease"]})
+    left = call(node, "kv/range", prefix("app/"))["kvs"]
+    assert [each["key"] for each in left] == ["app/kept"]
