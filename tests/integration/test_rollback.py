@@ -9,6 +9,7 @@ import sys
 from contextlib import closing
 from http.client import HTTPConnection, HTTPSConnection
 from io import BytesIO
+from itertools import count, repeat
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -24,6 +25,7 @@ from tests.integration.releases import (
     ROLLBACK_TARGETS,
     is_before_0_6,
     is_before_0_7,
+    is_before_0_8,
     transfer_leadership_to,
 )
 from tests.integration.secure import run, status_of
@@ -67,6 +69,8 @@ class Cluster:
         self._user = run("user", str(secure), "app", "write:app/").strip()
         self._certificate = directory / "app.crt", directory / "app.key"
         add_certificate(secure, "app", *self._certificate)
+        # A negative id prevents a rollback to earlier releases. 0 lets the node choose.
+        self._lease_ids = repeat(0) if is_before_0_8(released) else count(-1, -1)
         self.members: list[RemoteMember] = []
 
     def add(self, name: str, *, is_old: bool) -> RemoteMember:
@@ -116,9 +120,11 @@ class Cluster:
         leader, ca = leader_among(self.members), self._secure / "ca.pem"
         assert status_of(leader, ca, self._user, f"app/{stage}") == 200
         assert status_of(leader, ca, self._user, f"{stage}/forbidden") == 403
-        lease = call(leader, "lease/grant", {"TTL": 3600})["ID"]
+        grant = {"ID": next(self._lease_ids), "TTL": 3600}
+        lease = call(leader, "lease/grant", grant)["ID"]
         put = {"key": f"leased/{stage}", "value": stage, "lease": lease}
-        call(leader, "kv/txn", {"success": [{"request_put": put}]})
+        done = call(leader, "kv/txn", {"success": [{"request_put": put}]})
+        call(leader, "kv/compaction", {"revision": done["header"]["revision"]})
         call(leader, "lease/keepalive", {"ID": lease})
         leader.request("append", stage)
         path, body = "/call/append", {"tag": f"remote {stage}"}
