@@ -41,6 +41,10 @@ _ARRIVAL = 0.002
 #: The client timeout in seconds. A server responds sooner unless it is paused.
 _TIMEOUT = 5.0
 
+#: The longest that an impatient client waits, in seconds. In a crowd, it gives up while
+#: its batch is in flight, so that a later batch has the retry of an applied write.
+_PATIENCE, _CROWD_PATIENCE = 0.5, 0.01
+
 #: Key TTLs in milliseconds. Even the longest is shorter than the time that a cluster
 #: takes to recover.
 _TTLS = (None, 50, 300, 1000)
@@ -247,7 +251,8 @@ class Clients:
 
         world.after(self.rng.uniform(0, _ARRIVAL), running.process, arrive)
         is_impatient = self.rng.random() < self.impatient
-        timeout = self.rng.uniform(0, 0.5) if is_impatient else _TIMEOUT
+        patience = _CROWD_PATIENCE if self.is_burst else _PATIENCE
+        timeout = self.rng.uniform(0, patience) if is_impatient else _TIMEOUT
         world.after(timeout, None, give_up)
         response: Any
         try:

@@ -382,7 +382,7 @@ MUTANTS = (
         "            configuration.is_voter(self.server_id)\n"
         "            for configuration in (self.configuration,)\n",
         "cowsql 150",
-        ("remove", "add", "kill", "power"),
+        ("remove", "isolate leader", "partition"),
     ),
     # Reads and transfers.
     Mutant(
