@@ -90,6 +90,8 @@ def main(arguments: Sequence[str]) -> int:
         verdict = hunt(mutant, options.first_seed, options.schedules)
         if verdict.seed is None:
             return None
+        # Otherwise a bug in hraftd itself would pass for the planted one.
+        check_passes_without_bug(mutant, verdict.seed)
         return Found(mutant.name, verdict.seed, verdict.schedules, verdict.sentence)
 
     with ThreadPoolExecutor(options.jobs) as threads:
