@@ -128,6 +128,7 @@ WHOLE_MUTANTS = (
         "if self.suspects.add(address, Suspect(str(error), may_hang(error))):",
         "if True:",
         only="one bad node",
+        seconds=20,
     ),
     _bug(
         "a lock that does not wait gives up on the cluster after a second",
