@@ -231,6 +231,13 @@ class Cluster:
             for core in cores
         )
 
+    def has_stalled_since(self, host: str, time: float) -> bool:
+        """Return whether a host's node has hung, or begun to stop, since ``time``."""
+        if max(self.hung_until.get(host, -inf), self.exited_at.get(host, -inf)) >= time:
+            return True
+        runs = (each.running for each in self.machines if each.host == host)
+        return any(run and not run.node.running for run in runs)
+
     def is_troubled(self, machine: Machine) -> bool:
         return machine is self.lost or any(
             trouble.machine is machine or trouble.host == machine.host

@@ -7,7 +7,6 @@ an idempotency key, and never retries one without such a key.
 
 from __future__ import annotations
 
-from math import inf
 from typing import TYPE_CHECKING, Any
 
 from attrs import evolve, frozen
@@ -229,8 +228,8 @@ class _Batch:
             )
         is_local_read = request.command is None and not request.is_fresh_read
         began = _first_of(request).invoked
-        was_hung = user.cluster.hung_until.get(host, -inf) >= began
-        if is_local_read and (was_hung or user.now - began >= SEEN_SECONDS):
+        has_stalled = user.cluster.has_stalled_since(host, began)
+        if is_local_read and (has_stalled or user.now - began >= SEEN_SECONDS):
             # A lagging node may have acknowledged a write that it has not applied yet.
             request.previous = None
         if reply is None or status == 504:
