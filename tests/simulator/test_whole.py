@@ -12,6 +12,7 @@ import shlex
 import subprocess
 import sys
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -22,7 +23,9 @@ from hraftd.simulator import __main__ as command
 from hraftd.simulator.runs import run
 from hraftd.simulator.whole import situations
 from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.cluster import Cluster
 from hraftd.simulator.whole.faults import KINDS
+from hraftd.simulator.whole.machines import Moment
 from hraftd.simulator.whole.operations.operator import ACTIONS
 from hraftd.simulator.whole.schedule import WholeSchedule
 from hraftd.simulator.whole.situations import Situation
@@ -188,5 +191,24 @@ def test_theme_reaches_its_rare_situations(theme, prefix) -> None:
         result = run(partial(WholeSchedule, seconds=4, servers=3, only=[theme]), seed)
         assert result.failure is None
         if not (missing := [name for name in missing if not result.seen[name]]):
+            return
+    pytest.fail(f"no schedule has {missing}")
+
+
+@not_on_windows
+@pytest.mark.slow
+def test_every_event_that_can_trigger_a_fault_is_announced(monkeypatch) -> None:
+    missing, announce = set(Moment), Cluster.announce
+
+    def record(cluster, moment, machine):
+        missing.discard(moment)
+        announce(cluster, moment, machine)
+
+    monkeypatch.setattr(Cluster, "announce", record)
+    themes = "lock holders", "overlaps", "interrupted saves", "transfer", "restore"
+    for seed, theme in product(range(4), themes):
+        result = run(partial(WholeSchedule, seconds=6, servers=3, only=[theme]), seed)
+        assert result.failure is None
+        if not missing:
             return
     pytest.fail(f"no schedule has {missing}")

@@ -615,6 +615,9 @@ class _ObservedStore(KeyValueStore):
             cluster.announce(Moment.RESTORE, machine)
         elif is_upload:
             cluster.announce(Moment.UPLOAD, machine)
+        elif _is_renewal(latest.state, step.state):
+            # This comes first, because a renewal also changes the key's index.
+            cluster.announce(Moment.RENEWAL, machine)
         elif step.state.keys != latest.state.keys:
             moment = Moment.WRITE
             if latest.state.keys == {} and not timeline.is_recovered:
@@ -622,8 +625,6 @@ class _ObservedStore(KeyValueStore):
             elif step.state.changed_since(latest.state)[0].startswith(LOCKS):
                 moment = Moment.LOCK
             cluster.announce(moment, machine)
-        elif _is_renewal(latest.state, step.state):
-            cluster.announce(Moment.RENEWAL, machine)
 
 
 def _is_renewal(old: State, new: State) -> bool:
