@@ -141,7 +141,7 @@ WHOLE_MUTANTS = (
         "client.streams.feed",
         "self._begin_search(error, request.address)",
         "raise",
-        only="lagging nodes",
+        only="power cuts",
     ),
     _bug(
         "a watch's index falls back between the changes of one entry",
@@ -169,6 +169,7 @@ WHOLE_MUTANTS = (
         "replicated.runtime.replica",
         "if tag and (earlier := self.remote_calls.find(tag)) is not None:",
         "if earlier := None:",
+        only="failovers",
     ),
     # Bugs that hraftd 0.5.0 had after an operator's slips.
     _bug(
