@@ -162,7 +162,7 @@ def _disasters(plan: Plan, rng: Random) -> Plan:
 def _interrupted_restores(plan: Plan, rng: Random) -> Plan:
     """Strike between two chunks of a backup that is being restored."""
     faults = FaultPlan(
-        ("partition", *_some(rng, KINDS, 0.1)),
+        ("partition", "deaf leader", *_some(rng, KINDS, 0.1)),
         rate=0.01,
         triggers=(Moment.UPLOAD,),
         durations=(0.5, 2.0, inf, inf),
