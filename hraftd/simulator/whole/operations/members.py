@@ -167,12 +167,16 @@ class Members:
 
     async def _race_join(self, machine: Machine, *, is_voter: bool) -> None:
         """Start a node, and set its suffrage while its own request is under way."""
-        delays, delay = self._cluster.network.delays, self._rng.uniform(0, 0.15)
+        delays, delay = self._cluster.network.delays, self._rng.uniform(0, 0.4)
         links = [(machine.host, each.host) for each in self._cluster.members]
         for link in links:
             delays[link] += delay
         machine.start()
-        await self._user.sleep(self._rng.uniform(0, 12 * delay))
+        # The node sends its request once it has looked up the cluster.
+        deadline = self._user.now + 12 * delay
+        while self._user.now < deadline and not _expects_cluster(machine):
+            await self._user.sleep(POLL)
+        await self._user.sleep(self._rng.uniform(0, 2 * delay))
         for link in links:
             delays[link] -= delay
         await self._set_vote(machine, is_voter=is_voter)
@@ -215,3 +219,9 @@ class Members:
         request = Request(RequestKind.CHANGE, "POST", "/join", body=in_json(fields))
         while await request_once(self._user, request.forwarded()) is None:
             await self._user.sleep(0.3)
+
+
+def _expects_cluster(machine: Machine) -> bool:
+    """Return whether a machine's node knows which cluster it is about to join."""
+    node = machine.node
+    return node is not None and node.server._identity.expected is not None
