@@ -10,7 +10,7 @@ from attrs import evolve
 from twisted.internet.defer import Deferred
 
 from hraftd.client.errors import HraftdError, Refused
-from hraftd.simulator.whole.checks.availability import Call
+from hraftd.simulator.whole.checks.availability import SETTLING, Call
 from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.machines import ALL_MEMBERS
@@ -136,9 +136,9 @@ class Round:
             self.require(False, details)
 
     def require_if_calm(self, holds: object, details: str) -> None:
-        """Require something that any fault during the round would excuse."""
+        """Require something that a fault during or just before the round excuses."""
         availability = self.user.cluster.availability
-        is_calm = availability.has_been_calm(self.user.now - self.start.time)
+        is_calm = availability.has_been_calm(SETTLING + self.user.now - self.start.time)
         if not holds and (availability.current.impaired or not is_calm):
             raise Inconclusive
         self.require(holds, details)
