@@ -54,9 +54,6 @@ _INDEX = 8
 #: Where the result begins in a record.
 _RESULT = _INDEX + DIGEST_BYTES
 
-#: A table that is filled only up to this share has never dropped a chunk.
-_NEARLY_EMPTY = 0.25
-
 
 class IdempotencyRecord(msgspec.Struct, frozen=True):
     """The log index, command digest and result stored for an idempotency key."""
@@ -97,6 +94,7 @@ class IdempotencyTable:
 
     def __init__(self, tuning: Tuning = DEFAULT_TUNING) -> None:
         self._limits = tuning.shared
+        self._nearly_empty = tuning.idempotency_nearly_empty
         #: The chunks, in log order. Tokens are added to the last one.
         self._chunks: deque[Leaf] = deque([{}])
         #: Bytes in each chunk.
@@ -133,7 +131,7 @@ class IdempotencyTable:
             self._count / limits.idempotency_keys,
             self._bytes / limits.idempotency_bytes,
         )
-        if fullness > _NEARLY_EMPTY:
+        if fullness > self._nearly_empty:
             self.forgotten_index = _index_in(next(iter(self._chunks[0].values()))) - 1
             self._forgotten_at = now
 
