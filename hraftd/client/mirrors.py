@@ -10,6 +10,7 @@ from contextlib import suppress
 from inspect import isawaitable
 from math import inf
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from weakref import WeakValueDictionary
 
 from twisted.internet.defer import (
     CancelledError,
@@ -21,6 +22,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hraftd.client.errors import Closed, Unavailable
+from hraftd.client.transport.waiters import sleep
 from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
@@ -49,6 +51,13 @@ _RELOAD_SECONDS = 1.0
 
 #: How many changes a mirror remembers, in order to recognize its client's last write.
 _RECENT_CHANGES = 256
+
+#: Seconds between checks of whether a mirror has settled.
+_SETTLE_SECONDS = 0.001
+
+#: The process's started mirrors, for :mod:`hraftd.testing`. The keys are their ids,
+#: because a mapping is not hashable.
+started_mirrors: WeakValueDictionary[int, Mirror] = WeakValueDictionary()
 
 _log = Logger()
 
@@ -200,6 +209,16 @@ class Mirror(Mirrored):
             await update
             self._check_not_ended()
 
+    async def _settle(self, index: int) -> None:
+        """Wait until the mirror has ended, or has reached an index and notified."""
+        if self._error is None:
+            self._watch.expect(index, at_once=True)
+        while self._error is None:
+            # The mirror waits on its watch except while it waits for ``on_change``.
+            if self._has_reached(index) and self._watch._pending is not None:
+                return
+            await sleep(self._watch._session.reactor, _SETTLE_SECONDS)
+
     def _is_own_index(self, index: int) -> bool:
         """Return whether an index is known to be one of the mirror's own cluster."""
         write = self._watch._session.last_write
@@ -277,6 +296,7 @@ class Mirror(Mirrored):
             if self._pid is None:
                 await self._load()
                 self._pid = os.getpid()
+                started_mirrors[id(self)] = self
             elif self._pid != os.getpid():
                 raise RuntimeError(_FORKED)
 

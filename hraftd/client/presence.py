@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from logging import getLogger
 from typing import TYPE_CHECKING, Any
+from weakref import WeakValueDictionary
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
@@ -23,6 +24,9 @@ _log = getLogger("hraftd.client")
 
 #: Seconds between a failed renewal and the next.
 PAUSE = 0.5
+
+#: The process's presences that have been entered, by id, for :mod:`hraftd.testing`.
+started_presences: WeakValueDictionary[int, Presence] = WeakValueDictionary()
 
 
 class Presence:
@@ -49,14 +53,18 @@ class Presence:
         await self._client.set(self._key, self._value, ttl=self._ttl)
         self._renewing = Deferred.fromCoroutine(self._renew())
         self._renewing.addErrback(lambda failure: failure.trap(CancelledError, Closed))
+        started_presences[id(self)] = self
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
         """Remove the key. Cancelling this does not stop the removal."""
         await self._client._session.leave(kind, self._release)
 
-    def _release(self) -> Deferred[None]:
+    def _stop_renewing(self) -> None:
         self._renewing.cancel()
+
+    def _release(self) -> Deferred[None]:
+        self._stop_renewing()
         removal = release_keys(
             self._client,
             [HasValue(self._key, self._value)],

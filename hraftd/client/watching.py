@@ -170,9 +170,9 @@ class Watch:
         """Like :meth:`arrived`, but also fire on a heartbeat or a lost connection."""
         return self._one_at_a_time(self._advance())
 
-    def expect(self, index: int) -> None:
+    def expect(self, index: int, *, at_once: bool = False) -> None:
         """Reach a committed index soon, even if its entry changes no watched key."""
-        self._feed.expect(index)
+        self._feed.expect(index, at_once=at_once)
 
     async def check_cluster(self, timeout: float) -> str | None:
         """Return the current cluster's id, if known, and leave any other cluster."""

@@ -229,7 +229,7 @@ class Feed:
         if self._reading is not None:
             self._reading.cancel()
 
-    def expect(self, index: int) -> None:
+    def expect(self, index: int, *, at_once: bool = False) -> None:
         """
         Make the cursor reach a committed index soon, even if no watched key changes.
 
@@ -237,7 +237,11 @@ class Feed:
         so as soon as it has caught up. A silent stream is therefore reopened, several
         times in case its node has yet to apply the entry. The last stream stays open,
         because a node older than 0.4.0 sends only the periodic reports.
+
+        :param at_once: whether to reopen the stream now, even if it is not silent.
         """
+        if at_once and not self.has_reached(index):
+            self._disconnect()
         if self._reopen_timer is None:
             self._expected = index
             self._reopen_after(_FIRST_REOPEN_SECONDS)
