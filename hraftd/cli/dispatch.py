@@ -209,8 +209,8 @@ def _unknown_user(options: Namespace) -> str:
         )
     if options.user is None:
         return f"the cluster requires authentication; {_HOW_TO_AUTHENTICATE}"
-    name = options.user.partition(":")[0]
+    # The name is not shown, because it could be the password, or a part of it.
     return (
-        f"unknown user {name} or wrong password; to create a new password, run hraftd "
-        "user on the cluster's security directory"
+        "unknown user or wrong password in HRAFTD_USER, which must be NAME:PASSWORD; "
+        "to create a new password, run hraftd user on the cluster's security directory"
     )

@@ -23,6 +23,7 @@ from attrs import define, field
 
 from hraftd.cli.closed_pipe import is_broken_pipe
 from hraftd.common.printable import printable
+from hraftd.common.redaction import redact
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -126,7 +127,8 @@ class Screen:
             self.out.flush()
 
     def error(self, text: str) -> None:
-        self.err.write(f"{printable(text)}\n")
+        """Write a line to the standard error, without any secret that it quotes."""
+        self.err.write(f"{printable(redact(text))}\n")
         self.err.flush()
 
     def confirm(self, question: str) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 from argparse import SUPPRESS, ArgumentParser, RawDescriptionHelpFormatter
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from hraftd.cli.command_names import fix_typographic_dash, version_line
@@ -27,7 +28,7 @@ from hraftd.cli.option_values import (
     text,
     whole_number,
 )
-from hraftd.common.environment import client_warnings
+from hraftd.common.environment import client_variables, client_warnings
 from hraftd.common.parsing import READ_LEVELS
 
 if TYPE_CHECKING:
@@ -77,6 +78,14 @@ exit status:
 
 #: The placeholder in the help for the program that a command runs.
 PROGRAM = "-- COMMAND ..."
+
+#: The options with which other programs take credentials.
+_CREDENTIAL_OPTION = r"(^| )(-u ?\S*:|--?(user|pass|token|auth))"
+
+_NO_CREDENTIAL_OPTION = (
+    "there is no option for a user or a password, because other users can see a "
+    "command line; set HRAFTD_USER=NAME:PASSWORD"
+)
 
 
 class _Parser(ArgumentParser):
@@ -483,14 +492,22 @@ def read_options(name: str, arguments: Sequence[str]) -> Namespace:
     """
     parser = new_parser(name)
     _check_dashes(parser, arguments)
-    if COMMANDS[name].program_action is not None:
-        options = _parse_with_program(name, parser, arguments)
-    else:
-        options = _parse(parser, arguments)
+    try:
+        if COMMANDS[name].program_action is not None:
+            options = _parse_with_program(name, parser, arguments)
+        else:
+            options = _parse(parser, arguments)
+    except CommandError:
+        own = takewhile(lambda argument: argument != "--", arguments)
+        if re.search(_CREDENTIAL_OPTION, " ".join(own)):
+            # The parser's own message may quote the password.
+            raise CommandError(USAGE, _NO_CREDENTIAL_OPTION) from None
+        raise
     options.warnings = []
     if "endpoint" in options:
         has_endpoints = bool(options.endpoint)
         options.warnings += client_warnings(os.environ, has_endpoints=has_endpoints)
-        options.endpoint = options.endpoint or given_endpoints(os.environ)
-        add_access(options, os.environ)
+        variables = client_variables(os.environ)
+        options.endpoint = options.endpoint or given_endpoints(variables)
+        add_access(options, variables)
     return options

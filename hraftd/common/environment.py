@@ -7,6 +7,7 @@ command can print its help quickly.
 
 from __future__ import annotations
 
+import os
 import re
 from typing import TYPE_CHECKING
 
@@ -71,6 +72,30 @@ _MEANT = {
     "READ_LEVEL|CONSISTEN": LEVEL,
     "_CA|CERT": CA,
 }
+
+#: A byte order mark: decoded properly, decoded as Latin-1, or as undecodable bytes.
+_BOM = "^(\ufeff|\xef\xbb\xbf|\xff\xfe|\udcff\udcfe)"
+
+
+def unwrap(value: str) -> str:
+    """Strip a byte order mark, white space and a pair of quotes from a value."""
+    bare = re.sub(_BOM, "", value).strip()
+    return bare[1:-1].strip() if re.fullmatch(r"""(?s)(["']).*\1""", bare) else bare
+
+
+def client_variables(environment: Mapping[str, str]) -> dict[str, str]:
+    """
+    Return the client variables that are set, without quotes or line endings.
+
+    Docker's env files keep quotes, and shells keep the CR of a CRLF. A password or the
+    name of an existing file may really contain them, and is left as it is.
+    """
+    values = {name: environment.get(name, "") for name in CLIENT_VARIABLES}
+    return {
+        name: value if name == USER or os.path.exists(value) else unwrap(value)
+        for name, value in values.items()
+        if unwrap(value)
+    }
 
 
 def is_known(name: str) -> bool:

@@ -17,6 +17,7 @@ from zope.interface import implementer
 
 from hraftd.common.log_escaping import escape_event
 from hraftd.common.paths import exists
+from hraftd.common.redaction import redact
 from hraftd.node.log_files import (
     RotatingFile,
     Stream,
@@ -53,7 +54,8 @@ class LogLines:
         # Format it now: the objects in the event may change before the writer runs.
         text = eventAsText(event, includeTimestamp=False, includeSystem=False).rstrip()
         if text:
-            self.writer.add(LogLine(event["log_time"], level.name, self._reword(text)))
+            text = self._reword(redact(text))
+            self.writer.add(LogLine(event["log_time"], level.name, text))
 
 
 def output_for(twistd: Mapping[str, Any]) -> LogOutput:

@@ -22,6 +22,7 @@ from hraftd.common.addresses import (
 from hraftd.common.log_throttle import LogThrottle
 from hraftd.common.paths import exists
 from hraftd.common.periodic import Periodic
+from hraftd.common.redaction import may_be_secret
 from hraftd.node.listening import CannotStart
 from hraftd.storage.database_file import sync_directory
 from hraftd.web.site import HttpSite
@@ -69,7 +70,8 @@ def open_security(settings: Settings, reactor: Any) -> NodeSecurity | None:
             settings.secure, hosts, reactor, insecure_too=settings.insecure_too
         )
     except SecurityError as error:
-        raise CannotStart(f"--secure {settings.secure}: {error}") from error
+        shown = "***" if may_be_secret(str(settings.secure)) else settings.secure
+        raise CannotStart(f"--secure {shown}: {error}") from error
 
 
 def remember_security(settings: Settings) -> None:

@@ -16,8 +16,9 @@ from zope.interface import implementer
 from hraftd.security.contexts import NODE_NAME, for_clients
 from hraftd.security.directory import read_directory
 from hraftd.security.errors import SecurityError
+from hraftd.security.private_files import check_path, read_as_utf8
 from hraftd.security.tls import TlsClientEndpoint
-from hraftd.security.users import ADMIN, basic_authorization
+from hraftd.security.users import ADMIN, basic_authorization, clean_credentials
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -125,16 +126,19 @@ def for_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
     :param user: the credentials, in the form ``NAME:PASSWORD``.
     :raises SecurityError: if ``ca`` or ``user`` is invalid.
     """
-    authorization = None if user is None else basic_authorization(user)
+    authorization = None
+    if user is not None:
+        authorization = basic_authorization(clean_credentials(user))
     if ca is None:
         of_system = Access(((for_clients(None), None),), authorization)
         return lambda: of_system
     # The program may change its working directory later.
     path = Path(expanduser(ca)).absolute()
+    check_path(path)
 
     def read() -> Access:
         try:
-            context = for_clients(path.read_bytes())
+            context = for_clients(read_as_utf8(path))
         except OSError as error:
             raise SecurityError(f"cannot read {ca}: {error.strerror}") from error
         except SecurityError:

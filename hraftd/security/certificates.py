@@ -21,7 +21,7 @@ from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -68,7 +68,7 @@ class Certificate:
     The expiry time is no later than that of the issuing authorities' certificates.
     """
 
-    pem: bytes
+    pem: bytes = field(repr=False)
     ends: datetime
     #: When the node renews it; ``None`` if a new certificate would not last longer.
     renewal: datetime | None = None

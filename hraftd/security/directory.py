@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve, field, frozen
 
 from hraftd.security.errors import SecurityError
-from hraftd.security.private_files import locked, replacing
+from hraftd.security.private_files import check_path, locked, read_as_utf8, replacing
 from hraftd.security.users import (
     ADMIN,
     ANYONE,
@@ -101,7 +101,7 @@ class Contents:
         :raises SecurityError: if the file is unusable or is not UTF-8.
         """
         try:
-            return (self.get(name) or b"").decode("utf-8-sig", errors)
+            return (self.get(name) or b"").decode("utf-8", errors)
         except UnicodeDecodeError:
             raise SecurityError(f"{name} is not UTF-8") from None
 
@@ -115,11 +115,12 @@ def read_directory(directory: Path) -> Contents:
 
     :raises SecurityError: if the directory is world-writable or has no usable files.
     """
+    check_path(directory)
     files, errors = {}, {}
     for name in _FILES:
         try:
             _check_mode(directory / name)
-            files[name] = (directory / name).read_bytes()
+            files[name] = read_as_utf8(directory / name)
         except FileNotFoundError:
             pass
         except OSError as error:

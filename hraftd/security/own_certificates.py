@@ -16,6 +16,7 @@ from twisted.logger import Logger
 from hraftd.security.access import Access, reloading
 from hraftd.security.contexts import for_clients, for_http, load_certificate, trust
 from hraftd.security.errors import SecurityError
+from hraftd.security.private_files import check_path, read_as_utf8
 
 _log = Logger()
 
@@ -50,8 +51,10 @@ class OwnCertificates:
 
 
 def _read(paths: list[Path]) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    for path in paths:
+        check_path(path)
     try:
-        certificate, key, *authorities = (path.read_bytes() for path in paths)
+        certificate, key, *authorities = map(read_as_utf8, paths)
     except OSError as error:
         raise SecurityError(f"cannot read {error.filename}: {error.strerror}") from None
     pem, ca_pem = b"\n".join((certificate, key)), next(iter(authorities), None)

@@ -1,16 +1,44 @@
-"""Atomic writing of files that only their owner can read."""
+"""Reading and atomic writing of the files that hold keys and passwords."""
 
 from __future__ import annotations
 
 import os
+import re
 import sys
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING
+
+from hraftd.common.redaction import may_be_secret
+from hraftd.security.errors import SecurityError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
     from typing import BinaryIO
+
+
+def check_path(path: str | Path) -> None:
+    """Raise :exc:`SecurityError` if a secret was given in place of a path."""
+    if may_be_secret(str(path)) and not os.path.exists(path):
+        raise SecurityError(
+            "expected a path, but found what looks like a password or the contents of "
+            "a file"
+        )
+
+
+def read_as_utf8(path: Path) -> bytes:
+    """Read a text file, drop its byte order mark, and convert any UTF-16."""
+    content = path.read_bytes()
+    if content.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+        with suppress(UnicodeError):
+            return content.decode("utf-16").encode()
+    # PowerShell's >> appends lines in UTF-16, whatever the encoding of the file.
+    return re.sub(
+        rb"([^\0]\0)+\n\0",
+        lambda lines: lines[0].decode("utf-16-le").encode(),
+        content.removeprefix(BOM_UTF8),
+    )
 
 
 @contextmanager

@@ -31,6 +31,8 @@ from urllib.parse import quote, unquote
 
 from attrs import field, frozen
 
+from hraftd.common.environment import unwrap
+from hraftd.common.redaction import GENERATED_PASSWORD
 from hraftd.security.errors import SecurityError
 
 if TYPE_CHECKING:
@@ -237,6 +239,25 @@ class CertificateEntry:
 
 def _digest(password: str) -> str:
     return sha256(password.encode("utf-8", "surrogateescape")).hexdigest()
+
+
+def clean_credentials(user: str) -> str:
+    """
+    Return ``NAME:PASSWORD`` without what saving it in a file may have added.
+
+    Nothing is removed that could be part of a valid password.
+    """
+    if ":" not in user:
+        return user
+    # UTF-16 that was read with another encoding has null characters.
+    name, _, password = unwrap(user.replace("\0", "")).partition(":")
+    if name == ADMIN:
+        # As in admin.password, which may have a second line. Quotes are significant.
+        first, *_ = password.lstrip("\ufeff").strip().splitlines() or [""]
+        return f"{name}:{first.strip()}"
+    if re.fullmatch(GENERATED_PASSWORD, unwrap(password)):
+        return f"{name}:{unwrap(password)}"
+    return user
 
 
 def basic_authorization(user: str) -> bytes:

@@ -286,7 +286,7 @@ def test_access_errors_suggest_a_fix_and_never_show_a_password(
         (ask("get", "x", CA=ca), how),
         (
             ask("get", "x", CA=ca, USER="app:secret"),
-            "unknown user app or wrong password",
+            "unknown user or wrong password",
         ),
         (ask("get", "x", SECURE=other), f"rejected the password in {other}"),
         (ask("get", "x", USER="app:secret"), "HRAFTD_CA"),

@@ -9,7 +9,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hraftd.common.environment import CA, CLIENT_CERT, CLIENT_KEY, SECURE, USER
+from hraftd.common.environment import (
+    CA,
+    CLIENT_CERT,
+    CLIENT_KEY,
+    SECURE,
+    USER,
+    client_variables,
+)
 
 if TYPE_CHECKING:
     import ssl
@@ -60,6 +67,7 @@ def certificate_options(environment: Mapping[str, str]) -> dict[str, Any]:
 
     :raises ValueError: if a file is missing or invalid.
     """
+    environment = client_variables(environment)
     if not (certificate := environment.get(CLIENT_CERT)):
         return {}
     from hraftd.security.own_certificates import OwnCertificates

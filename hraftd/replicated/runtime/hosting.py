@@ -25,6 +25,7 @@ from hraftd.cli.node_options import Exit, Options
 from hraftd.client.threaded.background import Background
 from hraftd.common.log_escaping import escape_record
 from hraftd.common.reactor_patches import install_epoll_loop
+from hraftd.common.redaction import redact
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -132,7 +133,7 @@ def parse_settings(
     try:
         options.parseOptions(words)
     except Exit as error:
-        raise ValueError(str(error.__cause__ or error)) from None
+        raise ValueError(redact(str(error.__cause__ or error))) from None
     assert options.settings is not None
     return options.settings
 
