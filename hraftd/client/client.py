@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
     from twisted.web.iweb import IAgent
 
-    from hraftd.client.messages.validation import Duration
+    from hraftd.client.messages.validation import Duration, Level
     from hraftd.client.methods import AnyMethod
     from hraftd.security.access import Latest
 
@@ -100,7 +100,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         *,
         reactor: IReactorTime | None = None,
         timeout: Duration = 10.0,
-        level: str | None = None,
+        level: Level | None = None,
         agent: IAgent | None = None,
         wait_for_nodes: bool = True,
         ca: str | Path | None = None,

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
-    from hraftd.client.messages.validation import Duration
+    from hraftd.client.messages.validation import Duration, Level
     from hraftd.client.methods import CoroutineMethods, Methods, WaitingMethods
 
 _WithDefault_co = TypeVar("_WithDefault_co", covariant=True)
@@ -32,7 +32,7 @@ class _Value(Protocol[_WithDefault_co, _WithoutDefault_co]):
         key: str,
         default: str,
         *,
-        level: str | None = None,
+        level: Level | None = None,
         timeout: Duration | None = None,
     ) -> _WithDefault_co: ...
     @overload
@@ -41,7 +41,7 @@ class _Value(Protocol[_WithDefault_co, _WithoutDefault_co]):
         key: str,
         default: str | None = None,
         *,
-        level: str | None = None,
+        level: Level | None = None,
         timeout: Duration | None = None,
     ) -> _WithoutDefault_co: ...
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+import hraftd
+from hraftd.client import blocking
 from tests.client.test_blocking import run
 
 _HTTP_CLIENT = {"hyperlink", "treq", "twisted.web.client", "twisted.web.http"}
@@ -21,6 +23,12 @@ def test_importing_a_client_loads_no_reactor_treq_or_grpc(module: str) -> None:
     imported = imported_by(f"import hraftd.{module}")
     assert f"hraftd.{module}" in imported
     assert not imported & (_HTTP_CLIENT | _REACTOR | _GRPC)
+
+
+def test_package_offers_the_blocking_client_without_importing_it() -> None:
+    assert hraftd.Client is blocking.Client
+    assert not hasattr(hraftd, "Clients")
+    assert imported_by("import hraftd") - imported_by("") == {"hraftd"}
 
 
 def test_plain_requests_do_not_load_treq(address: str) -> None:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, get_args
 
 import pytest
 
+from hraftd.client.messages.validation import Level
+from hraftd.common.parsing import READ_LEVELS
 from tests.processes import ROOT
 
 if TYPE_CHECKING:
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
 PROGRAM = """
 from typing import assert_type
 
+import hraftd
 from hraftd.client import Client, Elected, Event, Found, Item, aio, blocking
 
 
@@ -36,6 +39,8 @@ def wait(client: blocking.Client) -> None:
     assert_type(client.mirror("a/").start(), blocking.Mirror)
     assert_type(blocking.Client.from_env(level="weak"), blocking.Client)
     client.get("a", levle="none")  # type: ignore[call-arg]
+    assert_type(hraftd.Client(level=input()), blocking.Client)
+    hraftd.Clients()  # type: ignore[attr-defined]
     client.get(7)  # type: ignore[arg-type]
 
 
@@ -72,3 +77,8 @@ def test_type_checker_sees_argument_and_return_types_of_the_clients(
         timeout=300,
     )
     assert checked.returncode == 0, checked.stdout
+
+
+def test_type_of_level_lists_every_read_level() -> None:
+    literal, _ = get_args(Level)
+    assert get_args(literal) == READ_LEVELS

@@ -6,7 +6,7 @@ import json
 from datetime import timedelta
 from math import inf
 from numbers import Real
-from typing import TypeAlias
+from typing import Literal, TypeAlias
 from urllib.parse import quote
 
 from hraftd.common.parsing import MAX_TTL_SECONDS, READ_LEVELS, parse_duration
@@ -14,6 +14,10 @@ from hraftd.common.parsing import MAX_TTL_SECONDS, READ_LEVELS, parse_duration
 #: Seconds, a ``timedelta``, or a string such as ``500ms``, ``30s`` or ``10m``.
 Duration: TypeAlias = float | timedelta | str
 
+#: A read level. Editors suggest the literals, and ``str`` allows for a variable.
+Level: TypeAlias = (
+    Literal["none", "local", "weak", "lease", "linearizable", "strong", "auto"] | str
+)
 
 #: The shortest TTL, in seconds, of a key that a program renews. A shorter one would
 #: expire whenever the response to a renewal is a little late.

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from hraftd.client.locks import Lock
-    from hraftd.client.messages.validation import Duration
+    from hraftd.client.messages.validation import Duration, Level
     from hraftd.client.methods import Method, RequestMethod
     from hraftd.client.mirrors import Mirror
     from hraftd.client.sse import Event
@@ -69,7 +69,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
         endpoints: Iterable[str] | str = ("localhost:11000",),
         *,
         timeout: Duration = 10.0,
-        level: str | None = None,
+        level: Level | None = None,
         wait_for_nodes: bool = True,
         ca: str | Path | None = None,
         user: str | None = None,
