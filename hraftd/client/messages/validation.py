@@ -10,6 +10,7 @@ from typing import Literal, TypeAlias
 from urllib.parse import quote
 
 from hraftd.common.parsing import MAX_TTL_SECONDS, READ_LEVELS, parse_duration
+from hraftd.common.redaction import redact
 
 #: Seconds, a ``timedelta``, or a string such as ``500ms``, ``30s`` or ``10m``.
 Duration: TypeAlias = float | timedelta | str
@@ -61,7 +62,8 @@ def checked_level(level: str | None) -> str | None:
     """
     if level is not None and level not in READ_LEVELS:
         raise ValueError(
-            f"invalid read level {level!r}; use one of {', '.join(READ_LEVELS)}"
+            f"invalid read level {redact(repr(level))}; use one of "
+            f"{', '.join(READ_LEVELS)}"
         )
     return level
 
