@@ -59,8 +59,8 @@ def page(commands: Sequence[Command], version: str) -> Iterator[str]:
     yield ".SH DESCRIPTION"
     yield from _paragraph(node.text)
     yield ".PP"
-    yield "If one of the commands below is given, it runs instead. A new data directory"
-    yield "that is named like a command must be written as a path, as in ./get."
+    yield "If one of the commands below is given, it runs instead. Without options,"
+    yield "write a new data directory, or one named like a command, as a path: ./get."
     yield ".SH OPTIONS OF A NODE"
     for option in node.options:
         yield from _entry(option)

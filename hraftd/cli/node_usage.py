@@ -110,7 +110,7 @@ def _commands() -> str:
         (
             "Other commands (see hraftd COMMAND --help):",
             *lines,
-            "If DATA_DIR is new or named like a command, write it as a path: ./get.",
+            "Without options, write a new DATA_DIR, or one like get, as a path: ./get.",
             "",
         )
     )

@@ -181,16 +181,36 @@ class TestSettings:
     ) -> None:
         assert Options().normalize_go_options(typed.split()) == meant.split()
 
-    def test_bare_word_must_name_an_existing_or_the_default_data_directory(
+    @pytest.mark.parametrize("program", ["hraftd", "twistd"])
+    @pytest.mark.parametrize("word", ["data", "data1", "stauts", "backup"])
+    def test_bare_word_after_a_nodes_option_is_the_data_directory(
+        self, program: str, word: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.chdir(tmp_path)
+        monkeypatch.setattr(sys, "argv", [program])
+        for options in (
+            "-id node0",
+            "--id=node0",
+            "-join :11000",
+            "--join=localhost:1",
+            "--join localhost:1 --nonvoter",
+            "--join=localhost:1 -nonvoter=false",
+            "--secure x --insecure-too",
+            "--haddr :1 --secure x",
+        ):
+            assert settings_of(*options.split(), word).data_dir == Path(word)
+
+    def test_bare_word_without_a_nodes_option_is_a_command_except_under_twistd(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.chdir(tmp_path)
-        for last in (), ("--join", "localhost:1"), ("--insecure-too", "--secure=x"):
-            settings = settings_of("--id", "node0", *last, "node0")
-            assert settings.data_dir == Path("node0")
-        assert "unknown command 'data'" in refusal_of("--id", "node0", "data")
-        (tmp_path / "data").mkdir()
-        assert settings_of("--id", "node0", "data").data_dir == Path("data")
+        monkeypatch.setattr(sys, "argv", ["twistd"])
+        assert settings_of("ls").data_dir == Path("ls")
+        assert settings_of("-secure", "x", "ls").data_dir == Path("ls")
+        monkeypatch.setattr(sys, "argv", ["hraftd"])
+        assert "did you mean list?" in refusal_of("-secure", "x", "ls")
+        (tmp_path / "ls").mkdir()
+        assert settings_of("-secure", "x", "ls").data_dir == Path("ls")
 
     @pytest.mark.parametrize("level", list(LogLevel.iterconstants()))
     def test_log_level_accepts_every_twisted_level_and_defaults_to_info(
@@ -277,7 +297,6 @@ WRONG = [
     (["--join=a:1", "b:1"], "with commas, as in --join a:1,b:1"),
     (["\u2013id", "node0"], "'\u2013id' starts with a typographic dash"),
     (["\u2014\u2014inmem"], "instead of a hyphen; use --inmem"),
-    (["ls"], "unknown command 'ls'; did you mean list?"),
     (["--snapshot-threshold", "0"], "--snapshot-threshold: expected a number"),
     (["--snapshot-trailing", "0"], "expected a number of entries, not '0'"),
     (["--max-key-bytes", "0"], "--max-key-bytes: expected a number of bytes, not '0'"),
