@@ -55,6 +55,15 @@ def commands(first_index: int, count: int, term: int = 1) -> tuple[Entry, ...]:
     )
 
 
+def files_in(directory: Path) -> list[str]:
+    """Return the names of the files, except the empty WAL that Apple's SQLite keeps."""
+    return [
+        path.name
+        for path in directory.iterdir()
+        if path.name != WAL or path.stat().st_size
+    ]
+
+
 def pieces_of(*contents: bytes) -> tuple[Piece, ...]:
     pieces: list[Piece] = []
     offset = 0

@@ -188,6 +188,9 @@ class DatabaseFile:
             run_transaction(connection, raise_serial(connection))
             self._checkpoint(connection)
             run_transaction(connection, raise_serial(connection, is_complete=True))
+            # Closing merges the log and deletes it. Apple's SQLite keeps it, where it
+            # would look like an interrupted checkpoint, but cuts it to this size.
+            connection.execute("PRAGMA journal_size_limit = 0")
 
     def wal_size(self) -> int:
         """Return the size of the write-ahead log on disk, in bytes."""
@@ -389,6 +392,8 @@ class DatabaseFile:
             sync_directory(self._directory.parent)
         else:
             new_file.unlink(missing_ok=True)
+        # Apple's SQLite leaves an empty log behind.
+        new_file.with_name(new_file.name + "-wal").unlink(missing_ok=True)
 
     def _refuse_damaged_wal(self) -> None:
         """Check for damage that SQLite would mistake for the end of the WAL."""

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import _sqlite3
 import os
 import re
 import shutil
 import sqlite3
 import stat
 from contextlib import closing
+from ctypes import CDLL, CFUNCTYPE, byref, c_int, c_void_p
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -18,7 +20,21 @@ from hraftd.interfaces import PersistentState
 from hraftd.raft.messages import Entry, HardState
 from hraftd.storage.database import Database
 from hraftd.storage.database_file import connect, is_in_use, run_transaction
-from tests.disks import CLUSTER, FILE, NODE, WAL, commands, damage, refusal, reload
+from hraftd.storage.wal_pairing import is_merged
+from tests.disks import (
+    CLUSTER,
+    FILE,
+    NODE,
+    WAL,
+    commands,
+    damage,
+    files_in,
+    refusal,
+    reload,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -34,7 +50,7 @@ class TestCreation:
 
     def test_closed_database_leaves_a_single_file(self, tmp_path: Path) -> None:
         reload(tmp_path / "new")
-        assert [path.name for path in (tmp_path / "new").iterdir()] == [FILE]
+        assert files_in(tmp_path / "new") == [FILE]
 
     @POSIX
     def test_new_files_are_private_and_existing_ones_keep_their_mode(
@@ -102,7 +118,7 @@ class TestCreation:
                 Database(tmp_path, "another").open()
         assert not (tmp_path / FILE).exists()
         assert reload(tmp_path) == PersistentState()
-        assert [path.name for path in tmp_path.iterdir()] == [FILE]
+        assert files_in(tmp_path) == [FILE]
 
     def test_database_created_concurrently_by_another_process_is_kept(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -122,7 +138,7 @@ class TestCreation:
         assert reload(tmp_path) == PersistentState(
             CLUSTER, HardState(9, NODE), entries=commands(1, 3)
         )
-        assert [path.name for path in tmp_path.iterdir()] == [FILE]
+        assert files_in(tmp_path) == [FILE]
 
 
 class TestRefusal:
@@ -229,8 +245,42 @@ class TestReading:
         assert (copy / WAL).stat().st_size > 0
         with closing(sqlite3.connect(copy / FILE)) as connection:
             connection.execute("SELECT * FROM log").fetchall()
-        assert not (copy / WAL).exists()
+        # Apple's SQLite keeps the log that it has merged.
+        assert not (copy / WAL).exists() or is_merged(copy / FILE)
         assert reload(copy) == reload(data_dir)
+
+
+@pytest.fixture
+def persistent_wal() -> Iterator[None]:
+    """Make SQLite keep the write-ahead log of a closed database, as Apple's does."""
+    library = CDLL(getattr(_sqlite3, "__file__", None))
+    if not hasattr(library, "sqlite3_auto_extension"):
+        pytest.skip("this build of Python hides SQLite's functions")
+    persist_wal = 10  # SQLITE_FCNTL_PERSIST_WAL
+
+    @CFUNCTYPE(c_int, c_void_p, c_void_p, c_void_p)
+    def on_open(handle: int, *_: object) -> int:
+        on = byref(c_int(1))
+        library.sqlite3_file_control(c_void_p(handle), b"main", persist_wal, on)
+        return sqlite3.SQLITE_OK
+
+    if library.sqlite3_auto_extension(on_open) != sqlite3.SQLITE_OK:
+        pytest.skip("this build of SQLite has no automatic extensions")
+    yield
+    library.sqlite3_cancel_auto_extension(on_open)
+
+
+@POSIX
+@pytest.mark.usefixtures("persistent_wal")
+def test_clean_restart_gives_no_warning_if_sqlite_keeps_the_wal(tmp_path: Path) -> None:
+    for term in range(1, 4):
+        with closing(Database(tmp_path, NODE)) as database:
+            database.open()
+            assert database._file.warning is None
+            database.write(HardState(term), (), None)
+        assert (tmp_path / WAL).exists()
+        assert files_in(tmp_path) == [FILE]
+    assert reload(tmp_path).hard_state == HardState(3)
 
 
 def test_connections_are_opened_in_autocommit_mode(

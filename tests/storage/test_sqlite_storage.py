@@ -32,6 +32,7 @@ from tests.disks import (
     WAL,
     Turns,
     commands,
+    files_in,
     reload,
     snapshot_of,
 )
@@ -96,7 +97,7 @@ class TestTurn:
         assert order[5:] == ["closed", "closed_again"]
         directory = storage._database.file.parent
         # The write-ahead log has been checkpointed into the database.
-        assert [path.name for path in directory.iterdir()] == [FILE]
+        assert files_in(directory) == [FILE]
         assert reload(directory) == PersistentState(
             hard_state=HardState(1), entries=commands(1, 4)
         )

@@ -112,7 +112,8 @@ class History:
     def check_mixtures(self, pairs: int) -> Counter[str]:
         """Check all mixtures of some pairs of moments, and count the outcomes."""
         outcomes: Counter[str] = Counter()
-        stops = [n for n, each in enumerate(self.moments) if WAL not in each.files]
+        # Apple's SQLite leaves an empty WAL after a stop.
+        stops = [n for n, each in enumerate(self.moments) if not each.files.get(WAL)]
         for _ in range(pairs):
             first = self.random.randrange(len(self.moments))
             # Neighbours have the most in common, and stops are the usual case.
