@@ -13,7 +13,7 @@ from functools import cache
 from traceback import format_exception
 from typing import TYPE_CHECKING, Any, cast
 
-from twisted.logger import formatEvent, globalLogPublisher
+from twisted.logger import Logger, formatEvent, globalLogPublisher
 from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
 
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from logging import LogRecord
 
     from twisted.logger import LogEvent
+
+_log = Logger()
 
 #: The start of a frame in a traceback, which an exception group indents further.
 _FRAME = re.compile(r'[ |]+File "')
@@ -77,4 +79,13 @@ def escape_for_other_observers() -> None:
             escape_event(event)
 
     # Observers are called in order, and Twisted has no public way to add one in front.
-    cast("Any", globalLogPublisher)._observers.insert(0, escape)
+    publisher = cast("Any", globalLogPublisher)
+    try:
+        publisher._observers.insert(0, escape)
+    except AttributeError as error:
+        publisher.addObserver(escape)
+        _log.warn(
+            "with this version of Twisted, log observers that were added before hraftd "
+            "started get control characters unescaped; upgrade hraftd ({error})",
+            error=str(error),
+        )

@@ -27,6 +27,7 @@ from hraftd.simulator.whole.operations import operator as whole_operator
 from hraftd.simulator.whole.plan import THEMES
 from hraftd.simulator.whole.schedule import SECONDS as WHOLE_SECONDS
 from hraftd.simulator.whole.schedule import WholeSchedule
+from hraftd.simulator.whole.system.reactor import missing_private_names
 from hraftd.testbed.faults import KINDS
 
 if TYPE_CHECKING:
@@ -190,6 +191,11 @@ def _check_level(parser: ArgumentParser, options: Namespace) -> None:
             parser.error(
                 "--whole does not work on Windows, which does not let it copy the "
                 "files of a running node"
+            )
+        if missing := missing_private_names():
+            parser.error(
+                "--whole does not work with this version of Twisted, which lacks "
+                f"{', '.join(missing)}; upgrade hraftd, or install an earlier Twisted"
             )
         for option in _CORE_ONLY:
             if vars(options)[option[2:].replace("-", "_")] is not None:

@@ -42,6 +42,7 @@ from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from hraftd.client.errors import Closed, HraftdError, OutcomeUnknown
+from hraftd.client.threaded.private_names import warn_of_missing
 from hraftd.client.threaded.threadless import (
     ThreadlessRunner,
     install_resolver,
@@ -134,6 +135,10 @@ class Background:
         use_monotonic_time(self.reactor)
         # Another reactor may run in this process; leave the global that records its
         # thread alone.
+        if not hasattr(self.reactor, "_registerAsIOThread"):
+            warn_of_missing(
+                "_registerAsIOThread", "isInIOThread() may give wrong answers"
+            )
         self.reactor._registerAsIOThread = False
         self._needs_thread = needs_thread
         if not needs_thread:
@@ -146,8 +151,10 @@ class Background:
         self._threadless: ThreadlessRunner | None = None
         self._process = os.getpid()
         for name in _DISPATCH_METHODS:
-            method = getattr(self.reactor, name)
-            setattr(self.reactor, name, partial(self._dispatch, method))
+            if (method := getattr(self.reactor, name, None)) is None:
+                warn_of_missing(name, "it is unsafe to fork under gevent")
+            else:
+                setattr(self.reactor, name, partial(self._dispatch, method))
         #: Creates the error that further calls raise; ``None`` while calls are
         #: accepted.
         self._refusal: Callable[[], Exception] | None = None

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.python.failure import Failure
 
+from hraftd.client.threaded.private_names import warn_of_missing
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -92,7 +94,8 @@ def install_resolver(reactor: ReactorBase) -> None:
     try:
         from twisted.internet._resolver import GAIResolver
     except ImportError:
-        # Twisted has moved this private class. The default resolver needs threads.
+        # The default resolver needs threads.
+        warn_of_missing("GAIResolver", "host names may not resolve during exit")
         return
 
     def choose_pool() -> Any:

@@ -36,7 +36,19 @@ if TYPE_CHECKING:
 #: What a program's monotonic clock shows when the simulation begins.
 _UPTIME = 1000.0
 
+#: The private names that these classes need, which a later Twisted may change.
+_PRIVATE = (
+    (PosixReactorBase, "_disconnectSelectable"),
+    (tcp.Connector, "_makeTransport"),
+    (tcp.Port, "_realPortNumber"),
+)
+
 _log = Logger()
+
+
+def missing_private_names() -> list[str]:
+    """Return the names that :class:`SimulatedReactor` needs, and Twisted lacks."""
+    return [name for owner, name in _PRIVATE if not hasattr(owner, name)]
 
 
 @implementer(IReactorFDSet)
