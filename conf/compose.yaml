@@ -3,9 +3,8 @@
 
 x-node: &node
   image: hraftd
-  build:
-    context: ..
-    dockerfile: conf/Containerfile
+  # node0 builds the image for all nodes; never look for that name in a registry.
+  pull_policy: never
   # All nodes use the same command. The name "hraftd" resolves to all three.
   entrypoint:
     - /bin/sh
@@ -29,6 +28,9 @@ x-node: &node
 services:
   node0:
     <<: *node
+    build:
+      context: ..
+      dockerfile: conf/Containerfile
     hostname: node0
     ports: ["127.0.0.1:11000:11000"]
     volumes: ["node0:/var/lib/hraftd"]

@@ -17,6 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
+import yaml
 
 from tests.processes import ROOT, command, until
 from tests.project.pages import commands, text_of
@@ -28,8 +29,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from .containers import Container
-
-yaml = pytest.importorskip("yaml", reason="needs PyYAML: pip install '.[test]'")
 
 pytestmark = [
     pytest.mark.skipif(not (ROOT / "conf").exists(), reason="needs the checkout"),
@@ -58,9 +57,14 @@ class Runtime:
         match shlex.split(line):
             case ["docker", "compose", "--file", file, "up", *options]:
                 services = yaml.safe_load((ROOT / file).read_text())["services"]
-                assert options[:2] == ["--build", "--detach"]
-                for name in options[3:] or services:
+                names = [word for word in options if word in services] or services
+                assert "--detach" in options
+                if "--build" in options:
+                    assert any("build" in services[name] for name in names)
+                for name in names:
                     self._recreate(name, services[name])
+            case ["docker", "compose", "--file", _, "build"]:
+                pass  # The containers run this checkout's code.
             case ["docker", "compose", "--file", _, "exec", name, *words]:
                 self._run(name, words)
             case ["curl", *options, url]:

@@ -56,6 +56,13 @@ def test_docker_compose_nodes_all_use_the_same_valid_command_line(compose: Any) 
         assert service["volumes"] == [f"{name}:/var/lib/hraftd"]
 
 
+def test_docker_compose_builds_the_image_once_and_never_pulls_it(compose: Any) -> None:
+    """Builds that run in parallel cannot give their images the same tag."""
+    [builder] = (service for service in compose.values() if "build" in service)
+    for service in compose.values():
+        assert (service["image"], service["pull_policy"]) == (builder["image"], "never")
+
+
 def test_kubernetes_nodes_join_through_the_headless_service(
     manifests: dict[str, Any],
 ) -> None:
