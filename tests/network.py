@@ -161,3 +161,8 @@ class _Sites(UserDict[str, Any]):
     def __delitem__(self, address: str) -> None:
         del self.data[address]
         self._ports.pop(address).stopListening()
+
+    def clear(self) -> None:
+        # Since Python 3.15, the inherited method bypasses __delitem__.
+        for address in list(self):
+            del self[address]

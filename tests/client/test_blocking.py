@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import inspect
 import os
 import pickle
@@ -112,6 +113,13 @@ def test_client_tries_a_hosts_next_address_if_the_first_does_not_respond(
 ) -> None:
     port = int(address.rpartition(":")[2])
 
+    try:
+        silent = socket.create_server(("127.0.0.2", port))
+    except OSError as error:
+        if error.errno != errno.EADDRNOTAVAIL:
+            raise
+        pytest.skip("the only loopback address is 127.0.0.1, as on macOS")
+
     class Names:
         def resolveHostName(self, found: Any, *_: object) -> None:
             for host in ("127.0.0.2", "127.0.0.1"):
@@ -121,10 +129,7 @@ def test_client_tries_a_hosts_next_address_if_the_first_does_not_respond(
     reactor = background().reactor
     before = reactor.installNameResolver(Names())
     try:
-        with (
-            socket.create_server(("127.0.0.2", port)),
-            blocking.Client(f"nodes.example:{port}", timeout=5) as client,
-        ):
+        with silent, blocking.Client(f"nodes.example:{port}", timeout=5) as client:
             client.set("a", "named")
             assert client.get("a", timeout=0.9).value == "named"
     finally:

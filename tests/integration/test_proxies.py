@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import sys
 from base64 import b64encode
 from http.client import HTTPConnection, HTTPSConnection
 from typing import TYPE_CHECKING, Any
@@ -36,7 +37,10 @@ PUBLIC = Authority("public")
 #: The source address of clients. Proxies connect from a different one.
 CLIENT = ("127.0.0.2", 0)
 
-pytestmark = pytest.mark.usefixtures("as_tls_admin")
+pytestmark = [
+    pytest.mark.usefixtures("as_tls_admin"),
+    pytest.mark.skipif(sys.platform == "darwin", reason="macOS lacks 127.0.0.2"),
+]
 
 
 #: What ``docs/reference/security.rst`` says to write for a proxy that speaks HTTP.
