@@ -21,7 +21,7 @@ jobs:
       fail-fast: false
       matrix:
         system: [ubuntu-latest, macos-latest, windows-latest]
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
@@ -29,8 +29,11 @@ jobs:
           python-version: ${{ matrix.python }}
           cache: pip
           cache-dependency-path: setup.py
-      - run: python -m pip install ".[test]"
+      - run: python -m pip install -e ".[test]"
       - run: python -m pytest -m "not slow"
+      - run: trial --reporter=summary tests
+        # The tests of the benchmarks cannot be imported on Windows.
+        if: runner.os != 'Windows'
 
   style:
     runs-on: ubuntu-latest

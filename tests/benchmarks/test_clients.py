@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING
 
 import pytest
-
-if not sys.platform.startswith("linux"):
-    pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
 from benchmarks.clients import aetcd_version, run_client
 from benchmarks.measurements import Setting, Trial

@@ -4,15 +4,11 @@ from __future__ import annotations
 
 import shutil
 import socket
-import sys
 from base64 import b64decode, b64encode
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 import pytest
-
-if not sys.platform.startswith("linux"):
-    pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
 from benchmarks import grpc
 from benchmarks.asking import TlsPort, Unanswered, ask

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from itertools import count
 from typing import TYPE_CHECKING
 
 import pytest
-
-if not sys.platform.startswith("linux"):
-    pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
 from benchmarks.library import TUNED, CounterCluster
 from benchmarks.library_node import time_calls

@@ -3,14 +3,9 @@
 from __future__ import annotations
 
 import shutil
-import sys
 from typing import TYPE_CHECKING
 
 import pytest
-
-if not sys.platform.startswith("linux"):
-    pytest.skip("the benchmarks need Linux", allow_module_level=True)
-
 from attrs import evolve
 
 from benchmarks.load import Load

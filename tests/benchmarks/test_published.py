@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import json
-import sys
 
 import pytest
-
-if not sys.platform.startswith("linux"):
-    pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
 from benchmarks.headline import headline
 from benchmarks.loads import GROUPS

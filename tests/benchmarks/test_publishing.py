@@ -8,9 +8,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-if not sys.platform.startswith("linux"):
-    pytest.skip("the benchmarks need Linux", allow_module_level=True)
-
 from benchmarks.headline import headline
 from benchmarks.publishing import LEAST_RUNS, publish
 from benchmarks.results import Results

@@ -9,9 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-if not sys.platform.startswith("linux"):
-    pytest.skip("the benchmarks need Linux", allow_module_level=True)
-
 from benchmarks.clients import REFERENCE
 from benchmarks.headline import headline, update_readme
 from benchmarks.load import BASELINE

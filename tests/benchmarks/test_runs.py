@@ -12,10 +12,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-
-if not sys.platform.startswith("linux"):
-    pytest.skip("the benchmarks need Linux", allow_module_level=True)
-
 from attrs import define, frozen
 
 from benchmarks import __main__ as command_line

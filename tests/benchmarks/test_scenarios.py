@@ -4,13 +4,9 @@ from __future__ import annotations
 
 import json
 import math
-import sys
 from typing import TYPE_CHECKING
 
 import pytest
-
-if not sys.platform.startswith("linux"):
-    pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
 from benchmarks.measurements import Trial
 from benchmarks.open_loop import Sample, longest_gap, percentile, poisson_schedule

@@ -7,16 +7,12 @@ import re
 import shutil
 import socket
 import ssl
-import sys
 import threading
 from base64 import b64decode
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 import pytest
-
-if not sys.platform.startswith("linux"):
-    pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
 from benchmarks.asking import TlsPort
 from benchmarks.requests import (

@@ -10,23 +10,27 @@ from __future__ import annotations
 
 import json
 import time
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from hypothesis import HealthCheck, Phase, given, seed, settings
 
-# These are slow to import, so they are not loaded as pytest plugins.
-schemathesis = pytest.importorskip("schemathesis")
-requests = pytest.importorskip("requests")
+from hraftd.web.openapi.document import DESCRIPTION
+from tests.nodes import Processes
+from tests.ports import free_port
+from tests.processes import until
+from tests.seeds import SEED
 
-from hypothesis import HealthCheck, Phase, given, seed, settings  # noqa: E402
-from schemathesis.checks import load_all_checks  # noqa: E402
-from schemathesis.specs.openapi import checks  # noqa: E402
-
-from hraftd.web.openapi.document import DESCRIPTION  # noqa: E402
-from tests.nodes import Processes  # noqa: E402
-from tests.ports import free_port  # noqa: E402
-from tests.processes import until  # noqa: E402
-from tests.seeds import SEED  # noqa: E402
+# Not importorskip, as trial imports this module too.
+if IS_INSTALLED := bool(find_spec("schemathesis")):
+    # These are slow to import, so they are not loaded as pytest plugins.
+    import requests
+    import schemathesis
+    from schemathesis.checks import load_all_checks
+    from schemathesis.specs.openapi import checks
+else:
+    pytestmark = pytest.mark.skip(reason="pip install '.[dev]'")
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -48,15 +52,6 @@ ELECTION_ERRORS = {"election: no leader", '"leader" field must be provided'}
 
 #: Generated data is never a valid backup or etcd request.
 NOT_MADE_UP = ("/restore", "/v3/")
-
-CHECKS = [
-    checks.status_code_conformance,
-    checks.content_type_conformance,
-    checks.response_headers_conformance,
-    checks.response_schema_conformance,
-]
-
-MODES = [schemathesis.GenerationMode.POSITIVE, schemathesis.GenerationMode.NEGATIVE]
 
 
 @pytest.fixture(scope="module")
@@ -88,19 +83,20 @@ def enough(began: float) -> int:
 def asked() -> Iterator[Any]:
     """Yield each non-streaming operation, for valid and for invalid requests."""
     load_all_checks()
+    modes = schemathesis.GenerationMode
     for found in schemathesis.openapi.from_dict(DESCRIPTION).get_all_operations():
         operation = found.ok()
         path = DESCRIPTION["paths"][operation.path]
         described = {*path, *path[operation.method]}
-        for mode in MODES:
+        for mode in modes.POSITIVE, modes.NEGATIVE:
             # A request without parameters or a body cannot be invalid.
             may_be_wrong = described & {"parameters", "requestBody"}
             name = f"{operation.method.upper()} {operation.path} {mode.value}"
-            if operation.path not in ENDLESS and (mode is MODES[0] or may_be_wrong):
+            if operation.path not in ENDLESS and (mode.is_positive or may_be_wrong):
                 yield pytest.param(operation, mode, id=name)
 
 
-@pytest.mark.parametrize(("operation", "mode"), list(asked()))
+@pytest.mark.parametrize(("operation", "mode"), list(asked()) if IS_INSTALLED else [])
 def test_responses_match_the_openapi_document(
     operation: Any,
     mode: Any,
@@ -114,6 +110,12 @@ def test_responses_match_the_openapi_document(
     """
     nobody = f"127.0.0.1:{free_port()}"
     codes: set[int] = set()
+    conformance = [
+        checks.status_code_conformance,
+        checks.content_type_conformance,
+        checks.response_headers_conformance,
+        checks.response_schema_conformance,
+    ]
     examples = request.config.getoption("--api-examples") or enough(began)
 
     @seed(SEED)
@@ -136,13 +138,13 @@ def test_responses_match_the_openapi_document(
             codes.add(response.status_code)
             if response.status_code == 500:
                 assert response.json()["error"] in ELECTION_ERRORS
-            case.validate_response(response, checks=CHECKS)
+            case.validate_response(response, checks=conformance)
 
     with requests.Session() as session:
         ask()
     # A couple of random requests may all break a rule that no schema can express.
     is_thorough = examples >= EXAMPLES
-    if is_thorough and mode is MODES[0] and not operation.path.startswith(NOT_MADE_UP):
+    if is_thorough and mode.is_positive and not operation.path.startswith(NOT_MADE_UP):
         assert codes - {400}, "every valid request got a 400"
 
 

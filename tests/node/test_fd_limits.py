@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 import pytest
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.testing import MemoryReactorClock
@@ -9,7 +11,7 @@ from twisted.internet.testing import MemoryReactorClock
 from hraftd.node import CannotStart, fd_limits
 from hraftd.node.fd_limits import RESERVED, connection_limits
 
-resource = pytest.importorskip("resource")
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no rlimit")
 
 #: A reactor with no limit on the number of connections.
 REACTOR = MemoryReactorClock()
@@ -37,7 +39,7 @@ def test_node_refuses_to_start_with_too_few_file_descriptors(limits: list[int]) 
         connection_limits(REACTOR)
 
 
-INFINITY = resource.RLIM_INFINITY
+INFINITY = None if sys.platform == "win32" else fd_limits.resource.RLIM_INFINITY
 
 
 @pytest.mark.parametrize(

@@ -258,7 +258,7 @@ def test_systemd_unit_uses_only_options_that_hraftd_accepts() -> None:
 
 
 def test_ci_runs_the_test_command_from_the_readme() -> None:
-    command = 'venv/bin/pip install ".[test]" && venv/bin/python -m pytest'
+    command = 'venv/bin/pip install -e ".[test]" && venv/bin/python -m pytest'
     assert command in blocks(text_of("README.rst"))[1]
     run = (ROOT / ".ci" / "run").read_text()
     assert command in run.replace("pip install --quiet ", "pip install ")

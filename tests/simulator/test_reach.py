@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import os
 import re
+from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 import pytest
 
-pytest.importorskip("coverage", reason="pip install '.[dev]'")
-
-from tests.simulator import reach
+# Not importorskip, as trial imports this module too.
+if find_spec("coverage"):
+    from tests.simulator import reach
+else:
+    pytestmark = pytest.mark.skip(reason="pip install '.[dev]'")
 
 if TYPE_CHECKING:
     from pathlib import Path
