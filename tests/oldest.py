@@ -16,13 +16,16 @@ def constraints(setup_source: str) -> list[str]:
     Return a pin for each of the ``install_requires`` in the source of a ``setup.py``.
 
     :raises ValueError: if a requirement is not of the form ``name>=version``, with an
-        optional upper bound.
+        optional upper bound, or an upper bound for some platforms.
     """
     [requirements] = (
         ast.literal_eval(node.value)
         for node in ast.walk(ast.parse(setup_source))
         if isinstance(node, ast.keyword) and node.arg == "install_requires"
     )
+    requirements = [
+        each for each in requirements if not re.match(r"[\w.-]+<[\d.]+;", each)
+    ]
     for requirement in requirements:
         if not re.fullmatch(r"[\w.-]+>=[\d.]+(,<[\d.]+)?", requirement):
             raise ValueError(f"{requirement!r} is not of the form name>=version")
