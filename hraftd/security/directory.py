@@ -90,7 +90,9 @@ class Contents:
 
     def lines(self, name: str, errors: str = "strict") -> list[str]:
         """Return a file's stripped lines, skipping comments and blank lines."""
-        lines = [line.strip() for line in self.text(name, errors).splitlines()]
+        # Files that were concatenated may have several byte order marks.
+        text = self.text(name, errors).replace("\n\ufeff", "\n")
+        lines = [line.strip() for line in text.splitlines()]
         return [line for line in lines if line and not line.startswith("#")]
 
     def text(self, name: str, errors: str = "strict") -> str:

@@ -24,6 +24,7 @@ import re
 import ssl
 from base64 import b64decode, b64encode
 from binascii import Error as Base64Error
+from difflib import get_close_matches
 from hashlib import sha256
 from secrets import token_urlsafe
 from typing import TYPE_CHECKING
@@ -112,8 +113,10 @@ def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
     for word in words:
         right, colon, prefix = word.partition(":")
         if right not in prefixes or (colon and not prefix):
+            # Other programs take a new user's password in this position.
+            shown = word if get_close_matches(right.lower(), prefixes) else "***"
             raise SecurityError(
-                f"invalid access right {word!r}; expected read, read:PREFIX, write or "
+                f"invalid access right {shown!r}; expected read, read:PREFIX, write or "
                 "write:PREFIX (or call or call:METHOD for a replicated class)"
             )
         try:
@@ -395,7 +398,9 @@ def _read(authorization: bytes) -> tuple[str, str]:
                 pair = b64decode(value, validate=True)
             except Base64Error:
                 return "", ""
-            name, _, password = pair.partition(b":")
+            # Other clients, such as curl, send the credentials as they were saved.
+            user = clean_credentials(pair.decode("utf-8", "surrogateescape"))
+            name, _, password = user.encode("utf-8", "surrogateescape").partition(b":")
         case _:
             return "", ""
     return name.decode("utf-8", "replace"), sha256(password).hexdigest()

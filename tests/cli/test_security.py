@@ -174,7 +174,8 @@ def test_anonymous_user_gets_rights_but_no_password(directory: Path) -> None:
     ("words", "said"),
     [
         (["a b", "read"], "not a valid user name"),
-        (["a", "reed"], "invalid access right"),
+        (["a", "reed"], "invalid access right 'reed'"),
+        (["a", "hunter2"], "invalid access right '***'"),
         (["admin"], "admin"),
         (["--remove", "a"], "unknown user a"),
         (["--remove", "admin"], "admin.password"),
@@ -288,6 +289,7 @@ def test_access_errors_suggest_a_fix_and_never_show_a_password(
             ask("get", "x", CA=ca, USER="app:secret"),
             "unknown user or wrong password",
         ),
+        (ask("get", "x", CA=ca, USER="secret:app"), "must be NAME:PASSWORD"),
         (ask("get", "x", SECURE=other), f"rejected the password in {other}"),
         (ask("get", "x", USER="app:secret"), "HRAFTD_CA"),
         (ask("get", "x", USER="secret"), "HRAFTD_USER must have the form"),

@@ -40,7 +40,7 @@ def test_wrong_or_malformed_credentials_match_no_user() -> None:
     for header in (
         basic_authorization("app:wrong"),
         basic_authorization(f"web:{password}"),
-        basic_authorization(f"app:{password} "),
+        basic_authorization(f"app:{password}x"),
         b"Bearer",
         b"",
         b"Basic !",
