@@ -7,4 +7,8 @@ node would be slow, so one host process (:mod:`~hraftd.testing.host`) runs the n
 after another, controlled by :mod:`~hraftd.testing.controller`. Because the host is a
 separate process, it is not affected by the suite's reactor, event loop, mocks or frozen
 clock.
+
+A client that is created at import needs one address for the whole run. For such
+programs :mod:`~hraftd.testing.store` keeps a single node and empties it, and
+:mod:`~hraftd.testing.shared_store` offers that node to pytest.
 """

@@ -1,4 +1,4 @@
-"""Starts and controls :mod:`hraftd.testing.host` from pytest's process."""
+"""Starts and controls :mod:`hraftd.testing.host` from the tests' process."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """
-The pytest fixtures ``hraftd_client`` and ``hraftd_endpoint``.
+The pytest fixtures, and the setting ``hraftd_shared_store``.
 
 When hraftd is installed, pytest imports this module for every test suite, so all other
-imports are deferred until a fixture is used.
+imports are deferred until a fixture or the setting is used.
 
 The nodes run in a helper process, which starts with the first test that needs one and
 exits when pytest does, even if pytest is killed. ``monkeypatch.undo()`` leaves the
@@ -26,6 +26,31 @@ if TYPE_CHECKING:
 #: The import path before pytest adds the suite's directories, whose modules could
 #: shadow those that a node needs.
 _IMPORT_PATH = [os.path.abspath(entry) for entry in sys.path]
+
+_SETTING = "hraftd_shared_store"
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Declare the setting."""
+    summary = "start one hraftd store before any import, and empty it between tests"
+    parser.addini(_SETTING, summary, type="bool", default=False)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Start the shared store, before conftest.py or pytest-django imports anything."""
+    if early_config.getini(_SETTING):
+        from hraftd.testing.shared_store import install
+
+        install(early_config, _IMPORT_PATH)
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Refuse to collect tests that would miss the shared store."""
+    if session.config.getini(_SETTING):
+        from hraftd.testing.shared_store import check_installed
+
+        check_installed(session.config)
 
 
 @pytest.fixture(scope="session")

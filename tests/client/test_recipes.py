@@ -2,6 +2,7 @@
 The recipes of ``docs/reference/recipes.rst``, on three nodes.
 
 The leader is killed while they run, and then there is no majority for a while.
+``tests/testing/recipe_suite.py`` tests each recipe as its user would.
 """
 
 from __future__ import annotations
@@ -16,12 +17,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from attrs import define, field
 
-from hraftd.client import HraftdError, LockLost, Unavailable, blocking
+from hraftd.client import HraftdError, LockLost, Unavailable
 from hraftd.client.aio import Client
-from hraftd.common.environment import CLIENT_VARIABLES
-from tests.client.test_documents import Examples, all_blocks
+from tests.client.test_documents import Examples
 from tests.nodes import leader_among
-from tests.processes import DEADLINE, until
+from tests.processes import DEADLINE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -215,58 +215,3 @@ def test_fencing_rejects_a_write_from_a_former_lock_holder(address: str) -> None
             assert [item.key async for item in client.items("report/")] == ["report/1"]
 
     asyncio.run(main())
-
-
-@pytest.fixture
-def client(address: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[blocking.Client]:
-    """Return a client of the node that ``Client.from_env`` finds."""
-    for name in CLIENT_VARIABLES:
-        monkeypatch.delenv(name, raising=False)
-    monkeypatch.setenv("HRAFTD_ENDPOINTS", address)
-    with blocking.Client(address) as client:
-        yield client
-
-
-def module_with(text: str) -> dict[str, Any]:
-    """Run the recipe that contains a text, and return the names that it defines."""
-    [recipe] = (block for block in all_blocks("reference/recipes.rst") if text in block)
-    names = {"__name__": "recipe"}
-    exec(recipe, names)
-    return names
-
-
-def test_feature_flag_recipe_follows_changes(client: blocking.Client) -> None:
-    module = module_with("def is_enabled")
-    with module["flags"]:
-        is_enabled = partial(module["is_enabled"], "new-checkout")
-        assert not is_enabled()
-        client.set("flags/new-checkout", "on")
-        until(is_enabled, "the flag is on")
-        client.set("flags/new-checkout", "off")
-        until(lambda: not is_enabled(), "the flag is off")
-
-
-@pytest.mark.slow
-def test_pydantic_settings_recipe_loads_values_from_the_cluster(
-    client: blocking.Client, monkeypatch: Any
-) -> None:
-    pytest.importorskip("pydantic_settings")
-    monkeypatch.setenv("POOL_SIZE", "9")
-    monkeypatch.setenv("DEBUG", "no")
-    client.set_all({"app/database_url": "sqlite://", "app/debug": "on", "app/x": "1"})
-    settings = module_with("BaseSettings")["settings"]
-    assert dict(settings) == {
-        "database_url": "sqlite://",
-        "pool_size": 9,
-        "debug": True,
-    }
-
-
-def test_django_settings_recipe_loads_values_from_the_cluster(
-    client: blocking.Client,
-) -> None:
-    client.set_all({"site/secret_key": "s3cret", "site/hosts": "a.test,b.test"})
-    settings = module_with("ALLOWED_HOSTS")
-    assert settings["SECRET_KEY"] == "s3cret"
-    assert settings["DEBUG"] is False
-    assert settings["ALLOWED_HOSTS"] == ["a.test", "b.test"]
