@@ -34,7 +34,15 @@ nitpick_ignore = [("py:class", "IReactorTime"), ("py:class", "IAgent")]
 # class of Client.
 nitpick_ignore += [
     ("py:class", name)
-    for name in ("Condition", "Duration", "KeyIterators", "Operation", "Read", "Write")
+    for name in (
+        "Condition",
+        "Duration",
+        "KeyIterators",
+        "Level",
+        "Operation",
+        "Read",
+        "Write",
+    )
 ]
 # The types of decorators and callbacks, which the methods' docstrings describe.
 nitpick_ignore += [("py:class", name) for name in ("AsyncDecorator", "OnChange", "_P")]

@@ -13,6 +13,7 @@ from attrs import field, frozen
 from hraftd.client.messages.validation import checked_ttl, in_json, ttl_options, utf8
 from hraftd.client.responses import (
     InvalidResponse,
+    NotACondition,
     VersionedValue,
     index_in,
     parse_optional_value,
@@ -93,7 +94,7 @@ Operation: TypeAlias = Set | Expire | Delete | Get
 
 
 @frozen
-class TransactionResult:
+class TransactionResult(NotACondition):
     """The result of a transaction."""
 
     index: int
@@ -103,6 +104,11 @@ class TransactionResult:
     #: existed for a Delete or an Expire, and for a Get the value, or ``None`` if there
     #: is no such key.
     results: tuple[int | bool | VersionedValue | None, ...]
+
+    def _misreading(self) -> str | None:
+        if self.succeeded:
+            return None
+        return "a condition did not hold; test its .succeeded instead"
 
 
 def as_body(

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 PROGRAM = """
+# mypy: enable-error-code="truthy-bool"
 from typing import assert_type
 
 import hraftd
@@ -41,6 +42,8 @@ def wait(client: blocking.Client) -> None:
     client.get("a", levle="none")  # type: ignore[call-arg]
     assert_type(hraftd.Client(level=input()), blocking.Client)
     hraftd.Clients()  # type: ignore[attr-defined]
+    if client.delete("a"):  # type: ignore[truthy-bool]
+        client.get(8)  # type: ignore[arg-type]
     client.get(7)  # type: ignore[arg-type]
 
 
