@@ -12,6 +12,8 @@ from __future__ import annotations
 import sys
 import time
 from functools import partial
+from importlib.util import module_from_spec
+from types import BuiltinFunctionType
 from typing import TYPE_CHECKING
 
 from twisted.internet.base import ReactorBase
@@ -22,6 +24,15 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+#: ``time.monotonic``, from a private copy of its module. Tools that freeze time in
+#: tests replace every reference to the original, perhaps before this import.
+monotonic: Callable[[], float] = module_from_spec(time.__spec__).monotonic
+
+
+def is_time_patched() -> bool:
+    """Return whether a tool such as freezegun has replaced ``time.monotonic``."""
+    return not isinstance(time.monotonic, BuiltinFunctionType)
+
 
 def use_monotonic_time(reactor: ReactorBase) -> None:
     """
@@ -30,10 +41,10 @@ def use_monotonic_time(reactor: ReactorBase) -> None:
     Calls that are already scheduled keep their remaining delay. Afterwards,
     ``reactor.seconds`` no longer returns the time of day.
     """
-    if reactor.seconds is time.monotonic:
+    if reactor.seconds is monotonic:
         return
-    offset = time.monotonic() - reactor.seconds()
-    reactor.seconds = time.monotonic
+    offset = monotonic() - reactor.seconds()
+    reactor.seconds = monotonic
     for call in reactor.getDelayedCalls():
         call.delay(offset)
 
@@ -66,7 +77,7 @@ def boottime_clock() -> Callable[[], float]:
         return partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", 7))
     if sys.platform == "darwin":
         return partial(time.clock_gettime, time.CLOCK_MONOTONIC)
-    return time.monotonic
+    return monotonic
 
 
 async def sleep_until(

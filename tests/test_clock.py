@@ -26,7 +26,7 @@ def test_switching_the_reactor_to_monotonic_time_preserves_pending_timers(
     fired: list[str] = []
     reactor.callLater(1, fired.append, "earlier")
     now = [50.0]
-    monkeypatch.setattr(time, "monotonic", lambda: now[0])
+    monkeypatch.setattr("hraftd.clock.monotonic", lambda: now[0])
     for _ in range(2):
         use_monotonic_time(reactor)
     monkeypatch.setattr(time, "time", lambda: -7200.0)
