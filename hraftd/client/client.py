@@ -11,6 +11,7 @@ from collections.abc import Generator
 from logging import getLogger
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any, cast
+from weakref import finalize
 
 from twisted.internet.defer import Deferred
 
@@ -87,7 +88,11 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
     The limit applies to each event loop, and to all threads of a blocking client
     together. Renewals of locks and of ``present`` keys have as many connections of
     their own, and each watch, mirror or backup has one. The client closes unused
-    connections within a minute.
+    connections within a minute, or when it is garbage collected.
+
+    When the global reactor stops, the client removes the keys of the locks and
+    ``present`` blocks that are still open. It does so after all other shutdown
+    triggers, with its built-in transport even if it was given an ``agent``.
     """
 
     # Twisted runs a generator as a coroutine that yields Deferreds.
@@ -153,8 +158,18 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
             wait_for_nodes=wait_for_nodes,
             rng=rng or SystemRandom(),
         )
-        #: The values of the keys of the locks that this client holds.
-        self._lock_values: set[str] = set()
+        self._access = access
+        #: The locks that this client holds, by the values of their keys.
+        self._held_locks: dict[str, Lock] = {}
+        # The pool's timer would otherwise keep the sockets of a dropped client open.
+        finalize(self, self._session.connections.stop_pooling).atexit = False
+
+    def _clone(self, reactor: IReactorTime) -> Client:
+        """Return a client of the same nodes on another reactor, without any agent."""
+        addresses = self._session.endpoints.route(by_leader=True)
+        return Client(
+            addresses, reactor=reactor, secure=self._access, wait_for_nodes=False
+        )
 
     def close(self) -> Deferred[None]:
         """
@@ -193,7 +208,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
             waits indefinitely. If another program still holds the lock then, acquiring
             it fails with :exc:`~hraftd.client.errors.NotAcquired`.
         """
-        return Lock(self, name, ttl, holder, wait, self._lock_values)
+        return Lock(self, name, ttl, holder, wait, self._held_locks)
 
     def present(self, key: str, value: str, ttl: Duration) -> Presence:
         """
@@ -214,4 +229,4 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         :param candidate: this candidate's name, shown to others while it is the leader.
         :param ttl: seconds until another candidate can take over if the leader dies.
         """
-        return Election(self, name, ttl, candidate, None, self._lock_values)
+        return Election(self, name, ttl, candidate, None, self._held_locks)

@@ -49,7 +49,13 @@ from hraftd.client.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from hraftd.client.locking.keepalive import await_at_shutdown, release_keys, shield
+from hraftd.client.locking.diagnosis import (
+    ExpiryCheck,
+    overwrite_problem,
+    warn_if_overwritten,
+    warn_of_deadlock,
+)
+from hraftd.client.locking.keepalive import Removal, await_at_shutdown, shield
 from hraftd.client.locking.lock_queue import QueueEntry
 from hraftd.client.locking.tasks import current_task
 from hraftd.client.messages.validation import (
@@ -59,7 +65,9 @@ from hraftd.client.messages.validation import (
     renewable,
     utf8,
 )
-from hraftd.client.transactions import Absent, Delete, Get, HasValue, Set
+from hraftd.client.responses import VersionedValue
+from hraftd.client.shutdown import remove_at_shutdown
+from hraftd.client.transactions import Absent, Get, HasValue, Set
 from hraftd.client.transport.waiters import sleep
 from hraftd.clock import sleep_until
 from hraftd.common.timeouts import with_timeout
@@ -71,7 +79,6 @@ if TYPE_CHECKING:
 
     from hraftd.client.keys import KeyIterators
     from hraftd.client.messages.validation import Duration
-    from hraftd.client.responses import VersionedValue
     from hraftd.client.transactions import Condition
 
 _T = TypeVar("_T")
@@ -111,6 +118,9 @@ class Lock:
     expires. Inside the lock, a request for it through another object waits like any
     other, and its ``NotAcquired`` error says that this client is the holder.
 
+    A ``RuntimeWarning`` reports a write that has replaced the lock's key, and a wait
+    that cannot end by itself: for a key without a TTL, or for the caller's own block.
+
     :ivar name: the key that represents the lock.
     :ivar token: the fencing token, which increases with each new holder. ``None``
         before the lock is first acquired.
@@ -126,14 +136,14 @@ class Lock:
         ttl: Duration,
         holder: str,
         wait: Duration | None,
-        held_values: set[str] | None = None,
+        held_locks: dict[str, Lock] | None = None,
     ) -> None:
         """Create a lock without acquiring it; see ``Client.lock`` for the arguments."""
         in_path(name)
         utf8(holder, "a holder")
         self._client = client
-        #: The values of the keys of all locks that the client holds.
-        self._held_values = set() if held_values is None else held_values
+        #: All locks that the client holds, by the values of their keys.
+        self._held_locks = {} if held_locks is None else held_locks
         self._reactor = client._session.reactor
         #: A clock, in seconds, that keeps counting while the machine is suspended.
         self._seconds = client._session.seconds
@@ -273,13 +283,14 @@ class Lock:
                 await shield(self._removing)
                 await sleep(self._reactor, 0)
                 wait = max(0.0, deadline - self._seconds())
-            await self._acquire(wait)
+            remove_at_shutdown(self._reactor, self)
+            await self._acquire(wait, caller)
         except BaseException:
             self._turn.release()
             raise
         self._needs_release, self._is_in_block = True, is_block
         self._owners.add(caller)
-        self._held_values.add(self._value)
+        self._held_locks[self._value] = self
         if self._was_lost:
             self._was_lost = False
             _log.info("the lock %r was reacquired", self.name)
@@ -309,11 +320,16 @@ class Lock:
                 raise Closed("the client is closed") from None
             raise
 
-    def _not_acquired(self, value: str) -> NotAcquired:
-        """Return the error for a lock whose key has another holder's value."""
+    def _not_acquired(self, value: str, problem: str | None = None) -> NotAcquired:
+        """
+        Return the error for a lock whose key has another holder's value.
+
+        :param problem: why the key is not a lock, in which case it names no holder.
+        """
         holder = parse_holder(value) or "another program"
-        is_own = value in self._held_values
-        note = " (this client is the holder)" if is_own else ""
+        note = " (this client is the holder)" if value in self._held_locks else ""
+        if problem is not None:
+            holder, note = "another program", f" ({problem})"
         return NotAcquired(f"the lock {self.name!r} is held by {holder}{note}")
 
     async def __aexit__(self, kind: object, error: object, trace: object) -> None:
@@ -348,7 +364,7 @@ class Lock:
         if self._reason is None:
             if self._loss() is None:
                 self._end("released", None)
-                removing = Deferred.fromCoroutine(self._removal()())
+                removing = Deferred.fromCoroutine(self._remove_held(self._removal()))
                 self._removing = await_at_shutdown(self._reactor, removing)
             else:
                 self._lose(_TOO_LATE)
@@ -508,14 +524,14 @@ class Lock:
     def _end(self, reason: str, loss: LockLost | None) -> None:
         """Record why the lock is no longer held; fire the Deferreds from ``lost()``."""
         self._reason = reason
-        self._held_values.discard(self._value)
+        self._held_locks.pop(self._value, None)
         waiters, self._loss_waiters = self._loss_waiters, []
         for waiter in waiters:
             waiter.callback(loss)
 
     # Acquiring and renewing the lock.
 
-    async def _acquire(self, wait: float) -> None:
+    async def _acquire(self, wait: float, caller: object) -> None:
         """Acquire the lock if it is free, and otherwise queue for it."""
         self._value = f"{self._client._session.random_hex(16)} {self._holder}"
         deadline = self._seconds() + wait
@@ -527,6 +543,7 @@ class Lock:
         #: The other holder's value at the last attempt, and that attempt's index.
         other: VersionedValue | None = None
         index = 0
+        expiry = ExpiryCheck(self._client, self.name)
         taking: Deferred[Any] = succeed(None)
         try:
             while True:
@@ -535,8 +552,10 @@ class Lock:
                 if other is None:
                     left = self._timeout
                 elif left <= 0:
-                    raise self._not_acquired(other.value)
+                    raise self._not_acquired(other.value, expiry.problem)
                 elif not entry.key:
+                    if wait == inf and self._is_held_by(caller, other.value):
+                        warn_of_deadlock(self.name)
                     entry.choose(index)
                 taking = self._client.transact(
                     [condition],
@@ -578,14 +597,17 @@ class Lock:
                     condition = self.condition
                 else:
                     condition, other, index = Absent(self.name), found, outcome.index
+                    left = min(response_deadline - self._seconds(), self._timeout)
+                    await expiry.record(found, max(left, PAUSE))
                     if entry.key:
+                        expiry.warn_once()
                         await entry.wait(index, deadline - self._seconds())
         except BaseException as error:
             if entry.key or not isinstance(error, Failed):
                 # The key would keep others out until it expires, and the queue entry
                 # would delay them. The cleanup is deferred, because nothing that a
                 # coroutine awaits may fire while it is being closed.
-                remove = self._removal()
+                remove = partial(self._remove, self._removal())
                 later: Deferred[Any] = sleep(self._reactor, 0)
                 later.addCallback(lambda _: taking)
                 later.addBoth(lambda _: Deferred.fromCoroutine(remove()))
@@ -593,6 +615,11 @@ class Lock:
             raise
         entry.leave()
         self.token = outcome.index
+
+    def _is_held_by(self, caller: object, value: str) -> bool:
+        """Return whether a value is that of a lock whose block the caller is in."""
+        holder = self._held_locks.get(value)
+        return holder is not None and holder._is_in_block and caller in holder._owners
 
     def _is_nearly_over(self, began: float) -> bool:
         """Return whether a request's response leaves the lock valid, but only just."""
@@ -610,23 +637,30 @@ class Lock:
         self._valid_until = began + self._ttl - self._margin
         self._reason = None
 
-    def _removal(self) -> Callable[[], Coroutine[Any, Any, None]]:
+    def _removal(self) -> Removal:
         """
-        Stop waiting for the lock, if queued, and return a cleanup function.
+        Stop waiting for the lock, if queued.
 
-        :return: a function that deletes this program's queue entry, and also deletes
+        :return: a transaction that deletes this program's queue entry, and also deletes
             the lock's key if this program set it.
         """
         entry = self._queue_entry.removed()
         self._queue_entry.leave()
-        return partial(
-            release_keys,
-            self._client,
-            [self.condition],
-            [Delete(self.name), *entry],
-            entry,
-            timeout=min(self._timeout, self._ttl),
-        )
+        return Removal(self.condition, entry)
+
+    async def _remove(self, removal: Removal) -> str | None:
+        return await removal.send(self._client, min(self._timeout, self._ttl))
+
+    async def _remove_held(self, removal: Removal) -> None:
+        found = await self._remove(removal)
+        warn_if_overwritten(removal.condition, found)
+
+    def _abandon(self) -> Removal | None:
+        """See :class:`hraftd.client.shutdown.KeptKey`."""
+        if not self._turn.locked:
+            return None
+        self._reason = "the reactor has stopped"
+        return Removal(self.condition, self._queue_entry.removed())
 
     def _poll(self) -> None:
         """
@@ -661,11 +695,19 @@ class Lock:
                 renewal = self._seconds() + PAUSE
             else:
                 if not outcome.succeeded:
-                    raise LockLost("it has expired, or its key was removed")
+                    raise self._not_renewed(outcome.results[0])
                 if self.is_held:
                     self._record_renewal(began)
                     self._on_renewal()
                 # Otherwise the program may already have seen the lock as lost.
+
+    def _not_renewed(self, found: object) -> LockLost:
+        """Return the error for a renewal that has found something else in the key."""
+        reason = "it has expired, or its key was removed"
+        value = found.value if isinstance(found, VersionedValue) else None
+        if problem := overwrite_problem(self.condition, value):
+            reason += f" ({problem})"
+        return LockLost(reason)
 
     def _stop_renewing(self) -> None:
         if self._poll_timer is not None and self._poll_timer.active():

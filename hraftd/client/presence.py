@@ -9,10 +9,11 @@ from weakref import WeakValueDictionary
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from hraftd.client.errors import Closed, HraftdError
-from hraftd.client.locking.keepalive import await_at_shutdown, release_keys, shield
+from hraftd.client.locking.keepalive import Removal, await_at_shutdown, shield
 from hraftd.client.messages.validation import in_path, renewable, utf8
 from hraftd.client.responses import VersionedValue
-from hraftd.client.transactions import Absent, Delete, HasValue, Set
+from hraftd.client.shutdown import remove_at_shutdown
+from hraftd.client.transactions import Absent, HasValue, Set
 from hraftd.clock import sleep_until
 
 if TYPE_CHECKING:
@@ -47,10 +48,14 @@ class Presence:
         self._value = value
         self._ttl = renewable(ttl)
         self._renewing: Deferred[Any] = succeed(None)
+        self._removal = Removal(HasValue(key, value))
+        self._is_in_block = False
 
     async def __aenter__(self) -> Presence:
         """Set the key, overwriting any value; raise if the cluster does not respond."""
         await self._client.set(self._key, self._value, ttl=self._ttl)
+        self._is_in_block = True
+        remove_at_shutdown(self._reactor, self)
         self._renewing = Deferred.fromCoroutine(self._renew())
         self._renewing.addErrback(lambda failure: failure.trap(CancelledError, Closed))
         started_presences[id(self)] = self
@@ -64,14 +69,18 @@ class Presence:
         self._renewing.cancel()
 
     def _release(self) -> Deferred[None]:
+        self._is_in_block = False
         self._stop_renewing()
-        removal = release_keys(
-            self._client,
-            [HasValue(self._key, self._value)],
-            [Delete(self._key)],
-            timeout=min(self._client._session.timeout, self._ttl),
-        )
-        return shield(await_at_shutdown(self._reactor, Deferred.fromCoroutine(removal)))
+        removing = Deferred.fromCoroutine(self._remove())
+        return shield(await_at_shutdown(self._reactor, removing))
+
+    async def _remove(self) -> None:
+        timeout = min(self._client._session.timeout, self._ttl)
+        await self._removal.send(self._client, timeout)
+
+    def _abandon(self) -> Removal | None:
+        """See :class:`hraftd.client.shutdown.KeptKey`."""
+        return self._removal if self._is_in_block else None
 
     async def _renew(self) -> None:
         """Renew the key periodically, unless another program has changed it."""

@@ -44,4 +44,4 @@ def test_misuse_of_a_client_is_explained(kind: type) -> None:
     client = kind()
     with pytest.raises(TypeError, match="create a client in each process"):
         pickle.dumps(client)
-    assert vars(copy.copy(client)) == vars(client)
+    assert vars(copy.copy(client)).items() >= vars(client).items()

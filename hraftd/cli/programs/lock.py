@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import platform
+import warnings
 from contextlib import suppress
 from logging import NullHandler, getLogger
 from typing import TYPE_CHECKING
@@ -49,7 +50,9 @@ async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
     holder = f"process {os.getpid()} on {platform.node()}"
     lock = client.lock(options.name, options.ttl, holder=holder, wait=options.wait)
     try:
-        await options.signals.interruptible(lock.__aenter__())
+        with warnings.catch_warnings(action="always", category=RuntimeWarning):
+            warnings.showwarning = lambda text, *_: screen.error(f"hraftd lock: {text}")
+            await options.signals.interruptible(lock.__aenter__())
     except NotAcquired as error:
         raise CommandError(NOT_ACQUIRED, str(error)) from error
     try:

@@ -13,21 +13,23 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from attrs import frozen
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorCore
 
 from hraftd.client.errors import HraftdError
 from hraftd.client.failover.retry import Call
-from hraftd.client.transactions import as_body
+from hraftd.client.responses import VersionedValue
+from hraftd.client.transactions import Delete, Get, as_body, parse_result
 from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Sequence
 
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.client.keys import KeyIterators
-    from hraftd.client.transactions import Condition, Operation
+    from hraftd.client.transactions import HasValue, Operation
 
 _T = TypeVar("_T")
 
@@ -67,23 +69,35 @@ def await_at_shutdown(reactor: IReactorTime, pending: Deferred[Any]) -> Deferred
     return pending.addBoth(ended)
 
 
-async def release_keys(
-    client: KeyIterators,
-    conditions: Iterable[Condition],
-    then: Iterable[Operation],
-    otherwise: Iterable[Operation] = (),
-    *,
-    timeout: float,
-) -> None:
-    """
-    Run a transaction that removes keys. This works even after the client is closed.
+@frozen
+class Removal:
+    """A transaction that removes a key if it still has this program's value."""
 
-    Errors are ignored, because the keys will expire anyway.
-    """
-    session = client._session
-    request = client._write("POST", "/txn", as_body(conditions, then, otherwise))
-    call = Call(request, lambda _: None, timeout, is_renewal=True)
-    with suppress(HraftdError):
-        await session.attempts(call, session.waiter)
-    if session.is_closed:
-        await session.connections.close()
+    condition: HasValue
+    #: Operations that run whether or not it has, such as leaving a queue.
+    also: Sequence[Operation] = ()
+
+    async def send(self, client: KeyIterators, timeout: float) -> str | None:
+        """
+        Run the transaction. This works even after the client is closed.
+
+        Errors are ignored, because the keys will expire anyway.
+
+        :return: the key's value if it was not this program's; otherwise ``None``.
+        """
+        session, key = client._session, self.condition.key
+        then, otherwise = [Delete(key), *self.also], [Get(key), *self.also]
+        body = as_body([self.condition], then, otherwise)
+        call = Call(
+            client._write("POST", "/txn", body),
+            lambda reply: parse_result(reply, then, otherwise),
+            timeout,
+            is_renewal=True,
+        )
+        found = None
+        with suppress(HraftdError):
+            outcome = await session.attempts(call, session.waiter)
+            found = None if outcome.succeeded else outcome.results[0]
+        if session.is_closed:
+            await session.connections.close()
+        return found.value if isinstance(found, VersionedValue) else None

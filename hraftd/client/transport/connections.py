@@ -154,6 +154,11 @@ class Connections:
         closed: Deferred[Any] = self._pool.closeCachedConnections()
         return closed.addBoth(lambda _: None)
 
+    def stop_pooling(self) -> None:
+        """Close each connection as soon as it is idle, from now on. Thread-safe."""
+        if self._sockets is not None:
+            self._sockets.pool.stop_pooling()
+
     def discard_connections(self, address: str) -> None:
         """
         Discard the pooled connections to ``address``, because a request to it failed.

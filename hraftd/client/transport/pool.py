@@ -104,10 +104,14 @@ class ConnectionPool:
 
         Call this only from the reactor's thread.
         """
-        self._is_closed = True
+        self.stop_pooling()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
+    def stop_pooling(self) -> None:
+        """Like :meth:`close`, but leave the timer to expire."""
+        self._is_closed = True
         self.clear()
 
     def _schedule_sweep(self) -> None:
