@@ -65,5 +65,5 @@ class HostedApplication(Protocol):
         """
         Save what makes the next start quick, while the node is still running.
 
-        :return: fires within a few seconds, and never fails.
+        :return: fires once that is done or has stalled, and never fails.
         """

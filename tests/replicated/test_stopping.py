@@ -1,0 +1,173 @@
+"""However a program normally ends, its member leaves no call to replay."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass
+
+import pytest
+from twisted.application.service import IService
+from zope.interface.verify import verifyObject
+
+from hraftd import Client
+from hraftd.replicated import (
+    AsyncMember,
+    CannotStart,
+    Closed,
+    Member,
+    TwistedMember,
+    command,
+)
+from hraftd.replicated.runtime import service
+from tests.ports import free_port
+from tests.processes import DEADLINE, until
+from tests.replicated.test_members import ANY_PORT, run_python
+
+#: Gains an item whenever a command runs in this process.
+RUNS = []
+
+
+@dataclass
+class Counter:
+    total: int = 0
+
+    @command
+    def add(self, seconds: float = 0.0) -> None:
+        RUNS.append(None)
+        self.total += 1
+        end = time.perf_counter() + seconds
+        while time.perf_counter() < end:
+            pass
+
+
+@pytest.fixture
+def options(tmp_path):
+    addresses = {kind: f"127.0.0.1:{free_port()}" for kind in ANY_PORT}
+    return {"data": str(tmp_path), "timeout": DEADLINE, **addresses}
+
+
+def restart(options):
+    """Return the stored total, and how many calls were replayed to get it."""
+    RUNS.clear()
+    with Member(Counter, **options) as member:
+        return member.read(lambda counter: counter.total), len(RUNS)
+
+
+def call_until_closed(member, seconds):
+    count = 0
+    with suppress(Closed):
+        while True:
+            member.call(Counter.add, seconds)
+            count += 1
+    return count
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("seconds", [0.0, 0.02], ids=["quick", "slow"])
+def test_busy_member_stores_exactly_the_calls_that_returned(
+    options, seconds, monkeypatch
+):
+    """A batch of the slow calls takes longer than any of the stop's timeouts."""
+    threads = 40
+    monkeypatch.setattr(service, "DRAIN_SECONDS", 0.01)
+    if seconds:
+        monkeypatch.setattr(service, "STALL_SECONDS", 0.5)
+    RUNS.clear()
+    with ThreadPoolExecutor(threads) as pool, Member(Counter, **options) as member:
+        calls = [
+            pool.submit(call_until_closed, member, seconds) for _ in range(threads)
+        ]
+        until(lambda: len(RUNS) > threads, "the member is busy")
+    assert restart(options) == (sum(call.result() for call in calls), 0)
+
+
+BLOCK = """
+async def main(reactor):
+    async with TwistedMember(Counter, **options) as member:
+        await member.call(Counter.add)
+        reactor.addSystemEventTrigger("before", "shutdown", add, member)
+        reactor.callLater(0, reactor.stop)
+        await member.sleep(600)
+
+defer.ensureDeferred(main(reactor))
+reactor.run()
+os._exit(0)
+"""
+
+SERVICE = """
+parent = MultiService()
+member = TwistedMember(Counter, **options)
+member.setServiceParent(parent)
+parent.startService()
+
+async def main(reactor):
+    await add(member)
+    await add(member)
+    await parent.stopService()
+    assert not member.running
+    os._exit(0)
+
+task.react(main)
+"""
+
+EXIT = """
+atexit.register(lambda: member.call(Counter.add))
+member = Member(Counter, **options).__enter__()
+member.call(Counter.add)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "program", [BLOCK, SERVICE, EXIT], ids=["block", "service", "exit"]
+)
+def test_member_stops_cleanly_after_the_programs_last_call(options, program):
+    run_python(f"""
+import atexit, os
+from twisted.application.service import MultiService
+from twisted.internet import defer, reactor, task
+from hraftd.replicated import Member, TwistedMember
+from {__name__} import Counter
+
+options = {options}
+
+def add(member):
+    return defer.ensureDeferred(member.call(Counter.add))
+{program}""")
+    assert restart(options) == (2, 0)
+
+
+@pytest.mark.slow
+def test_lock_is_released_through_the_programs_own_member(options):
+    run_python(f"""
+from twisted.internet import defer, task
+from hraftd.client import Client
+from hraftd.replicated import TwistedMember
+from {__name__} import Counter
+
+async def main(reactor):
+    async with TwistedMember(Counter, **{options}) as member:
+        async with Client(member.address).lock("job", 600):
+            reactor.callLater(0, reactor.stop)
+            await defer.Deferred()
+
+task.react(main)
+""")
+    with Member(Counter, **options) as member, Client(member.address) as client:
+        assert client.get("job", level="linearizable") is None
+
+
+def test_service_that_cannot_start_raises(options):
+    member = TwistedMember(Counter, **options)
+    verifyObject(IService, member)
+    with Member(Counter, **options), pytest.raises(CannotStart):
+        member.startService()
+    assert not member.running
+
+
+def test_closing_a_coroutine_stops_its_member_without_waiting(options):
+    member = AsyncMember(Counter, **options)
+    member._start().result(DEADLINE)
+    with pytest.raises(StopIteration):
+        member.__aexit__(GeneratorExit, GeneratorExit(), None).send(None)
+    member._stopped.result(DEADLINE)
