@@ -7,10 +7,14 @@ The operations that a node offers its clients, independent of the protocol.
    :mod:`~hraftd.gateway.version_gate` decides which kinds of batch may be used.
 4. :mod:`~hraftd.gateway.forwarding`: how other nodes forward requests to the leader,
    using the retries in :mod:`hraftd.common.retry`.
+5. :mod:`~hraftd.gateway.availability`: which requests a node refuses because of its own
+   condition. :mod:`~hraftd.gateway.quota` refuses writes for which there is no room.
 
 The other modules can be read independently: :mod:`~hraftd.gateway.expiry` is the
 cluster's clock, :mod:`~hraftd.gateway.backups` backs up and restores the whole state,
 :mod:`~hraftd.gateway.readiness` provides health checks for load balancers, and
 :mod:`~hraftd.gateway.limits` defines the size limits for requests.
+:mod:`~hraftd.gateway.attempts` keeps a late retry from running twice,
+:mod:`~hraftd.gateway.pending` is the result of a request in progress, and
 :mod:`~hraftd.gateway.fallbacks` supports older releases.
 """
