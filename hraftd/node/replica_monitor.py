@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
+from hraftd.common.markers import Marker
+
 if TYPE_CHECKING:
     from pathlib import Path
 
@@ -21,8 +23,6 @@ if TYPE_CHECKING:
     from hraftd.server.raft_server import RaftServer
 
 _log = Logger()
-
-_MARK = "hraftd.sqlite3-outvoted"
 
 _DISPUTED = (
     "the replicas differ, and no majority of the voters agrees on the data, so nodes "
@@ -34,12 +34,8 @@ _DISPUTED = (
 
 def was_outvoted(data_dir: Path, cluster_id: str) -> bool:
     """Return whether a data directory is marked as outvoted in this cluster."""
-    try:
-        marked = (data_dir / _MARK).read_bytes()
-    except OSError:
-        return False
     # On a full disk, the file stays empty.
-    return marked in (b"", cluster_id.encode())
+    return Marker(data_dir, "outvoted").read() in (b"", cluster_id.encode())
 
 
 class ReplicaMonitor:
@@ -92,13 +88,10 @@ class ReplicaMonitor:
         return False
 
     def _set_mark(self, is_outvoted: bool) -> None:
-        if self._data_dir is None:
-            return
-        mark = self._data_dir / _MARK
+        marker = Marker(self._data_dir, "outvoted")
         # Even without the file, a node is compared soon after it starts.
         with suppress(OSError):
             if is_outvoted:
-                mark.touch(0o600)
-                mark.write_bytes((self._server.cluster_id or "").encode())
+                marker.write((self._server.cluster_id or "").encode())
             else:
-                mark.unlink()
+                marker.remove()

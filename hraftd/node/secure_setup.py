@@ -20,7 +20,7 @@ from hraftd.common.addresses import (
     parse_address,
 )
 from hraftd.common.log_throttle import LogThrottle
-from hraftd.common.paths import exists
+from hraftd.common.markers import Marker
 from hraftd.common.periodic import Periodic
 from hraftd.common.redaction import may_be_secret
 from hraftd.node.listening import CannotStart
@@ -41,9 +41,6 @@ if TYPE_CHECKING:
 _DAY = 86_400.0
 
 _log = Logger()
-
-#: A file that marks the data directory of a node that requires TLS and authentication.
-_MARK = "hraftd.sqlite3-secure"
 
 
 def open_security(settings: Settings, reactor: Any) -> NodeSecurity | None:
@@ -86,15 +83,15 @@ def remember_security(settings: Settings) -> None:
     """
     if settings.data_dir is None:
         return
-    mark = settings.data_dir / _MARK
+    marker = Marker(settings.data_dir, "secure")
     is_secure = settings.secure is not None and not settings.insecure_too
     try:
-        if exists(mark) == is_secure:
+        if marker.exists() == is_secure:
             return
         if is_secure:
-            mark.touch(0o600)
+            marker.write()
         elif settings.insecure_too or settings.insecure:
-            mark.unlink()
+            marker.remove()
         else:
             raise CannotStart(
                 f"{settings.data_dir} belongs to a secure node; start it with "
@@ -103,7 +100,7 @@ def remember_security(settings: Settings) -> None:
             )
         sync_directory(settings.data_dir)
     except OSError as error:
-        raise CannotStart(f"cannot update {mark}: {error.strerror}") from error
+        raise CannotStart(f"cannot update {marker.path}: {error.strerror}") from error
 
 
 def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:

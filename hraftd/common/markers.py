@@ -1,0 +1,59 @@
+"""
+The small files beside a node's database, each of which records one fact.
+
+They are not in the database, so that earlier releases can open it and ignore them.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Literal, TypeAlias
+
+from hraftd.common.paths import exists
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+#: - ``secure``: the node requires TLS and authentication. Empty.
+#: - ``quota``: the node enforces its default quota. Empty.
+#: - ``outvoted``: its data differs from the majority's. Holds the cluster's id.
+#: - ``revisions``: the latest term in which etcd's revisions needed no floor.
+MarkerName: TypeAlias = Literal["secure", "quota", "outvoted", "revisions"]
+
+
+class Marker:
+    """
+    One marker file. A node without a data directory has none, and stores nothing.
+
+    Changes are not synced, so a power cut may undo the latest.
+    """
+
+    def __init__(self, data_dir: Path | None, name: MarkerName) -> None:
+        self.path = None if data_dir is None else data_dir / f"hraftd.sqlite3-{name}"
+
+    def exists(self) -> bool:
+        """Return whether the file exists; raise ``OSError`` if that is unknown."""
+        return self.path is not None and exists(self.path)
+
+    def read(self) -> bytes | None:
+        """Return the content, or ``None`` if the file is missing or unreadable."""
+        with suppress(OSError):
+            if self.path is not None:
+                return self.path.read_bytes()
+        return None
+
+    def write(self, content: bytes = b"") -> None:
+        """
+        Create or replace the file.
+
+        :raises OSError: if that fails. On a full disk, an empty file may be left.
+        """
+        if self.path is not None:
+            self.path.touch(0o600)
+            if content:
+                self.path.write_bytes(content)
+
+    def remove(self) -> None:
+        """Remove the file if it exists; raise ``OSError`` if that fails."""
+        if self.path is not None:
+            self.path.unlink(missing_ok=True)
