@@ -31,7 +31,7 @@ class Marker:
     def __init__(self, data_dir: Path | None, name: MarkerName) -> None:
         self.path = None if data_dir is None else data_dir / f"hraftd.sqlite3-{name}"
 
-    def exists(self) -> bool:
+    def is_present(self) -> bool:
         """Return whether the file exists; raise ``OSError`` if that is unknown."""
         return self.path is not None and exists(self.path)
 
