@@ -40,9 +40,9 @@ from hraftd.kv.etcd.requests import (
 )
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
-from hraftd.web.output import Output
+from hraftd.web.connections.output import Output
 from hraftd.web.parsing.target import check_key
-from hraftd.web.watchers import Watcher
+from hraftd.web.watching.watchers import Watcher
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from hraftd.kv.etcd.layout import Response, Span
     from hraftd.kv.history import Change
     from hraftd.web.any_request import AnyRequest
-    from hraftd.web.watchers import Watchers
+    from hraftd.web.watching.watchers import Watchers
 
 #: Roughly how much memory a waiting call takes.
 _WAIT_BYTES = 8192

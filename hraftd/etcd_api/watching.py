@@ -31,7 +31,7 @@ from hraftd.kv.etcd.layout import KeyValue, key_of, omit_defaults, span_of
 from hraftd.kv.etcd.resuming import changes_at, unchanged_until
 from hraftd.kv.etcd.undo import Forgotten
 from hraftd.kv.records import INDEX_BYTES
-from hraftd.web.watchers import Watcher
+from hraftd.web.watching.watchers import Watcher
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from hraftd.kv.etcd.layout import Response, Stored
     from hraftd.kv.etcd.view import Steps
     from hraftd.kv.history import Change
-    from hraftd.web.request import Request
+    from hraftd.web.connections.request import Request
 
 #: Roughly how many bytes an event has besides its key and value.
 _EVENT_BYTES = 100

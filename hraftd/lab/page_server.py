@@ -64,7 +64,7 @@ class PageServer:
         from hraftd.clock import use_monotonic_time
         from hraftd.lab.routes import Guard, Routes
         from hraftd.security.access import for_administrator
-        from hraftd.web.request import PlainRequest
+        from hraftd.web.connections.request import PlainRequest
 
         reactor: Any = SelectReactor()
         use_monotonic_time(reactor)

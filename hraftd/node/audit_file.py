@@ -16,7 +16,7 @@ from hraftd.node.listening import CannotStart
 from hraftd.node.log_files import Stream
 from hraftd.node.log_lines import FileOutput
 from hraftd.node.log_writer import LogLine, LogWriter
-from hraftd.web.audit import AuditLog
+from hraftd.web.access.audit import AuditLog
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -86,7 +86,7 @@ def remember_security(settings: Settings) -> None:
     marker = Marker(settings.data_dir, "secure")
     is_secure = settings.secure is not None and not settings.insecure_too
     try:
-        if marker.exists() == is_secure:
+        if marker.is_present() == is_secure:
             return
         if is_secure:
             marker.write()

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from hraftd.raft.configuration import Server
     from hraftd.security.own_certificates import CertificateFiles
-    from hraftd.web.proxies import Network
+    from hraftd.web.connections.proxies import Network
 
 
 #: When silent members lose their vote, and their place in the cluster.

@@ -8,7 +8,7 @@ can tolerate.
 
 :class:`ServerStats` holds counters and timings: plain numbers that only grow and are
 cheap to update. Only the reactor thread changes them, so there are no locks.
-:mod:`hraftd.web.metrics` exports all of this to monitoring systems.
+:mod:`hraftd.web.monitoring.metrics` exports all of this to monitoring systems.
 """
 
 from __future__ import annotations

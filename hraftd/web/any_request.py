@@ -1,7 +1,7 @@
 """
 The interface that the three classes of request have in common.
 
-They are twisted.web's :class:`~hraftd.web.request.Request`, the fast path's
+They are twisted.web's :class:`~hraftd.web.connections.request.Request`, the fast path's
 :class:`~hraftd.web.fast_path.request.LightRequest`, and
 :class:`~hraftd.etcd_api.grpc.calls.GrpcRequest`. Code that serves more than one of
 them, such as the checks of permissions, takes an :class:`AnyRequest`.
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from hraftd.security.users import User
-    from hraftd.web.channel import Channel
-    from hraftd.web.output import Output
+    from hraftd.web.connections.channel import Channel
+    from hraftd.web.connections.output import Output
 
 
 class RequestHeaders(Protocol):

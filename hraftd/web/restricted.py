@@ -13,7 +13,7 @@ from hraftd.server.refusals import Refusal, invalid
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IAddress
 
-    from hraftd.web.request import Request
+    from hraftd.web.connections.request import Request
     from hraftd.web.site import HttpSite
 
 #: The methods and targets that each kind of port serves, exactly as they are sent.

@@ -19,7 +19,7 @@ from hraftd.kv.etcd.requests import DeleteRange, Put
 from hraftd.kv.etcd.resuming import changes_at, unchanged_until
 from hraftd.kv.etcd.undo import Forgotten, UndoLog
 from hraftd.kv.store import KeyValueStore
-from hraftd.web.watchers import ALIVE_SECONDS, Watchers
+from hraftd.web.watching.watchers import ALIVE_SECONDS, Watchers
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.test_watching import results
 

@@ -9,7 +9,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.kv.etcd.layout import name_of, shared_prefix
-from hraftd.web.watchers import Watchers
+from hraftd.web.watching.watchers import Watchers
 from tests.etcd_api import b64, kv
 from tests.web import received
 from tests.web.secure import SECRET, SecureNodes, request

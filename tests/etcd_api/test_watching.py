@@ -11,7 +11,7 @@ from twisted.internet.interfaces import ISystemHandle
 from zope.interface import alsoProvides
 
 from hraftd.etcd_api.execution import WAIT_SECONDS
-from hraftd.web.watchers import ALIVE_SECONDS, MAX_WATCHERS, Watchers
+from hraftd.web.watching.watchers import ALIVE_SECONDS, MAX_WATCHERS, Watchers
 from tests.etcd_api import WithNode, b64, kv
 from tests.web.streams import Stream
 

@@ -12,7 +12,7 @@ from hraftd.cli.tap import Options
 from hraftd.common.addresses import parse_address
 from hraftd.peers.arguments import Count
 from hraftd.peers.inbound import InboundPeer, PeerFactory
-from hraftd.web.channel import Channel
+from hraftd.web.connections.channel import Channel
 from tests.seeds import SEED
 from tests.web import OneNode
 

@@ -28,7 +28,7 @@ import pytest
 from hraftd.client.blocking import Client
 from hraftd.security.contexts import NODE_NAME, for_clients
 from hraftd.security.directory import add_user, remove_user
-from hraftd.web.login_throttle import FIRST
+from hraftd.web.access.login_throttle import FIRST
 from tests.cli import real
 from tests.integration.secure import ATTENTIVE, run
 from tests.nodes import ended_with_one_line, leader_among, write

@@ -95,7 +95,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "new bytes overtake pipelined requests that are waiting for their turn",
-        "web.channel",
+        "web.connections.channel",
         "        self._unread += data\n",
         "        if self._is_postponed:\n"
         "            self._unread, data = data, self._unread\n"
@@ -159,7 +159,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a node that is cut off from its cluster claims to be current",
-        "web.heartbeats",
+        "web.watching.heartbeats",
         "return self._server.staleness",
         "return 0.0",
         only="one bad node",

@@ -16,8 +16,9 @@ from hraftd.replicated import classes
 from hraftd.replicated.encoding import values
 from hraftd.replicated.remote import json_calls, outcomes
 from hraftd.server import waiters
-from hraftd.web import request, watchers
+from hraftd.web.connections import request
 from hraftd.web.parsing import long_bodies, target
+from hraftd.web.watching import watchers
 from tests.project.pages import text_of
 
 REQUEST = Limits()

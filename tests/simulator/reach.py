@@ -42,8 +42,8 @@ EXCLUDED = {
         "client/transport/tls_sockets.py",
         "node/secure_agent.py",
         "node/secure_setup.py",
-        "web/login_throttle.py",
-        "web/permissions.py",
+        "web/access/login_throttle.py",
+        "web/access/permissions.py",
     ),
     "the blocking and asyncio clients need threads and real sockets": (
         "client/aio.py",
@@ -60,7 +60,7 @@ EXCLUDED = {
         "node/log_files.py",
         "node/log_lines.py",
         "node/log_writer.py",
-        "web/audit.py",
+        "web/access/audit.py",
     ),
     "the disk's thread, and the thread that hosts a member, are replaced": (
         "replicated/runtime/hosting.py",

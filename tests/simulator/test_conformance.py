@@ -24,7 +24,7 @@ BUGS = {
     "etcd_api": ("hraftd.kv.etcd.keys._passes", lambda *_: True),
     "client": ("hraftd.client.keys.ttl_options", lambda *_, **__: {}),
     "coordination": ("hraftd.client.locks.parse_holder", lambda _: ""),
-    "monitoring": ("hraftd.web.origin_checks.is_from_page", lambda _: False),
+    "monitoring": ("hraftd.web.access.origin_checks.is_from_page", lambda _: False),
 }
 
 

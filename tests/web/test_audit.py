@@ -10,8 +10,8 @@ from twisted.internet.task import Clock
 
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.node.log_writer import MAX_LENGTH
-from hraftd.web.audit import KEYS_LENGTH, AuditLog
-from hraftd.web.proxies import parse_proxy
+from hraftd.web.access.audit import KEYS_LENGTH, AuditLog
+from hraftd.web.connections.proxies import parse_proxy
 from hraftd.web.site import HttpSite
 from tests.web import SLOW_HEADER, OneNode
 from tests.web.secure import SECRET, Connection, Directory, request

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd import __version__
 from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.messages import Snapshot
-from hraftd.web.request import Request
+from hraftd.web.connections.request import Request
 from tests.web import LEADER, ME, OTHER, Answer, ScriptedServer, ask
 
 JOIN = {"id": OTHER.id, "addr": OTHER.raft, "http": OTHER.http}

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred, succeed
 from hraftd.client.transport.connections import Connections
 from hraftd.gateway.timeline import KEPT, Timeline
 from hraftd.raft.configuration import Server
-from hraftd.web.leader_report import LeaderReport
+from hraftd.web.watching.leader_report import LeaderReport
 from tests.web.streams import Stream
 from tests.web.test_any_node import Cluster
 

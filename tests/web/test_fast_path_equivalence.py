@@ -32,8 +32,8 @@ from hraftd.kv.codec import decode_command
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.errors import NotLeader, TransferInProgress
-from hraftd.web.audit import AuditLog
-from hraftd.web.proxies import parse_proxy
+from hraftd.web.access.audit import AuditLog
+from hraftd.web.connections.proxies import parse_proxy
 from hraftd.web.site import HttpSite
 from tests.servers import Group, set_command
 from tests.web import LEADER, OTHER, ScriptedServer, connect, http_figures

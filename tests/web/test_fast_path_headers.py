@@ -21,9 +21,9 @@ from twisted.web.http_headers import Headers
 import hraftd.web
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.pending import Pending
-from hraftd.web.audit import AuditLog
+from hraftd.web.access.audit import AuditLog
+from hraftd.web.connections.proxies import parse_proxy
 from hraftd.web.fast_path.reading import KNOWN_HEADERS
-from hraftd.web.proxies import parse_proxy
 from hraftd.web.site import HttpSite
 from tests.web import OneNode, received
 from tests.web.secure import Connection, Directory, request

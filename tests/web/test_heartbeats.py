@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
-from hraftd.web.heartbeats import HEARTBEAT_SECONDS
+from hraftd.web.watching.heartbeats import HEARTBEAT_SECONDS
 from tests.web.test_watch import Watched
 
 ASK = "Hraftd-Heartbeat: true"

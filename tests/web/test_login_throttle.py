@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from hraftd.web.login_throttle import FIRST, MAX_ADDRESSES, PAUSE_SECONDS, LoginThrottle
+from hraftd.web.access.login_throttle import (
+    FIRST,
+    MAX_ADDRESSES,
+    PAUSE_SECONDS,
+    LoginThrottle,
+)
 
 
 def test_failed_logins_are_throttled_after_an_initial_burst() -> None:

@@ -17,7 +17,7 @@ from hraftd.gateway.client_requests import Gateway
 from hraftd.kv.store import KeyValueStore
 from hraftd.server.slowness import Problem, SlowPart
 from hraftd.server.status import Durations
-from hraftd.web.metrics import ROLES, histogram
+from hraftd.web.monitoring.metrics import ROLES, histogram
 from hraftd.web.site import HttpSite
 from tests.project.pages import literals, text_of
 from tests.web import ME, Browser, ScriptedServer

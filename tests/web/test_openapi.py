@@ -16,10 +16,10 @@ from jsonschema import Draft202012Validator
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.web.http_metrics import route_template
+from hraftd.web.monitoring.http_metrics import route_template
+from hraftd.web.monitoring.probe_paths import PROBE_PATHS
 from hraftd.web.openapi.document import DESCRIPTION
 from hraftd.web.openapi.schemas import SCHEMAS
-from hraftd.web.probe_paths import PROBE_PATHS
 from hraftd.web.root import APIS
 from tests.web import Browser, OneNode
 

@@ -17,8 +17,8 @@ from hraftd.gateway.expiry import Expiry
 from hraftd.interfaces import Applied
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration
-from hraftd.web.http_metrics import OTHER, HttpMetrics, route_template
-from hraftd.web.metrics import traffic_metrics
+from hraftd.web.monitoring.http_metrics import OTHER, HttpMetrics, route_template
+from hraftd.web.monitoring.metrics import traffic_metrics
 from hraftd.web.root import APIS
 from hraftd.web.routes.keys import KeyAPI
 from hraftd.web.site import HttpSite

@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.raft.configuration import Configuration, Server
-from hraftd.web.origin_checks import parse_origin
+from hraftd.web.access.origin_checks import parse_origin
 from hraftd.web.site import HttpSite
 from tests.web import Answer, OneNode, ScriptedServer
 from tests.web.test_all_responses import ask, exchange

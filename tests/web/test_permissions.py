@@ -23,7 +23,7 @@ from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.errors import NotLeader
 from hraftd.security.users import Users
-from hraftd.web.login_throttle import FIRST, PAUSE_SECONDS
+from hraftd.web.access.login_throttle import FIRST, PAUSE_SECONDS
 from hraftd.web.root import APIS
 from hraftd.web.site import HttpSite
 from tests.servers import Group

@@ -17,7 +17,7 @@ from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set, Timestamped
 from hraftd.raft.configuration import Configuration
 from hraftd.web.site import HttpSite
-from hraftd.web.watchers import ALIVE_SECONDS, CUT_OFF_SECONDS, STALLED_TIMES
+from hraftd.web.watching.watchers import ALIVE_SECONDS, CUT_OFF_SECONDS, STALLED_TIMES
 from tests.timers import assert_quiet
 from tests.web import LEADER, OTHER, OneNode, ScriptedServer
 from tests.web.streams import Event, Stream

@@ -28,9 +28,9 @@ from hraftd.gateway.pending import Pending
 from hraftd.kv.etcd.errors import EtcdError
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
-from hraftd.web.channel import BUFFER_BYTES
+from hraftd.web.connections.channel import BUFFER_BYTES
+from hraftd.web.connections.proxies import address_of
 from hraftd.web.fast_path.reading import Headers
-from hraftd.web.proxies import address_of
 from hraftd.web.responses import failed
 
 if TYPE_CHECKING:
@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from hraftd.etcd_api.wire import Answer
     from hraftd.kv.etcd.view import Steps
     from hraftd.security.users import User
-    from hraftd.web.channel import Channel
-    from hraftd.web.output import Output
+    from hraftd.web.connections.channel import Channel
+    from hraftd.web.connections.output import Output
 
     #: Finishes a request, and returns its response in JSON or already encoded.
     Rest: TypeAlias = Callable[["GrpcRequest"], Awaitable[Answer | bytes]]

@@ -1,10 +1,10 @@
 """
 One HTTP/2 connection of a gRPC client.
 
-The :class:`~hraftd.web.channel.Channel` that saw the preface still owns the socket. It
-passes on the input in fair turns, and stops reading while the client does not read.
-This module adds the limits that HTTP/2 needs. They are tight until the client has made
-a call that it was allowed to make.
+The :class:`~hraftd.web.connections.channel.Channel` that saw the preface still owns the
+socket. It passes on the input in fair turns, and stops reading while the client does
+not read. This module adds the limits that HTTP/2 needs. They are tight until the client
+has made a call that it was allowed to make.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IDelayedCall
 
-    from hraftd.web.channel import Channel
+    from hraftd.web.connections.channel import Channel
 
     #: An item of :attr:`hraftd.etcd_api.grpc.http2.Received.parts`.
     Part: TypeAlias = tuple[int, dict[bytes, bytes] | bytes, bool]

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from hraftd.etcd_api.api import EtcdAPI
     from hraftd.server.raft_server import RaftServer
-    from hraftd.web.channel import Channel
+    from hraftd.web.connections.channel import Channel
 
 _METHODS = {
     (name if name.startswith("/") else PACKAGE + name).encode(): method

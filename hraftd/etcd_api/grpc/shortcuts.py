@@ -33,7 +33,7 @@ from hraftd.kv.etcd.commands import Evaluated
 from hraftd.kv.etcd.layout import KeyValue, name_of
 from hraftd.kv.etcd.requests import Put, Txn
 from hraftd.server.refusals import Refusal
-from hraftd.web.request import ARRIVING_BYTES
+from hraftd.web.connections.request import ARRIVING_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

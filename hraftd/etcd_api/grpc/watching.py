@@ -17,14 +17,14 @@ from hraftd.etcd_api.watching import EtcdWatcher
 from hraftd.etcd_api.wire import EMPTY_RANGE, WatchCreation, etcd_refusal
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
-from hraftd.web.output import Output
+from hraftd.web.connections.output import Output
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
     from hraftd.etcd_api.wire import Header
     from hraftd.kv.etcd.layout import Response
-    from hraftd.web.watchers import Sent
+    from hraftd.web.watching.watchers import Sent
 
 #: Roughly how much memory a watch takes, and how much more for each byte of its
 #: request: it keeps its keys in several forms.

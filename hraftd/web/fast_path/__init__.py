@@ -3,8 +3,8 @@ The fast path: dispatches simple key requests to their routes without twisted.we
 
 Nearly all requests read or write keys, and use the simplest form that HTTP allows.
 twisted.web and Klein create a dozen objects for each one, which costs more than serving
-the request itself. So a connection (:mod:`hraftd.web.channel`) offers incoming bytes to
-the fast path first:
+the request itself. So a connection (:mod:`hraftd.web.connections.channel`) offers
+incoming bytes to the fast path first:
 
 1. :mod:`~hraftd.web.fast_path.reading` finds a complete request in those bytes.
 2. :mod:`~hraftd.web.fast_path.dispatch` looks up the request's route in a table built

@@ -16,9 +16,9 @@ from functools import cache
 
 from hraftd.common.parsing import READ_LEVELS
 from hraftd.kv.indexes import MAX_BUMPED_INDEX
+from hraftd.web.monitoring.probe_paths import PROBE_PATHS
 from hraftd.web.openapi.schemas import SCHEMAS, TTL_PATTERN, Json, ref
 from hraftd.web.parsing.target import MAX_PAGE_KEYS
-from hraftd.web.probe_paths import PROBE_PATHS
 
 _STRING: Json = {"type": "string"}
 

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
     from hraftd.gateway.backups import Backup, Backups
     from hraftd.gateway.reads import ReadLevel
-    from hraftd.web.request import Request
+    from hraftd.web.connections.request import Request
 
 _log = Logger()
 

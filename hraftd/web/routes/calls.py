@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hraftd.gateway.application import Callee
-    from hraftd.web.output import Output
-    from hraftd.web.request import Request
+    from hraftd.web.connections.output import Output
+    from hraftd.web.connections.request import Request
 
 #: Every member forwards calls, but clients may add ``forward`` to any write.
 _CALL_PARAMETERS = "age", "class", "forward"

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hraftd.gateway.readiness import Readiness
-    from hraftd.web.metrics import Metrics
-    from hraftd.web.request import Request
+    from hraftd.web.connections.request import Request
+    from hraftd.web.monitoring.metrics import Metrics
 
 
 class OperationsAPI:

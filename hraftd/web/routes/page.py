@@ -40,9 +40,9 @@ from hraftd.web.responses import begin_events, not_modified, raw_answer
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
-    from hraftd.web.cluster_events import ClusterEvents
-    from hraftd.web.request import Request
+    from hraftd.web.connections.request import Request
     from hraftd.web.responses import Reply
+    from hraftd.web.watching.cluster_events import ClusterEvents
 
 #: The Content Security Policy. The browser may load scripts, styles and data only from
 #: this node, and text that clients have stored can never become markup.

@@ -9,7 +9,7 @@ from random import Random
 from hraftd.common.steps import run_to_completion
 from hraftd.etcd_api.grpc import messages, protocol
 from hraftd.server.refusals import Refusal
-from hraftd.web.audit import AuditLog
+from hraftd.web.access.audit import AuditLog
 from tests.etcd_api.grpc import Client, WithClient, framed, message, parse
 from tests.grpc_codes import Code
 from tests.web import connect

@@ -16,7 +16,7 @@ from hraftd.gateway.limits import Limits
 from hraftd.kv.commands import Set
 from hraftd.raft.errors import NotLeader
 from hraftd.security.users import basic_authorization
-from hraftd.web.audit import AuditLog
+from hraftd.web.access.audit import AuditLog
 from hraftd.web.site import HttpSite
 from tests.etcd_api.grpc import Client, WithClient, framed, message
 from tests.grpc_codes import Code

@@ -75,7 +75,7 @@ class RouteStats:
 
 
 class HttpMetrics:
-    """Counts a site's requests; :mod:`hraftd.web.metrics` exports the counts."""
+    """Counts a site's requests, for :mod:`hraftd.web.monitoring.metrics` to export."""
 
     def __init__(self) -> None:
         #: Routes, keyed by the first path segment and whether a second one follows.

@@ -17,7 +17,7 @@ the work of reading and encoding.
 Every 15 seconds, each watcher with no new changes is sent the current index. This keeps
 the connection alive, and lets the client resume from that index later, even if its keys
 have not changed for weeks. A client that must notice a failed node sooner asks for
-:mod:`~hraftd.web.heartbeats`.
+:mod:`~hraftd.web.watching.heartbeats`.
 
 Changes are sent as server-sent events (``text/event-stream``, HTML standard): the lines
 ``event:``, ``id:`` and ``data:``, followed by an empty line. A client that reconnects
@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from hraftd.kv.history import Change, History
     from hraftd.server.raft_server import RaftServer
     from hraftd.web.any_request import AnyRequest
-    from hraftd.web.output import Output
+    from hraftd.web.connections.output import Output
 
 __all__ = [
     "ALIVE_SECONDS",

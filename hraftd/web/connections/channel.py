@@ -2,16 +2,16 @@
 One HTTP connection.
 
 twisted.web parses HTTP. :class:`Channel` limits the memory and time that a client can
-consume, and :mod:`hraftd.web.request` does the same for request bodies:
+consume, and :mod:`hraftd.web.connections.request` does the same for request bodies:
 
 - A request must arrive in full within a timeout. Sending another byte does not extend
   it.
 - A client that does not read its responses gets no further responses.
 
 Pipelined requests take effect and are answered in the order sent (RFC 9112, 9.3.2).
-All output goes through :mod:`hraftd.web.output`, and :mod:`hraftd.web.teardown` closes
-the connection. A connection that begins with HTTP/2 is passed to
-:mod:`hraftd.etcd_api.grpc`.
+All output goes through :mod:`hraftd.web.connections.output`, and
+:mod:`hraftd.web.connections.teardown` closes the connection. A connection that begins
+with HTTP/2 is passed to :mod:`hraftd.etcd_api.grpc`.
 
 The channel also sends a JSON error where twisted.web would send no explanation. It uses
 only the public interface of twisted.web, with two exceptions:
@@ -37,9 +37,9 @@ from twisted.web.http import HTTPChannel
 from zope.interface import implementer
 
 from hraftd.server.error_codes import ErrorCode
-from hraftd.web.output import Output
+from hraftd.web.connections.output import Output
+from hraftd.web.connections.teardown import Teardown
 from hraftd.web.responses import Refusal, error_content
-from hraftd.web.teardown import Teardown
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -21,7 +21,7 @@ from twisted.web import server
 
 from hraftd.kv.commands import DeletePrefix, Set, Transaction
 from hraftd.server.error_codes import ErrorCode
-from hraftd.web.request import Request
+from hraftd.web.connections.request import Request
 from hraftd.web.responses import KeysAndRanges
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from twisted.web import server
 
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, unavailable
-from hraftd.web.channel import BUFFER_BYTES
-from hraftd.web.proxies import address_of
+from hraftd.web.connections.channel import BUFFER_BYTES
+from hraftd.web.connections.proxies import address_of
 from hraftd.web.responses import PHRASES, REVALIDATE, failed, refuse, refused, send
 
 if TYPE_CHECKING:
@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hraftd.security.users import User
-    from hraftd.web.channel import Channel
-    from hraftd.web.output import Output
+    from hraftd.web.connections.channel import Channel
+    from hraftd.web.connections.output import Output
     from hraftd.web.responses import Dependency
 
 #: The maximum total size of incomplete bodies across all clients, in bytes.
@@ -68,8 +68,8 @@ class PlainRequest(server.Request):
 class Request(PlainRequest):
     """A request that enforces size limits while its body arrives."""
 
-    #: The connection, a :class:`~hraftd.web.channel.Channel`. Its site holds the
-    #: limits, the counters and the root resource.
+    #: The connection, a :class:`~hraftd.web.connections.channel.Channel`. Its site
+    #: holds the limits, the counters and the root resource.
     channel: Any
     content: BytesIO
     #: The user whose permissions apply, set by the site; ``None`` if unrestricted.

@@ -3,7 +3,7 @@ The metrics of a node, for Prometheus.
 
 Nothing is stored here. On each ``GET /metrics``, the values are read from the server's
 status and counters (:mod:`hraftd.server.status`) and from the HTTP counters
-(:mod:`hraftd.web.http_metrics`).
+(:mod:`hraftd.web.monitoring.http_metrics`).
 
 To add a metric, put its help text in :data:`_TEXTS` and yield it from one of the
 functions below. Its name starts with ``hraftd_`` and ends with a base unit; Prometheus
@@ -40,9 +40,9 @@ if TYPE_CHECKING:
     from hraftd.gateway.client_requests import Gateway
     from hraftd.server.raft_server import RaftServer
     from hraftd.server.status import Durations, Status
-    from hraftd.web.http_metrics import HttpMetrics
-    from hraftd.web.output import OutputBudget
-    from hraftd.web.watchers import Watchers
+    from hraftd.web.connections.output import OutputBudget
+    from hraftd.web.monitoring.http_metrics import HttpMetrics
+    from hraftd.web.watching.watchers import Watchers
 
 #: All roles that a server can have.
 ROLES = (

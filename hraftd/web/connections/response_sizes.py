@@ -1,4 +1,4 @@
-"""Estimates the size of responses, to reserve room in :mod:`hraftd.web.output`."""
+"""Estimates the size of responses, to reserve room in the output budget."""
 
 from __future__ import annotations
 

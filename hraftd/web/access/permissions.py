@@ -26,8 +26,9 @@ from hraftd.kv.commands import DeletePrefix
 from hraftd.kv.declarations import keys_of
 from hraftd.kv.etcd.layout import KEYS, LEASES
 from hraftd.server.error_codes import ErrorCode
-from hraftd.web.login_throttle import LoginThrottle
-from hraftd.web.origin_checks import is_browser, is_from_page
+from hraftd.web.access.login_throttle import LoginThrottle
+from hraftd.web.access.origin_checks import is_browser, is_from_page
+from hraftd.web.monitoring.probe_paths import RAW_PROBE_PATHS
 from hraftd.web.parsing.target import (
     ELSEWHERE,
     deleted_prefix,
@@ -36,7 +37,6 @@ from hraftd.web.parsing.target import (
     quote_briefly,
     segments,
 )
-from hraftd.web.probe_paths import RAW_PROBE_PATHS
 from hraftd.web.responses import Refusal
 
 if TYPE_CHECKING:

@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.web.http import toChunk
 
-from hraftd.web.watchers import Watcher
+from hraftd.web.watching.watchers import Watcher
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
     from hraftd.server.raft_server import RaftServer
-    from hraftd.web.request import Request
-    from hraftd.web.watchers import Watchers
+    from hraftd.web.connections.request import Request
+    from hraftd.web.watching.watchers import Watchers
 
 #: The maximum number of seconds between two heartbeats of a watcher.
 HEARTBEAT_SECONDS = 2.0

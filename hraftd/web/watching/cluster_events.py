@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import asdict
 
-from hraftd.web.leader_report import LeaderReport
-from hraftd.web.watchers import Watcher
+from hraftd.web.watching.leader_report import LeaderReport
+from hraftd.web.watching.watchers import Watcher
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 
     from hraftd.gateway.timeline import Moment
     from hraftd.server.status import MemberStatus, Status
+    from hraftd.web.connections.request import Request
     from hraftd.web.context import SiteContext
-    from hraftd.web.request import Request
-    from hraftd.web.watchers import Watchers
+    from hraftd.web.watching.watchers import Watchers
 
 #: Seconds between two reports of the cluster's state.
 _EVERY_SECONDS = 1.0

@@ -34,7 +34,7 @@ from platform import node as machine_name
 from typing import TYPE_CHECKING
 
 from hraftd.server.error_codes import ErrorCode
-from hraftd.web.probe_paths import RAW_PROBE_PATHS
+from hraftd.web.monitoring.probe_paths import RAW_PROBE_PATHS
 from hraftd.web.responses import Refusal
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
     from hraftd.server.raft_server import RaftServer
     from hraftd.web.any_request import AnyRequest
-    from hraftd.web.request import Request
+    from hraftd.web.connections.request import Request
 
 #: Browsers send these to secure origins, and pages cannot change them.
 _FETCH_METADATA = (

@@ -1,0 +1,1 @@
+"""Who may make a request, and the record of what they did."""

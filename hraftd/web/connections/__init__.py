@@ -1,0 +1,1 @@
+"""Client connections: reading requests, limiting output, and closing."""

@@ -1,0 +1,1 @@
+"""Streams of events: changes to keys, and to the cluster."""
