@@ -122,6 +122,7 @@ _TEXTS = {
         "Index of the last entry in the latest snapshot; 0 if there is no snapshot."
     ),
     "hraftd_snapshot_bytes": "The size of the latest snapshot.",
+    "hraftd_snapshot_due": "Whether the log is so long that a snapshot is due.",
     "hraftd_leader_last_contact_seconds": (
         "Time since this node last heard from a leader; 0 on the leader."
     ),
@@ -274,6 +275,7 @@ def _server_metrics(server: RaftServer, gateway: Gateway) -> Iterator[Metric]:
         hraftd_proposals_pending_bytes=backlog.proposal_bytes,
         hraftd_reads_pending=backlog.reads,
         hraftd_forwards_pending=gateway.count_forwarded(),
+        hraftd_snapshot_due=server.needs_snapshot,
         hraftd_keys=len(gateway.store),
         hraftd_data_bytes=gateway.store.data_bytes,
         hraftd_quota_bytes=gateway.quota.limit(),
