@@ -7,7 +7,7 @@ header gives their total size and digest, so a reader can detect a truncated or 
 file::
 
     hraftd backup 1
-    {"cluster": "...", "index": 42, "term": 3, "size": 1234, "digest": "..."}
+    {"cluster": "...", "index": 42, "term": 3, "size": 1234, "digest": "...", ...}
     (length  chunk) *
 
 The format of the chunks is in :mod:`hraftd.kv.snapshot`.
@@ -21,7 +21,7 @@ import json
 from hashlib import blake2b
 from struct import Struct
 
-from attrs import frozen
+from attrs import asdict, frozen
 
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.snapshot_header import read_header
@@ -38,7 +38,7 @@ BEGINNING_BYTES = 2 * _MAX_HEADER_BYTES
 #: The size limit for a chunk. Keys and values within their limits never reach it.
 MAX_CHUNK_BYTES = 12 << 20
 
-#: No cluster reaches this index, and a restore could not continue from it.
+#: No cluster reaches this index or size, and a restore could not continue from it.
 _MAX_INDEX = 10**17
 
 _LENGTH = Struct(">I")
@@ -60,16 +60,14 @@ class BackupHeader:
     #: The total size of the chunks in bytes, and their digest.
     size: int
     digest: bytes
+    #: The size of the data as the quota counts it, and the quota of the node that made
+    #: the backup. Each is 0 if there is none, as in backups from 0.8.0 and earlier.
+    data_bytes: int = 0
+    quota_bytes: int = 0
 
     def encode(self) -> bytes:
         """Encode this header as the first two lines of a backup file."""
-        content = {
-            "cluster": self.cluster,
-            "index": self.index,
-            "term": self.term,
-            "size": self.size,
-            "digest": self.digest.hex(),
-        }
+        content = asdict(self) | {"digest": self.digest.hex()}
         return _FIRST_LINE + json.dumps(content).encode() + b"\n"
 
     @classmethod
@@ -80,18 +78,30 @@ class BackupHeader:
         :raises BackupDamaged: if the line is not a valid header.
         """
         try:
-            match json.loads(line):
+            match {"data_bytes": 0, "quota_bytes": 0} | json.loads(line):
                 case {
                     "cluster": str(cluster),
                     "index": int(index),
                     "term": int(term),
                     "size": int(size),
                     "digest": str(digest),
+                    "data_bytes": int(data_bytes),
+                    "quota_bytes": int(quota_bytes),
                 } if (
-                    index < _MAX_INDEX and size > 0 and len(digest) == 2 * DIGEST_BYTES
+                    max(index, data_bytes) < _MAX_INDEX
+                    and size > 0
+                    and len(digest) == 2 * DIGEST_BYTES
                 ):
-                    return cls(cluster, index, term, size, bytes.fromhex(digest))
-        except (ValueError, RecursionError):
+                    return cls(
+                        cluster,
+                        index,
+                        term,
+                        size,
+                        bytes.fromhex(digest),
+                        data_bytes,
+                        quota_bytes,
+                    )
+        except (ValueError, TypeError, RecursionError):
             pass
         raise BackupDamaged("the backup header is corrupt")
 

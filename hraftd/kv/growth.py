@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec import count_pairs, decode_command, needs_stamp
 from hraftd.kv.commands import (
@@ -31,8 +30,7 @@ from hraftd.kv.declarations import DECLARATIONS, WhenFull
 from hraftd.kv.etcd import requests as etcd
 from hraftd.kv.etcd.layout import COMPACTED, LEASES, KeyValue, marker_of, name_of
 from hraftd.kv.records import INDEX_BYTES
-from hraftd.kv.snapshot import ITEM_HEADER_BYTES
-from hraftd.kv.snapshot_header import read_header
+from hraftd.kv.staged_backup import CANCEL
 from hraftd.kv.state import ITEM_BYTES
 
 if TYPE_CHECKING:
@@ -50,9 +48,6 @@ SMALL_BYTES = 2048
 #: If a write sets more keys than this, all of them count as new. Looking them up would
 #: delay heartbeats.
 _MANY_PAIRS = 10_000
-
-#: Far more than the usual size of an idempotency key with its result.
-_RESULT_BYTES = 4096
 
 
 class Purpose(IntEnum):
@@ -86,24 +81,6 @@ def growth_of(store: KeyValueStore, command: bytes) -> Growth:
     except CodecError:
         # A newer server may have forwarded it.
         return Growth(len(command), Purpose.INSERT)
-
-
-def least_data_bytes(snapshot_bytes: int, first_chunk: bytes) -> int:
-    """Return a low estimate of the size of the data in a snapshot or a backup."""
-    try:
-        header, _ = read_header(first_chunk)
-    except CodecError:
-        # The restore reports it.
-        return 0
-    items = header.keys + header.deadlines
-    if header.journal_items:
-        # Any share of the snapshot may be the replicated object, which does not count.
-        return ITEM_BYTES * items
-    results = min(
-        header.idempotency_keys * _RESULT_BYTES, DEFAULT_TUNING.shared.idempotency_bytes
-    )
-    rest = results + DEFAULT_TUNING.deletion_bytes + ITEM_HEADER_BYTES * items
-    return ITEM_BYTES * items + max(0, snapshot_bytes - rest)
 
 
 def _total(parts: Iterable[Growth]) -> Growth:
@@ -149,6 +126,8 @@ def _of_part(store: KeyValueStore, part: Part, *, is_conditional: bool) -> Growt
             return _of_value(store, key, str(part.TTL), True, True)
         case etcd.KeepAlive():
             return Growth(0, Purpose.LOCK)
+        case BackupChunk(chunk=chunk) if chunk == CANCEL:
+            return Growth(0, Purpose.DELETE)
         case BackupChunk() | JournalEntry():
             # These take up the disk, but add no keys.
             return Growth(0, Purpose.INSERT)

@@ -8,11 +8,10 @@ from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.quota import MARGIN
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BackupChunk, Delete, Set, Transaction
+from hraftd.kv.commands import Delete, Set, Transaction
 from hraftd.kv.conditions import Absent
-from hraftd.kv.store import KeyValueStore
 from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal, refusal_of
+from hraftd.server.refusals import refusal_of
 from tests.gateway.test_batching import Cluster, put
 from tests.servers import set_command
 
@@ -134,16 +133,6 @@ class QuotaTests(Cluster):
     def test_new_leader_applies_a_long_log_before_it_checks_a_write(self) -> None:
         code = self.error_at_the_election_after_a_restart(entries=90)
         assert code is ErrorCode.QUOTA_EXCEEDED
-
-    def test_leader_stops_a_restore_that_outgrows_its_quota(self) -> None:
-        source = KeyValueStore()
-        source.apply(1, set_command("large", "v" * 2 * QUOTA))
-        for number, chunk in enumerate([*source.snapshot(), b""]):
-            done = self.requests["a"].write(BackupChunk("name", number, chunk))
-            self.group.ticks(2)
-        refusal = self.failureResultOf(done, Refusal).value
-        assert refusal.code is ErrorCode.QUOTA_EXCEEDED
-        assert self.size == 0
 
     def test_full_disk_keeps_half_of_its_room_for_deletes(self) -> None:
         room = self.quota = 100_000

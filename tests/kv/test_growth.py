@@ -25,7 +25,6 @@ from hraftd.kv.growth import (
     SMALL_BYTES,
     Purpose,
     growth_of,
-    least_data_bytes,
 )
 from hraftd.kv.store import KeyValueStore
 from tests.seeds import SEED
@@ -163,12 +162,3 @@ def test_very_many_keys_count_as_new(ttl) -> None:
     store.run(command)
     assert store.data_bytes <= estimate.size <= 2 * store.data_bytes
     assert store.growth(command) == estimate
-
-
-def test_size_of_a_backups_data_is_estimated_closely_from_below() -> None:
-    store = Store()
-    for number in range(100):
-        store.run(Idempotent(f"{number}", put(f"{number}", "v" * 100_000, HOUR)))
-    chunks = [*store.snapshot()]
-    estimate = least_data_bytes(sum(map(len, chunks)), chunks[0])
-    assert 0.9 * store.data_bytes < estimate <= store.data_bytes

@@ -16,7 +16,7 @@ import msgspec
 
 from hraftd.kv.etcd import leases
 from hraftd.kv.etcd.commands import Evaluated, evaluate
-from hraftd.kv.etcd.layout import CREATED, TRACKS_ALL
+from hraftd.kv.etcd.layout import CREATED, LEASED, LEASES, TRACKS_ALL, split_marker
 from hraftd.kv.etcd.requests import FULL_ETCD_VERSION
 from hraftd.kv.etcd.view import MAX_EXAMINED_BY_WRITE, View
 from hraftd.kv.records import INDEX_BYTES, index_in, record_of
@@ -128,6 +128,37 @@ def keep_live_leases(
         restored.records.put_all((name,), (change[0],))
     if restored.records.get(CREATED) or live.records.get(CREATED):
         restored.records.put_all((CREATED,), (record_of(index, TRACKS_ALL),))
+
+
+def measure_with_live_leases(live: StoreState, restored: StoreState) -> Steps[int]:
+    """
+    Return the size that ``restored`` would have after :func:`keep_live_leases`.
+
+    Either state may change between two steps.
+    """
+    kept = yield from _leased_sizes(live)
+    dropped = yield from _leased_sizes(restored)
+    size = restored.data_bytes - sum(dropped.values())
+    for number, name in enumerate(kept, 1):
+        size += kept[name] - (0 if name in dropped else restored.bytes_of(name))
+        if number % live.tuning.etcd_step_keys == 0:
+            yield
+    return size
+
+
+def _leased_sizes(state: StoreState) -> Steps[dict[str, int]]:
+    """Return the size of each lease, marker and attached key, by name."""
+    sizes, step = {}, state.tuning.etcd_step_keys
+    for prefix in LEASES, LEASED:
+        name = None
+        while page := [*islice(state.records.items(prefix, name), step)]:
+            for name, _ in page:
+                sizes[name] = state.bytes_of(name)
+                if prefix == LEASED:
+                    _, key = split_marker(name)
+                    sizes[key] = state.bytes_of(key)
+            yield
+    return sizes
 
 
 def _view_at(contents: StoreState, index: int, now: int, limit: float) -> View:

@@ -224,7 +224,7 @@ class Upload:
                 if not is_begun:
                     header = self._reader.header
                     assert header is not None
-                    await self._restoring.check_fits(header, self._chunks[0])
+                    await self._restoring.check_fits(header)
                     await self._restoring.continue_after(header.index)
                     is_begun = True
                 await self._restoring.put(self._chunks.popleft())
@@ -273,6 +273,8 @@ class Upload:
         return body
 
     def _failed(self, failure: Failure) -> object:
+        self._chunks.clear()
+        Deferred.fromCoroutine(self._restoring.cancel())
         if self._has_ended:
             return failure
         if failure.check(CancelledError) is None:
