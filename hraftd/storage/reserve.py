@@ -7,6 +7,10 @@ a file of zeros, and truncates that file when the disk is full. On the next star
 empty file shows that the disk had filled up. The file is refilled once there is enough
 space.
 
+A node may have no reserve, because it has just been created or its file system cannot
+allocate one. It then leaves the same amount of space free, and creates the empty file
+when the disk is full. Only other programs can take that space away from it.
+
 The database file never shrinks, so a node that has filled the disk with its own data
 may never get its reserve back. Such a node can still resume accepting writes. It does
 so once the database has enough free pages to hold the next snapshot. Pages are freed by
@@ -19,7 +23,7 @@ import os
 import shutil
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 from attrs import frozen
 
@@ -99,28 +103,39 @@ class Reserve:
             if self.size and free < target_size:
                 os.truncate(self._file, 0)
 
-    def poll(self, database_space: Callable[[], DatabaseSpace]) -> int | None:
+    def poll(
+        self, database_space: Callable[[], DatabaseSpace], *, may_reserve: bool = True
+    ) -> int | None:
         """
         Release the reserve if the disk is full, or restore it once there is room.
 
-        :return: ``None`` if the node can accept writes. If the disk is full, the number
-            of bytes still available for deleting keys and taking a snapshot.
-        :raises OSError: if the file system cannot be queried.
+        :param may_reserve: whether to create the reserve if it has no file.
+        :return: ``None`` if the node can accept writes, or the free space is unknown.
+            If the disk is full, the number of bytes still available for deleting keys
+            and taking a snapshot.
+        :raises OSError: if the node's files cannot be queried.
         """
-        free, target_size = self._measure()
-        size = self.size
-        if size and free < target_size // 4:
-            os.truncate(self._file, 0)
-            free, size = free + size, 0
-        elif not size and free >= target_size + target_size // 2:
-            if self._can_allocate:
+        try:
+            free, target_size = self._measure()
+        except OSError as error:
+            self.problem = f"the free space is unknown ({error})"
+            return None
+        size, database = self.size, database_space()
+        # The next checkpoint takes all of its space at once.
+        spare = free - database.pending
+        if size != 0 and spare < self._least_free(target_size):
+            # The disk is full whether or not this succeeds.
+            with suppress(OSError):
+                self._open("wb").close()
+            # A snapshot of the file system may still hold the released space.
+            free, size = self._measure()[0], 0
+        elif not size and spare >= target_size + target_size // 2:
+            if size == 0 or (may_reserve and self._can_allocate):
                 self._allocate(target_size)
             return None
-        available = (
-            _available_if_full(free, target_size, database_space())
-            if size == 0
-            else None
-        )
+        available = None
+        if size == 0:
+            available = _available_if_full(free, target_size, database)
         if not size and available is None and self._can_allocate:
             self.problem = "not enough free disk space"
         return available
@@ -136,26 +151,36 @@ class Reserve:
             margin = _full_margin(target_size)
         else:
             # Stay clear of the point at which the disk counts as full.
-            margin = _WAL_BYTES + target_size // 4 + target_size // 8
+            margin = _WAL_BYTES + self._least_free(target_size) + target_size // 8
         available = database.available(free, margin)
         return available - available // _SNAPSHOT_OVERHEAD
+
+    def _least_free(self, target_size: int) -> int:
+        """Return the free space below which the disk counts as full."""
+        unreserved = 0 if self.size else target_size
+        return unreserved + target_size // 4
 
     def _measure(self) -> tuple[int, int]:
         """Return the free disk space and the target size of the reserve, in bytes."""
         disk = shutil.disk_usage(self._file.parent)
+        if disk.total == 0:
+            # Many FUSE file systems report zero for every figure.
+            raise OSError("the file system does not report its size")
         return disk.free, min(_BYTES, disk.total // 8)
 
     def _is_allocated(self) -> bool:
-        """Whether the file's space is really allocated on disk. On ZFS it is not."""
+        """Whether the file's space is known to be allocated. On ZFS it is not."""
         found = self._file.stat()
         blocks: int = getattr(found, "st_blocks", 0)
         return blocks * 512 >= found.st_size // 2
 
+    def _open(self, mode: str) -> IO[bytes]:
+        return open(self._file, mode, opener=partial(os.open, mode=0o600))
+
     def _allocate(self, size: int) -> None:
-        is_new = self.size is None
         self.problem = None
         try:
-            with open(self._file, "ab", opener=partial(os.open, mode=0o600)) as file:
+            with self._open("ab") as file:
                 if hasattr(os, "posix_fallocate"):
                     os.posix_fallocate(file.fileno(), 0, size)
             if self.size and self._is_allocated():
@@ -164,11 +189,7 @@ class Reserve:
             self.problem = "this file system does not support reserving space"
         except OSError as error:
             self.problem = f"failed to allocate {self._file} ({error.strerror})"
-        with suppress(FileNotFoundError):
-            if is_new:
-                self._file.unlink()
-            else:
-                os.truncate(self._file, 0)
+        self._file.unlink(missing_ok=True)
 
 
 def _full_margin(target_size: int) -> int:

@@ -127,15 +127,38 @@ def test_nodes_with_full_disks_rejoin_once_space_is_freed(
 
 
 @contextmanager
-def _node_on_small_disk(processes: Processes) -> Iterator[tuple[Node, SmallDisk]]:
+def _node_on_small_disk(
+    processes: Processes, *, has_reserve: bool = True
+) -> Iterator[tuple[Node, SmallDisk]]:
     """Prepare a node whose data is on a small disk, without starting it."""
     if (missing := why_no_small_disk()) is not None:
         pytest.skip(missing)
     node = processes.prepare("node0")
     with closing(SmallDisk(node.data_dir, "64m")) as disk:
         node.prefix = disk.prefix
-        (disk.path / RESERVE).touch()
+        if has_reserve:
+            (disk.path / RESERVE).touch()
         yield node, disk
+
+
+@pytest.mark.parametrize("enlarges", [True, False])
+def test_advice_of_a_node_that_fills_its_disk_before_it_has_a_reserve(
+    processes: Processes, enlarges: bool
+) -> None:
+    with _node_on_small_disk(processes, has_reserve=False) as (node, disk):
+        until(node.start().leads, "it leads")
+        keys, value = [], "x" * 900_000
+        while (answer := node.set(**{f"key{len(keys)}": value})).status == 200:
+            keys.append(f"key{len(keys)}")
+        assert answer.content["code"] == "disk_full"
+        assert "enlarge the disk, or delete keys" in node.log
+        if enlarges:
+            disk.enlarge("128m")
+        else:
+            for key in keys:
+                assert node.ask("DELETE", f"/key/{key}").status == 200
+        write([node], more=value)
+        assert "enough free space again" in node.log
 
 
 def test_deleting_keys_is_enough_to_free_space_on_a_full_disk(

@@ -324,7 +324,7 @@ class _Storage(SqliteStorage):
 
         return saving.addCallback(saved)
 
-    def check_free_space(self) -> Deferred[int | None]:
+    def check_free_space(self, *, may_reserve: bool = True) -> Deferred[int | None]:
         """Do not reserve disk space: the directory is temporary, and may be in RAM."""
         return succeed(None)
 
