@@ -1,42 +1,51 @@
 """
-Estimates how much data a command would add, and how urgently it is needed.
+Forecasts how much data a command will add, and how urgently it is needed.
 
-A leader that is short of memory or disk space decides by this estimate what it still
-accepts (:mod:`hraftd.gateway.quota`). The estimate is made before the command is in the
-log, on a state that may change in the meantime. So it does not evaluate conditions, and
-a transaction counts as the worse of its branches.
+A leader that is short of memory or disk space decides by this forecast what it still
+accepts (:mod:`hraftd.gateway.quota`). It evaluates the command as the store will, after
+the entries that precede it in the log, and compares each key before and after. So only
+a write's net effect counts, whichever API it came from.
+
+The forecast does not foresee keys that expire, or that a prefix delete removes, in the
+meantime. Both free room, although they may make a transaction take its other branch.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from enum import IntEnum
-from typing import TYPE_CHECKING, NamedTuple
+from heapq import merge
+from itertools import groupby, islice
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 import msgspec
 
+from hraftd.common.steps import run_to_completion
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec import count_pairs, decode_command, needs_stamp
 from hraftd.kv.commands import (
     BackupChunk,
     Delete,
-    Expire,
     Idempotent,
     JournalEntry,
     Set,
-    SetKeepingTTL,
     Transaction,
 )
 from hraftd.kv.declarations import DECLARATIONS, WhenFull
-from hraftd.kv.etcd import requests as etcd
-from hraftd.kv.etcd.layout import COMPACTED, LEASES, KeyValue, marker_of, name_of
-from hraftd.kv.records import INDEX_BYTES
+from hraftd.kv.etcd.commands import EtcdCommand, evaluate
+from hraftd.kv.etcd.layout import COMPACTED, KEYS, LEASED, LEASES, KeyValue
+from hraftd.kv.etcd.state import stored_in
+from hraftd.kv.etcd.view import MAX_EXAMINED_BY_WRITE, View
+from hraftd.kv.records import INDEX_BYTES, record_of
 from hraftd.kv.staged_backup import CANCEL
-from hraftd.kv.state import ITEM_BYTES
+from hraftd.kv.state import ITEM_BYTES, SAME_DEADLINE, run
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from hraftd.kv.declarations import Part
+    from hraftd.kv.etcd.layout import Stored
+    from hraftd.kv.state import Changes
     from hraftd.kv.store import KeyValueStore
 
 #: No command adds more than this many bytes of data for each of its own bytes.
@@ -45,42 +54,233 @@ MAX_EXPANSION = 64
 #: The largest key and value, together, that can be a lock or a member's status.
 SMALL_BYTES = 2048
 
-#: If a write sets more keys than this, all of them count as new. Looking them up would
-#: delay heartbeats.
-_MANY_PAIRS = 10_000
+#: The longest TTL of a new lock or lease that gets priority, in milliseconds. If such
+#: keys use up the room for locks, it is free again after this time.
+BRIEF_TTL = 5 * 60 * 1000
+
+#: The line before an etcd value ends within this many bytes of a record.
+_LINE_END = 80
+
+#: A key's record, and the milliseconds until it expires, if it does.
+_Item: TypeAlias = tuple[bytes, int | None]
 
 
 class Purpose(IntEnum):
     """What a write is for. When room is short, the later members are refused first."""
 
-    #: Stores nothing: deletes, reads and the ticks of the clock.
+    #: Cannot store anything: deletes, reads and the ticks of the clock.
     DELETE = 0
-    #: Grants or renews a lease, or stores a small key that expires. If the key is new,
-    #: the write must have a condition, as the acquisition of a lock does.
+    #: Takes, renews or fails to get a lock or a lease. A lock is a small key that
+    #: expires. If it is new, the write must have a condition, and its TTL be brief.
     LOCK = 1
-    #: Replaces a value with one that is small, or no larger.
+    #: Replaces a value with one that is small or no larger, or takes a lock for long.
     OVERWRITE = 2
     INSERT = 3
 
 
 class Growth(NamedTuple):
-    """How many bytes a command would add to the data, and what it is for."""
+    """How many bytes a command adds to the data, and what it is for."""
 
+    #: Negative if the command frees room.
     size: int = 0
     purpose: Purpose = Purpose.DELETE
 
 
-def growth_of(store: KeyValueStore, command: bytes) -> Growth:
-    """Estimate the effect of an encoded command on a store."""
-    if (pairs := count_pairs(command)) > _MANY_PAIRS:
-        size = len(command) + pairs * (ITEM_BYTES + INDEX_BYTES)
-        # A deadline needs less than twice as much as its key.
-        return Growth(3 * size if needs_stamp(command) else size, Purpose.INSERT)
-    try:
-        return _of_part(store, decode_command(command), is_conditional=False)
-    except CodecError:
-        # A newer server may have forwarded it.
-        return Growth(len(command), Purpose.INSERT)
+class Forecast:
+    """
+    The keys of a store as they will be once some log entries have been applied.
+
+    :ivar size: how many bytes those entries add.
+    :ivar last_index: the last of them, or 0.
+    """
+
+    def __init__(self, store: KeyValueStore) -> None:
+        self._store = store
+        self.size = self.last_index = 0
+        #: The index and the growth of each entry, and the keys that it changes.
+        self._entries: deque[tuple[int, int, list[str]]] = deque()
+        #: The latest change to each of those keys, with the index of its entry.
+        self._changed: dict[str, tuple[int, _Item | None]] = {}
+
+    def growth_of(self, index: int, command: bytes) -> Growth:
+        """Return the effect of a command, if it became the next entry."""
+        return _Evaluation(self, self._store, index).measure(command)
+
+    def append(self, index: int, command: bytes) -> None:
+        """Add the next log entry."""
+        evaluation = _Evaluation(self, self._store, index)
+        size, _ = evaluation.measure(command)
+        for key, item in evaluation.changes.items():
+            self._changed[key] = index, item
+        self._entries.append((index, size, [*evaluation.changes]))
+        self.size += size
+        self.last_index = index
+
+    def forget_applied(self, applied: int) -> None:
+        """Drop the entries up to an index, which the store now reflects."""
+        while self._entries and self._entries[0][0] <= applied:
+            index, size, keys = self._entries.popleft()
+            self.size -= size
+            for key in keys:
+                if self._changed[key][0] == index:
+                    del self._changed[key]
+
+    def item(self, key: str) -> _Item | None:
+        """Return what a key will hold, or ``None`` if it will not exist."""
+        if key in self._changed:
+            return self._changed[key][1]
+        if (record := self._store.record(key)) is None:
+            return None
+        seconds = self._store.ttl(key)
+        return record, None if seconds is None else round(seconds * 1000)
+
+    def names(self, prefix: str, first: str) -> Iterator[str]:
+        """Yield the keys that will exist and have a prefix, in order from ``first``."""
+        changed = self._changed
+        new = [key for key in changed if key >= first and key.startswith(prefix)]
+        stored = self._store.etcd_state.names(prefix, first)
+        for key, _ in groupby(merge(sorted(new), stored)):
+            if key not in changed or changed[key][1] is not None:
+                yield key
+
+
+class _Evaluation:
+    """
+    Evaluates one command on a forecast. It is also etcd's view of the state.
+
+    :ivar changes: what the command leaves in each key that it changes.
+    """
+
+    def __init__(self, before: Forecast, store: KeyValueStore, index: int) -> None:
+        self._before, self._store = before, store
+        self._index = store.client_index(index)
+        #: Looking at more keys than this would delay heartbeats.
+        self._keys_left = store.tuning.forecast_keys
+        self.changes: dict[str, _Item | None] = {}
+
+    def measure(self, command: bytes) -> Growth:
+        if (pairs := count_pairs(command)) > self._keys_left:
+            # All of them count as new.
+            size = len(command) + pairs * (ITEM_BYTES + INDEX_BYTES)
+            # A deadline needs less than twice as much as its key.
+            return Growth(3 * size if needs_stamp(command) else size, Purpose.INSERT)
+        try:
+            return self._of_part(decode_command(command))
+        except CodecError:
+            # A newer server may have forwarded it.
+            return Growth(len(command), Purpose.INSERT)
+
+    def _of_part(self, part: Part) -> Growth:
+        match part:
+            case Idempotent(key) if self._store.knows_idempotency_key(key):
+                # A retry must get the first attempt's outcome, rather than a refusal.
+                return Growth(0, Purpose.LOCK)
+            case Set() | Delete():
+                changes, is_conditional = self._run(Transaction((), (part,))), False
+            case Transaction():
+                changes, is_conditional = self._run(part), bool(part.conditions)
+            case EtcdCommand():
+                changes = self._run_etcd(part)
+                is_conditional = bool(part.grant or (part.txn and part.txn.compare))
+            case BackupChunk(chunk=chunk) if chunk == CANCEL:
+                return Growth(0, Purpose.DELETE)
+            case BackupChunk() | JournalEntry():
+                # These take up the disk, but add no keys.
+                return Growth(0, Purpose.INSERT)
+            case _ if DECLARATIONS[type(part)].when_full is WhenFull.MEASURE:
+                size = ITEM_BYTES + len(msgspec.msgpack.encode(part))
+                return Growth(size, Purpose.INSERT)
+            case _:
+                return _total(map(self._of_part, _parts_of(part)))
+        # Even a write that changes nothing needs room in the log.
+        least = Growth(0, Purpose.LOCK if _may_store(part) else Purpose.DELETE)
+        growths = [self._change(*each, is_conditional) for each in changes.items()]
+        return _total([least, *growths])
+
+    def _run(self, transaction: Transaction) -> Changes:
+        _, changes = run(transaction, self._index, self._record)
+        return dict(changes)
+
+    def _run_etcd(self, command: EtcdCommand) -> Changes:
+        index, step = self._index, self._store.tuning.etcd_step_keys
+        view = View(self, index - 1, index, MAX_EXAMINED_BY_WRITE, step)
+        run_to_completion(evaluate(view, command.request, command.writable))
+        return {
+            name: None if change is None else (record_of(index, change[0]), change[1])
+            for name, change in view.changes.items()
+        }
+
+    def _change(self, key: str, new: _Item | None, is_conditional: bool) -> Growth:
+        """Record a change to one key, and return its effect."""
+        old = self._item(key)
+        if new is None:
+            self.changes[key] = None
+            return Growth(-_size_of(key, old))
+        old_record, old_ttl = old or (b"", None)
+        record = new[0] or old_record
+        ttl = old_ttl if new[1] == SAME_DEADLINE else new[1]
+        self.changes[key] = record, ttl
+        size = _size_of(key, (record, ttl)) - _size_of(key, old)
+        if old is not None:
+            size -= _bookkeeping_bytes(key, record) - _bookkeeping_bytes(
+                key, old_record
+            )
+        if key.startswith(LEASED):
+            # A marker key belongs to the key that it attaches to a lease.
+            return Growth(size)
+
+        length = len(key) + len(record) - INDEX_BYTES - _bookkeeping_bytes(key, record)
+        is_small = length <= SMALL_BYTES or not new[0]
+        if is_small and (is_conditional or old is not None):
+            lifetime = self._lease_ttl(key, record) if ttl is None else ttl
+            if lifetime is not None and (size <= 0 or lifetime <= BRIEF_TTL):
+                return Growth(size, Purpose.LOCK)
+            if lifetime is not None or old is not None:
+                return Growth(size, Purpose.OVERWRITE)
+        # etcd's procedure for a full quota begins with a compaction.
+        needs_no_room = size <= 0 or key == COMPACTED
+        return Growth(size, Purpose.OVERWRITE if needs_no_room else Purpose.INSERT)
+
+    def _lease_ttl(self, key: str, record: bytes) -> int | None:
+        """Return the TTL of the lease that a key is attached to, if there is one."""
+        if not key.startswith(KEYS):
+            return None
+        lease = KeyValue.read(key, (0, record[INDEX_BYTES:])).lease
+        _, ttl = self._item(f"{LEASES}{lease}") or (b"", None)
+        return ttl
+
+    def _item(self, key: str) -> _Item | None:
+        return self.changes[key] if key in self.changes else self._before.item(key)
+
+    def _record(self, key: str) -> bytes | None:
+        item = self._item(key)
+        return None if item is None else item[0]
+
+    # hraftd.kv.etcd.view.State. No write depends on the time at which a key expires.
+
+    clock = 0
+
+    def deadline(self, name: str) -> int | None:
+        return None
+
+    def get(self, name: str) -> Stored | None:
+        return stored_in(self._record(name))
+
+    def names(self, prefix: str, first: str) -> Iterator[str]:
+        """Yield some of the keys, so that a large delete frees more than forecast."""
+        for name in islice(self._before.names(prefix, first), self._keys_left):
+            self._keys_left -= 1
+            yield name
+
+
+def _parts_of(part: Part) -> Iterable[Part]:
+    parts = DECLARATIONS[type(part)].parts
+    return () if parts is None else parts(part)
+
+
+def _may_store(part: Part) -> bool:
+    is_measured = DECLARATIONS[type(part)].when_full is WhenFull.MEASURE
+    return is_measured or any(map(_may_store, _parts_of(part)))
 
 
 def _total(parts: Iterable[Growth]) -> Growth:
@@ -91,127 +291,23 @@ def _total(parts: Iterable[Growth]) -> Growth:
     return Growth(size, purpose)
 
 
-def _of_part(store: KeyValueStore, part: Part, *, is_conditional: bool) -> Growth:
-    match part:
-        case Set(pairs, ttl):
-            expires = ttl is not None
-            return _total(
-                _of_value(store, key, value, expires, is_conditional)
-                for key, value in pairs
-            )
-        case SetKeepingTTL(key, value):
-            expires = store.ttl(key) is not None
-            return _of_value(store, key, value, expires, is_conditional)
-        case Expire(key, ttl):
-            if ttl is None or store.record(key) is None:
-                return Growth(0, Purpose.OVERWRITE)
-            size = _of_deadline(store, key)
-            return Growth(size, Purpose.OVERWRITE if size else Purpose.LOCK)
-        case Transaction(conditions, then, otherwise):
-            return _of_branches(store, then, otherwise, is_conditional=bool(conditions))
-        case Idempotent(key) if store.knows_idempotency_key(key):
-            # A retry must get the first attempt's outcome, rather than a refusal.
-            return Growth(0, Purpose.LOCK)
-        case etcd.Put():
-            return _of_put(store, part, is_conditional)
-        case etcd.Txn():
-            return _of_branches(
-                store,
-                [each.request for each in part.success],
-                [each.request for each in part.failure],
-                is_conditional=is_conditional or bool(part.compare),
-            )
-        case etcd.Grant():
-            key = f"{LEASES}{part.ID}"
-            return _of_value(store, key, str(part.TTL), True, True)
-        case etcd.KeepAlive():
-            return Growth(0, Purpose.LOCK)
-        case BackupChunk(chunk=chunk) if chunk == CANCEL:
-            return Growth(0, Purpose.DELETE)
-        case BackupChunk() | JournalEntry():
-            # These take up the disk, but add no keys.
-            return Growth(0, Purpose.INSERT)
-    declaration = DECLARATIONS[type(part)]
-    if declaration.when_full is WhenFull.MEASURE:
-        return Growth(ITEM_BYTES + len(msgspec.msgpack.encode(part)), Purpose.INSERT)
-    parts = declaration.parts(part) if declaration.parts else ()
-    return _total(_of_part(store, it, is_conditional=is_conditional) for it in parts)
-
-
-def _of_branches(
-    store: KeyValueStore, *branches: Iterable[Part], is_conditional: bool
-) -> Growth:
-    sizes, purposes = [], []
-    for branch in branches:
-        size, purpose = _total(
-            _of_part(store, each, is_conditional=is_conditional) for each in branch
-        )
-        if purpose is Purpose.LOCK:
-            # A waiter gives up its entry in the queue as it acquires the lock.
-            deleted = {each.key for each in branch if isinstance(each, Delete)}
-            size = max(0, size - sum(_of_queue_entry(store, key) for key in deleted))
-        sizes.append(size)
-        purposes.append(purpose)
-    return Growth(max(sizes), max(purposes))
-
-
-def _of_queue_entry(store: KeyValueStore, key: str) -> int:
-    """Return the size of a key if it is small and expires, and otherwise 0."""
-    record = store.record(key)
-    if record is None or len(record) > SMALL_BYTES or store.ttl(key) is None:
+def _size_of(key: str, item: _Item | None) -> int:
+    """Return a key's share of :attr:`hraftd.kv.state.StoreState.data_bytes`."""
+    if item is None:
         return 0
-    return ITEM_BYTES + len(key) + len(record) + _deadline_bytes(key)
+    record, ttl = item
+    deadline = 0 if ttl is None else ITEM_BYTES + 2 * (len(key) + INDEX_BYTES)
+    return ITEM_BYTES + len(key) + len(record) + deadline
 
 
-def _deadline_bytes(key: str) -> int:
-    return ITEM_BYTES + 2 * (len(key) + INDEX_BYTES)
+def _bookkeeping_bytes(key: str, record: bytes) -> int:
+    """
+    Return the length of the numbers that etcd's API stores in a record.
 
-
-def _of_deadline(store: KeyValueStore, key: str) -> int:
-    return _deadline_bytes(key) if store.ttl(key) is None else 0
-
-
-def _of_value(
-    store: KeyValueStore, key: str, value: str, expires: bool, is_conditional: bool
-) -> Growth:
-    length = len(value) if value.isascii() else len(value.encode())
-    old = store.record(key)
-    size = INDEX_BYTES + length
-    size += ITEM_BYTES + len(key) if old is None else -len(old)
-    size = max(0, size) + (_of_deadline(store, key) if expires else 0)
-    is_lock = expires and (is_conditional or old is not None)
-    # etcd's procedure for a full quota begins with a compaction.
-    is_new = old is None and key != COMPACTED
-    return _classify(size, len(key) + length, is_new=is_new, is_lock=is_lock)
-
-
-def _of_put(store: KeyValueStore, put: etcd.Put, is_conditional: bool) -> Growth:
-    name = name_of(put.key)
-    stored = store.stored(name)
-    old = (
-        KeyValue(put.key, b"", 0, 0) if stored is None else KeyValue.read(name, stored)
-    )
-    value = old.value if put.ignore_value else put.value
-    lease = old.lease if put.ignore_lease else put.lease
-    size = len(KeyValue(put.key, value, 0, 0, lease=lease).written().encode())
-    if stored is None:
-        size += ITEM_BYTES + len(name) + INDEX_BYTES
-    else:
-        # Disregard the line before the value, whose numbers gain only a few digits.
-        before = KeyValue(put.key, old.value, 0, 0, lease=lease).written()
-        size = max(0, size - len(before.encode()))
-    if lease and not old.lease:
-        size += ITEM_BYTES + len(marker_of(lease, name)) + INDEX_BYTES
-    is_lock = bool(lease) and (is_conditional or stored is not None)
-    length = len(put.key) + len(value)
-    return _classify(size, length, is_new=stored is None, is_lock=is_lock)
-
-
-def _classify(size: int, length: int, *, is_new: bool, is_lock: bool) -> Growth:
-    """Return the growth for one key, whose name and value have the given length."""
-    is_small = length <= SMALL_BYTES
-    if is_small and is_lock:
-        return Growth(size, Purpose.LOCK)
-    if not size or (is_small and not is_new):
-        return Growth(size, Purpose.OVERWRITE)
-    return Growth(size, Purpose.INSERT)
+    They gain a digit now and then, which must not stop an overwrite or a renewal.
+    """
+    if key.startswith(LEASES):
+        return len(record) - INDEX_BYTES
+    if key.startswith(KEYS):
+        return max(0, record.find(b"\n", INDEX_BYTES, _LINE_END) - INDEX_BYTES)
+    return 0

@@ -8,8 +8,8 @@ from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.quota import MARGIN
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Set, Transaction
-from hraftd.kv.conditions import Absent
+from hraftd.kv.commands import Delete, JournalEntry, Set, Transaction
+from hraftd.kv.conditions import Absent, Exists
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import refusal_of
 from tests.gateway.test_batching import Cluster, put
@@ -17,11 +17,15 @@ from tests.servers import set_command
 
 QUOTA = 100_000
 VALUE = "v" * 3000
-HOUR = 3_600_000
+MINUTE, HOUR = 60_000, 3_600_000
 
 
-def lock(name: str) -> Transaction:
-    return Transaction((Absent(name),), (put(name, "holder", HOUR),))
+def lock(name: str, ttl: int = MINUTE) -> Transaction:
+    return Transaction((Absent(name),), (put(name, "holder", ttl),))
+
+
+def move(source: str, target: str) -> Transaction:
+    return Transaction((Exists(source),), (Delete(source), put(target, VALUE)))
 
 
 class QuotaTests(Cluster):
@@ -94,6 +98,28 @@ class QuotaTests(Cluster):
         assert self.size <= QUOTA * (1 + MARGIN)
         assert self.accepts(put("lock0", "holder", HOUR))
 
+    def test_long_lived_keys_and_overwrites_leave_room_for_locks(self) -> None:
+        self.fill()
+        assert self.count_accepted(lambda n: lock(f"seen{n}", HOUR)) > 1
+        self.count_accepted(lambda n: put("small0", "v" * n))
+        assert self.count_accepted(lambda n: lock(f"lock{n}")) > 1
+
+    def test_of_racing_workers_one_moves_a_job_and_none_is_refused(self) -> None:
+        self.fill()
+        self.quota, before = QUOTA // 2, self.size
+        for worker in range(10):
+            self.submit(move("large0", f"done{worker}"), at="ab"[worker % 2])
+        won = [outcome.result.succeeded for outcome in self.finish()]
+        assert sorted(won) == [False] * 9 + [True]
+        assert self.size <= before
+
+    def test_one_delete_in_flight_pays_for_only_one_insert(self) -> None:
+        self.fill()
+        for worker in range(10):
+            self.submit(Transaction((), move("large0", f"done{worker}").then))
+        self.finish()
+        assert self.size <= QUOTA
+
     def test_locks_work_after_the_quota_was_lowered_below_the_data(self) -> None:
         self.fill()
         self.quota, before = QUOTA // 2, self.size
@@ -120,7 +146,10 @@ class QuotaTests(Cluster):
             self.serve(name)
         self.group.until(lambda: bool(proposals))
         self.group.ticks(10)
-        return refusal_of(self.failureResultOf(proposals[0]).value).code
+        codes = []
+        proposals[0].addErrback(lambda it: codes.append(refusal_of(it.value).code))
+        self.successResultOf(proposals[0])
+        return codes[0] if codes else None
 
     def test_new_leader_counts_the_entries_that_it_has_not_applied(self) -> None:
         code = self.error_at_the_election_after_a_restart(entries=30)
@@ -128,7 +157,7 @@ class QuotaTests(Cluster):
 
     def test_new_leader_does_not_blame_the_quota_for_deleted_keys(self) -> None:
         code = self.error_at_the_election_after_a_restart(entries=20, deletes=20)
-        assert code is ErrorCode.NOT_READY
+        assert code is None
 
     def test_new_leader_applies_a_long_log_before_it_checks_a_write(self) -> None:
         code = self.error_at_the_election_after_a_restart(entries=90)
@@ -147,3 +176,24 @@ class QuotaTests(Cluster):
         assert self.accepts(Delete("old"))
         self.group.settled(self.a.take_snapshot())
         assert self.accepts(put("held", "v", HOUR))
+
+    def test_full_disk_accepts_a_write_that_frees_more_than_it_logs(self) -> None:
+        assert self.accepts(Set((("old", VALUE), ("small", "v"))))
+        self.a.free_disk_bytes = 20_000
+        self.count_accepted(lambda _: put("small"))
+        assert self.accepts(Transaction((), (Delete("old"), put("summary"))))
+
+    def test_command_that_fills_the_disk_leaves_room_for_other_commands(self) -> None:
+        def call(name: str) -> JournalEntry:
+            return JournalEntry("Queue", 0, name.encode())
+
+        def accepts(name: str) -> bool:
+            return quota.fits_on_full_disk(encode_command(call(name)))
+
+        quota = self.requests["a"].quota
+        quota.commands_in = lambda command: {command[-3:].decode()}
+        self.a.free_disk_bytes = 100_000
+        assert 0 < sum(accepts("put") for _ in range(100)) < 100
+        assert accepts("pop")
+        assert sum(accepts(f"{number:03}") for number in range(200)) < 200
+        assert self.accepts(lock("lock"))

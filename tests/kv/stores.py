@@ -18,7 +18,7 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
-from hraftd.kv.growth import Purpose, growth_of
+from hraftd.kv.growth import Forecast, Purpose
 from hraftd.kv.store import KeyValueStore
 
 if TYPE_CHECKING:
@@ -96,4 +96,4 @@ COMMANDS = st.one_of(
 
 def stores_nothing(command: bytes) -> bool:
     """Return whether an encoded command is accepted however full the disk is."""
-    return growth_of(KeyValueStore(), command).purpose is Purpose.DELETE
+    return Forecast(KeyValueStore()).growth_of(1, command).purpose is Purpose.DELETE

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections import deque
 from random import Random
 
 import pytest
 
+from hraftd.common.tuning import Tuning
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import (
     Delete,
@@ -23,17 +25,17 @@ from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.growth import (
     MAX_EXPANSION,
     SMALL_BYTES,
+    Forecast,
     Purpose,
-    growth_of,
 )
 from hraftd.kv.store import KeyValueStore
 from tests.seeds import SEED
 
-HOUR = 3_600_000
+MINUTE, HOUR = 60_000, 3_600_000
 LARGE = "x" * (SMALL_BYTES + 1)
 
-#: The numbers before an etcd value may gain digits, and ``etcd/created`` may appear.
-ETCD_SLACK = 200
+#: The numbers before the etcd values of one command may gain or lose digits.
+ETCD_SLACK = 20
 
 
 class Store(KeyValueStore):
@@ -44,7 +46,7 @@ class Store(KeyValueStore):
         self.apply(self.index, encoded(command))
 
     def growth(self, command):
-        return growth_of(self, encoded(command))
+        return Forecast(self).growth_of(self.index + 1, encoded(command))
 
 
 def encoded(command):
@@ -70,8 +72,22 @@ def random_operation(rng):
     )
 
 
+def random_etcd_operation(rng):
+    key = b"k%d" % rng.randrange(20)
+    if rng.random() < 0.3:
+        ends = [b"", key + b"5"]
+        return etcd.Operation(
+            request_delete_range=etcd.DeleteRange(key, rng.choice(ends))
+        )
+    value = rng.choice([b"a", b"\xff"]) * rng.choice([0, 50, 3000])
+    return etcd.Operation(request_put=etcd.Put(key, value, rng.randrange(3)))
+
+
 def random_command(rng):
-    match rng.randrange(4):
+    def branches(operation):
+        return [[operation(rng) for _ in range(rng.randint(1, 3))] for _ in range(2)]
+
+    match rng.randrange(5):
         case 0:
             value = rng.choice([b"a", b"\xff"]) * rng.choice([0, 50, 3000])
             return etcd_put(b"k%d" % rng.randrange(20), value, lease=rng.randrange(3))
@@ -79,35 +95,52 @@ def random_command(rng):
             keys = rng.sample(range(40), rng.randint(1, 5))
             pairs = tuple((f"k{key}", "v" * rng.randrange(99)) for key in keys)
             return Set(pairs, rng.choice([None, HOUR]))
+        case 2:
+            is_absent = etcd.Compare(b"k%d" % rng.randrange(20))
+            return EtcdCommand.of(
+                etcd.Txn([is_absent], *branches(random_etcd_operation))
+            )
         case _:
-            branches = [(random_operation(rng),) for _ in range(2)]
-            return Transaction((Exists(f"k{rng.randrange(20)}"),), *branches)
+            exists = Exists(f"k{rng.randrange(20)}")
+            return Transaction((exists,), *map(tuple, branches(random_operation)))
 
 
-def test_no_command_adds_more_than_its_estimate() -> None:
-    rng, store = Random(SEED), Store()
+def store_with_leases():
+    store = Store()
     for lease in 1, 2:
         store.run(EtcdCommand.of(etcd.Grant(lease, 3600)))
-    for _ in range(2000):
+    store.run(etcd_put(b"the first key creates etcd/created"))
+    return store
+
+
+def test_forecast_is_what_applying_adds_however_many_entries_are_in_flight() -> None:
+    rng, store = Random(SEED), store_with_leases()
+    forecast, in_flight, freed = Forecast(store), deque(), 0
+    for index in range(store.index + 1, 3000):
         command = random_command(rng)
-        estimate, before = store.growth(command).size, store.data_bytes
-        store.run(command)
-        added = store.data_bytes - before
-        assert estimate <= MAX_EXPANSION * len(encoded(command))
-        if isinstance(command, EtcdCommand):
-            assert added <= estimate + ETCD_SLACK, command
-        else:
-            assert added <= estimate, command
+        size = forecast.growth_of(index, encoded(command)).size
+        assert size <= MAX_EXPANSION * len(encoded(command))
+        forecast.append(index, encoded(command))
+        in_flight.append((command, size))
+        while len(in_flight) > rng.randrange(8):
+            (command, size), before = in_flight.popleft(), store.data_bytes
+            store.run(command)
+            forecast.forget_applied(store.index)
+            added = store.data_bytes - before
+            if not isinstance(command, EtcdCommand):
+                assert added == size, command
+            else:
+                assert abs(added - size) <= ETCD_SLACK, command
+            freed += size < 0
+        assert forecast.size == sum(size for _, size in in_flight)
+    assert freed > 100
 
 
 def test_overwrite_of_the_same_size_adds_nothing() -> None:
-    rng, store = Random(SEED), Store()
-    store.run(EtcdCommand.of(etcd.Grant(1, 3600)))
+    rng, store = Random(SEED), store_with_leases()
     for _ in range(300):
         command = random_command(rng)
-        if isinstance(command, EtcdCommand) and command.put.lease == 2:
-            continue
-        if not isinstance(command, Transaction):
+        if isinstance(command, Set) or getattr(command, "put", None):
             store.run(command)
             assert store.growth(command).size == 0, command
 
@@ -117,7 +150,13 @@ def test_overwrite_of_the_same_size_adds_nothing() -> None:
     [
         (Delete("old"), Purpose.DELETE),
         (put("held", ttl=HOUR), Purpose.LOCK),
-        (Transaction((Absent("new"),), (put("new", ttl=HOUR),)), Purpose.LOCK),
+        (Transaction((Absent("new"),), (put("new", ttl=MINUTE),)), Purpose.LOCK),
+        (Transaction((Absent("held"),), (put("held", ttl=HOUR),)), Purpose.LOCK),
+        # Keys that suppress duplicates must not use up the room for locks.
+        (Transaction((Absent("new"),), (put("new", ttl=HOUR),)), Purpose.OVERWRITE),
+        (EtcdCommand.of(etcd.Grant(2, 3600)), Purpose.OVERWRITE),
+        (Transaction((), (Expire("large", MINUTE),)), Purpose.LOCK),
+        (Transaction((), (Expire("large", HOUR),)), Purpose.OVERWRITE),
         (etcd_put(b"new", lease=1, compare=[etcd.Compare(b"new")]), Purpose.LOCK),
         (EtcdCommand.of(etcd.Grant(2, 60)), Purpose.LOCK),
         (EtcdCommand.of(etcd.KeepAlive(1)), Purpose.LOCK),
@@ -131,7 +170,7 @@ def test_overwrite_of_the_same_size_adds_nothing() -> None:
         (etcd_put(b"new", lease=1), Purpose.INSERT),
         (Transaction((Absent("new"),), (put("new", LARGE, HOUR),)), Purpose.INSERT),
         (
-            Transaction((Exists("old"),), (Delete("old"),), (put("new"),)),
+            Transaction((Absent("old"),), (Delete("old"),), (put("new"),)),
             Purpose.INSERT,
         ),
     ],
@@ -152,7 +191,7 @@ def test_waiter_that_takes_a_lock_adds_nothing() -> None:
         (put("lock", "host " + "0" * 32, HOUR), Delete(entry)),
         (put(entry, "host", HOUR),),
     )
-    assert store.growth(taking) == (0, Purpose.LOCK)
+    assert store.growth(taking).size <= 0
 
 
 @pytest.mark.parametrize("ttl", [None, HOUR])
@@ -162,3 +201,13 @@ def test_very_many_keys_count_as_new(ttl) -> None:
     store.run(command)
     assert store.data_bytes <= estimate.size <= 2 * store.data_bytes
     assert store.growth(command) == estimate
+
+
+def test_large_delete_pays_for_an_insert_without_being_examined_in_full() -> None:
+    store = Store(Tuning(forecast_keys=10))
+    for number in range(100):
+        store.run(etcd_put(b"old/%d" % number))
+    delete = etcd.Operation(request_delete_range=etcd.DeleteRange(b"old/", b"old0"))
+    insert = etcd.Operation(request_put=etcd.Put(b"new", b"v"))
+    size = store.growth(EtcdCommand.of(etcd.Txn([], [delete, insert]))).size
+    assert -store.data_bytes / 5 < size < 0

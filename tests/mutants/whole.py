@@ -160,7 +160,7 @@ WHOLE_MUTANTS = (
     _bug(
         "a node that is cut off from its cluster claims to be current",
         "web.watching.heartbeats",
-        "return self._server.staleness",
+        "return self._server.condition.staleness",
         "return 0.0",
         only="one bad node",
     ),
@@ -189,8 +189,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a removed node serves backups of its frozen data",
         "gateway.backups",
-        "if is_default and is_former_member(self.server):",
-        "if False:",
+        "availability.require(self.server, Need.DEFAULT_BACKUP)",
+        "pass",
         only="remove running",
     ),
     _bug(
@@ -434,8 +434,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a read at level none lets local reads through before the node has caught up",
         "gateway.reads",
-        "                return refusal\n            self._has_state = True",
-        "                return refusal\n        self._has_state = True",
+        "self._has_state |= is_local",
+        "self._has_state = True",
         only="failovers",
     ),
     _bug(
@@ -561,15 +561,15 @@ WHOLE_MUTANTS = (
     _bug(
         "a full quota refuses an overwrite of the same size",
         "kv.growth",
-        "size += ITEM_BYTES + len(key) if old is None else -len(old)",
-        "size += ITEM_BYTES + len(key) if old is None else 0",
+        "size = _size_of(key, (record, ttl)) - _size_of(key, old)",
+        "size = _size_of(key, (record, ttl))",
         only="full quota",
     ),
     _bug(
         "the quota judges a write by its worst case",
         "gateway.quota",
-        "size, purpose = growth_of(self._store, command)",
-        "_, purpose = growth_of(self._store, command)",
+        "size, purpose = self._growth_of(command)\n            if",
+        "_, purpose = self._growth_of(command)\n            if",
         only="full quota",
     ),
     _bug(

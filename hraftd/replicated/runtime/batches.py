@@ -31,6 +31,8 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 from msgspec.msgpack import Decoder, encode
 
+from hraftd.kv.codec import decode_command
+from hraftd.kv.commands import JournalEntry
 from hraftd.replicated.checkpoints.inlining import Recipe  # noqa: TC001
 from hraftd.replicated.upgrades.edits import Report  # noqa: TC001
 from hraftd.replicated.upgrades.manifests import manifest_in
@@ -195,3 +197,14 @@ def _decode(decoder: Decoder[_T], data: bytes, start: int) -> _T:
             f"hraftd supports formats up to {ZONED_FORMAT}; upgrade hraftd"
         )
     return decoder.decode(memoryview(data)[start:])
+
+
+def commands_in(command: bytes) -> set[str]:
+    """Return the names of the commands that an encoded journal entry calls."""
+    try:
+        entry = decode_command(command)
+        assert isinstance(entry, JournalEntry)
+        return {name for name, _ in decode_batch(entry.payload).calls}
+    except ValueError:
+        # A newer member may have sent it.
+        return set()
