@@ -53,6 +53,12 @@ class Journal:
         """The position after the last entry."""
         return self.start + len(self.entries)
 
+    @property
+    def data_bytes(self) -> int:
+        """A low estimate of the memory that the application's data needs."""
+        # The object itself is at least as large as its checkpoint.
+        return 2 * sum(map(len, self.checkpoint)) + sum(map(len, self.entries))
+
     def append(self, entry: JournalEntry) -> None:
         """
         Append an entry to the journal.

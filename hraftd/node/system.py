@@ -16,7 +16,7 @@ from attrs import field, frozen
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv.store import KeyValueStore
-from hraftd.node.memory import memory_bytes
+from hraftd.node.memory import MemoryLimit, memory_limit
 from hraftd.storage.sqlite_storage import SqliteStorage
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class System:
     #: Whether ``/metrics`` also describes the process and the interpreter.
     measures_process: bool = True
     #: Returns how much memory the node may use, which determines its default quota.
-    memory_bytes: Callable[[], int] = memory_bytes
+    memory_limit: Callable[[], MemoryLimit] = memory_limit
 
     def fast_rng(self) -> Random:
         """Return a generator for jitter, which needs no system call for each number."""

@@ -15,6 +15,7 @@ from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.node.data_directory import refuse_data_of_etcd
 from hraftd.node.listening import CannotStart
+from hraftd.node.memory import MemoryLimit
 from hraftd.node.node import Node
 from hraftd.node.quota_monitor import default_quota
 from hraftd.node.secure_setup import weaknesses
@@ -234,7 +235,7 @@ def test_advertised_client_url_is_reachable(urls: str, address: str) -> None:
 
 
 def test_quota_can_only_be_lowered(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(translation, "memory_bytes", lambda: 1 << 30)
+    monkeypatch.setattr(translation, "memory_limit", lambda: MemoryLimit(1 << 30, ""))
     ours = default_quota(1 << 30)
     assert settings_for(f"--quota-backend-bytes {ours}").quota == ours
     for size in (ours + 1, 0, -1):

@@ -16,7 +16,7 @@ from hraftd.common.addresses import advertised_address, is_loopback, listening_e
 from hraftd.common.environment import SECURE
 from hraftd.common.parsing import parse_duration
 from hraftd.node.data_directory import has_database
-from hraftd.node.memory import memory_bytes
+from hraftd.node.memory import memory_limit
 from hraftd.node.quota_monitor import default_quota
 from hraftd.node.settings import EtcdSettings, Port
 
@@ -160,7 +160,7 @@ class EtcdOptions(Options):
         flags = self._flags
         level = "debug" if flags.get("debug") == "true" else flags.get("log-level")
         quota = self._amount("quota-backend-bytes")
-        lowers_quota = 0 < quota <= default_quota(memory_bytes())
+        lowers_quota = 0 < quota <= default_quota(memory_limit().size)
         if quota and not lowers_quota:
             _log.info("--quota-backend-bytes is ignored: it can only lower the quota")
         options = {

@@ -84,6 +84,8 @@ class NodeStatus:
     leaderless: str | None
     commit_index: int
     members: Mapping[str, ListedMember]
+    #: Whether it enforces a quota.
+    has_quota: bool = False
 
     @classmethod
     def parse(cls, status: Mapping[str, object]) -> NodeStatus:
@@ -103,6 +105,7 @@ class NodeStatus:
                 for member in (members if isinstance(members, list) else ())
                 if (name := _text(member, "id"))
             },
+            has_quota=status.get("quota_bytes") is not None,
         )
 
 

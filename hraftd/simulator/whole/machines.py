@@ -17,6 +17,7 @@ from hraftd.kv.codec import kind_of
 from hraftd.kv.commands import BackupChunk
 from hraftd.kv.store import KeyValueStore
 from hraftd.node.listening import CannotStart
+from hraftd.node.memory import MemoryLimit
 from hraftd.node.node import Node
 from hraftd.node.system import System
 from hraftd.raft.configuration import Server
@@ -374,7 +375,7 @@ class RunningNode:
             new_store=self._new_store,
             new_instance=lambda: repr(self.reactor.seconds()),
             measures_process=False,
-            memory_bytes=lambda: 1 << 30,
+            memory_limit=lambda: MemoryLimit(1 << 30, "the simulated machine"),
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
         self.has_failed_sync = False

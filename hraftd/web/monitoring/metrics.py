@@ -95,7 +95,7 @@ _TEXTS = {
         "Requests forwarded to the leader that are waiting for a response."
     ),
     "hraftd_keys": "Number of keys stored on this node.",
-    "hraftd_data_bytes": "Estimated memory that the keys and values need.",
+    "hraftd_data_bytes": "Estimated memory of the keys, values and replicated object.",
     "hraftd_quota_bytes": "The limit for hraftd_data_bytes; +Inf if none is enforced.",
     "hraftd_quota_full": "Whether the data has reached this node's quota.",
     "hraftd_disk_full": "Whether this node's disk is full.",
@@ -277,7 +277,7 @@ def _server_metrics(server: RaftServer, gateway: Gateway) -> Iterator[Metric]:
         hraftd_forwards_pending=gateway.count_forwarded(),
         hraftd_snapshot_due=server.needs_snapshot,
         hraftd_keys=len(gateway.store),
-        hraftd_data_bytes=gateway.store.data_bytes,
+        hraftd_data_bytes=gateway.store.total_bytes,
         hraftd_quota_bytes=gateway.quota.limit(),
         hraftd_quota_full=gateway.quota.is_full,
         hraftd_disk_full=server.condition.free_disk_bytes is not None,
@@ -290,8 +290,8 @@ def _server_metrics(server: RaftServer, gateway: Gateway) -> Iterator[Metric]:
         etcd_server_has_leader=status.leader is not None,
         etcd_server_is_leader=status.role == "leader",
         etcd_server_quota_backend_bytes=gateway.quota.limit(),
-        etcd_mvcc_db_total_size_in_bytes=gateway.store.data_bytes,
-        etcd_mvcc_db_total_size_in_use_in_bytes=gateway.store.data_bytes,
+        etcd_mvcc_db_total_size_in_bytes=gateway.store.total_bytes,
+        etcd_mvcc_db_total_size_in_use_in_bytes=gateway.store.total_bytes,
     )
 
 

@@ -9,6 +9,7 @@ from attrs import evolve
 from twisted.internet.defer import Deferred
 
 from hraftd.node.listening import CannotStart
+from hraftd.node.memory import MemoryLimit
 from hraftd.node.node import Node
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.system import System
@@ -78,7 +79,7 @@ class WrongStarts:
             new_storage=SimulatedStorage,
             new_instance=lambda: repr(reactor.seconds()),
             measures_process=False,
-            memory_bytes=lambda: 1 << 30,
+            memory_limit=lambda: MemoryLimit(1 << 30, "the simulated machine"),
         )
         return Node(settings, reactor, self._fail, system), reactor
 
