@@ -208,7 +208,7 @@ class SqliteStorage:
 
     @property
     def reserve(self) -> int | None:
-        """The reserved disk space in bytes; 0 if released, ``None`` if there is none."""
+        """The reserve's size in bytes; 0 if released, ``None`` if there is none."""
         return self._database.reserve.size
 
     @property
