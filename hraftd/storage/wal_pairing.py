@@ -114,9 +114,10 @@ def verify_pair(database: Path, wal_file: Path) -> bool:
     if is_unused or not commits:
         return stored.serial % 2 == 0 and not stored.stamp
     # This is the WAL of an interrupted checkpoint, or of an earlier release. Either way
-    # it must end with the database's serial, and a database never shrinks.
-    serial = headers[-1].serial if headers else stored.serial
-    if serial != stored.serial or commits[-1].pages < stored.pages:
+    # it must end with the database's serial, and a database never shrinks. But if the
+    # sync of the last transaction failed, the checkpoint has left that transaction out.
+    serials = [header.serial for header in headers[-2:]] or [stored.serial]
+    if stored.serial not in serials or commits[-1].pages < stored.pages:
         raise MixedFiles(f"{wal_file.name} is from another moment")
     return False
 

@@ -108,14 +108,29 @@ def chosen(faults: Sequence[Fault], random: Random, exhaustive: bool) -> list[Fa
     return random.sample(faults, min(len(faults), 16))
 
 
-def counted(shim: Path, memory: Path, operation: str, path: str) -> int:
-    """Return how many calls of that kind there are if none fails."""
+def without_faults(shim: Path, memory: Path, runs: int = 1) -> list[list[Call]]:
+    """Return the calls of each run, if none fails."""
     (memory / "counting").mkdir()
     never = Fault("sync", "nowhere", 0, 0, errno.EIO, is_closed=True)
-    calls = record(shim, memory / "counting", "badly", str(never))
+    calls = record(shim, memory / "counting", "badly", *[str(never)] * runs)
+    return list(by_directory(calls).values())
+
+
+def counted(shim: Path, memory: Path, operation: str, path: str) -> int:
+    """Return how many calls of that kind there are if none fails."""
+    [calls] = without_faults(shim, memory)
     return sum(
         call.operation == operation and call.path.endswith(path) for call in calls
     )
+
+
+def test_every_run_makes_the_same_calls(shim: Path, memory: Path) -> None:
+    """Otherwise a seed would not determine which call fails. Only the salts differ."""
+    runs = {
+        tuple((call.operation, call.path, call.offset, len(call.data)) for call in run)
+        for run in without_faults(shim, memory, runs=10)
+    }
+    assert len(runs) == 1
 
 
 @pytest.mark.parametrize("times", [1, -1], ids=["once", "for ever"])
@@ -138,6 +153,31 @@ def test_a_failed_sync_is_fatal(
     lives = run_with(chosen(faults, random, exhaustive), shim, memory)
     assert lives
     check_all(lives, memory, random)
+
+
+def test_files_are_accepted_if_the_last_commit_before_a_checkpoint_fails(
+    shim: Path, memory: Path
+) -> None:
+    """
+    That commit may reach the disk, although the process has rolled it back.
+
+    Closing the database then merges the log without it, and may be interrupted.
+    """
+    [calls] = without_faults(shim, memory)
+    syncs = [call.path for call in calls if call.operation == "sync"]
+    # A checkpoint syncs the log once more, and then the database.
+    commits = [
+        after
+        for after in range(len(syncs))
+        if syncs[after : after + 3] == [f"{NODE}/{name}" for name in (WAL, WAL, FILE)]
+    ]
+    faults = [
+        Fault("sync", "", after, 1, errno.EIO, is_closed=True)
+        for after in (commits[1], commits[-1])
+    ]
+    lives = run_with(faults, shim, memory)
+    assert len(lives) == 2
+    check_all(lives, memory, Random(SEED))
 
 
 def test_new_database_is_not_renamed_into_place_if_its_sync_fails(

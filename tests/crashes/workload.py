@@ -27,7 +27,7 @@ from hraftd.interfaces import StorageError
 from hraftd.raft.messages import Entry, HardState, NoOp
 from hraftd.storage import database_file
 from hraftd.storage.memory_storage import MemoryStorage
-from hraftd.storage.sqlite_storage import SqliteStorage
+from hraftd.storage.sqlite_storage import DiskThread, SqliteStorage
 from tests.crashes.recording import Shim
 from tests.disks import (
     ALL,
@@ -259,6 +259,29 @@ class LockstepReactor:
         return results[0]
 
 
+class RepeatableStorage(SqliteStorage):
+    """
+    A storage that makes the same calls in every run.
+
+    Idle work would race with the next request. Here it is done between steps instead,
+    a little at a time, so that requests still find it unfinished.
+    """
+
+    def __init__(self, data_dir: Path, reactor: LockstepReactor) -> None:
+        thread = DiskThread(reactor, idle=lambda: False)
+        super().__init__(data_dir, NODE, reactor, lambda _: thread)
+        self._reactor = reactor
+
+    def run_steps(self, steps: Sequence[Step], note: Callable[[str], object]) -> None:
+        """Run the steps, and note when each is requested and acknowledged."""
+        for number, step in enumerate(steps):
+            note("asked")
+            self._reactor.wait_for(step(self), lambda: note("done"))
+            for _ in range(number % 3):
+                sweeping = self._thread.run(self._database.sweep)
+                self._reactor.wait_for(sweeping, lambda: None)
+
+
 def steps_after_crash(stored: PersistentState) -> ProcessRun:
     """Return the steps to run after a crash that left this state."""
     return ProcessRun(
@@ -309,13 +332,11 @@ def live(
     :param note: called when a step is requested, and when it is acknowledged.
     """
     meeting = LockstepReactor()
-    storage = SqliteStorage(data_dir, NODE, meeting)
+    storage = RepeatableStorage(data_dir, meeting)
     stored = storage.load()
     life = choose(evolve(stored, pieces=tuple(stored.pieces)))
     configure(storage, life)
-    for step in life.steps:
-        note("asked")
-        meeting.wait_for(step(storage), lambda: note("done"))
+    storage.run_steps(life.steps, note)
     if life.is_closed:
         meeting.is_on = False
         meeting.wait_for(storage.close(), lambda: None)
@@ -337,14 +358,12 @@ def run_with_fault(fault: Fault, data_dir: Path, shim: Shim) -> None:
     The storage's error is recorded, and so are its responses to all later requests.
     """
     meeting = LockstepReactor()
-    storage = SqliteStorage(data_dir, NODE, meeting)
+    storage = RepeatableStorage(data_dir, meeting)
     shim.fail(fault.operation, fault.path, fault.after, fault.times, fault.error)
     try:
         storage.load()
         configure(storage, WHOLE)
-        for step in WHOLE.steps:
-            shim.record("asked")
-            meeting.wait_for(step(storage), lambda: shim.record("done"))
+        storage.run_steps(WHOLE.steps, shim.record)
     except StorageError as error:
         shim.record(f"error {error}")
         for again in (save(HardState(99, NODE)), save(), take(FIRST[0])):
