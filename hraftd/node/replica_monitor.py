@@ -1,10 +1,14 @@
 """
-Tells the operator when replicas differ, and remembers that this node was outvoted.
+Tells the operator when replicas differ, and remembers this node's standing.
 
 :mod:`hraftd.server.comparisons` compares the replicas. A restart usually loads the same
 wrong data again, so a file in the data directory keeps the node outvoted until a
 comparison clears it. The file holds the cluster's id, because a recovery makes one
 node's data the truth for a cluster with a new id.
+
+Another file names the snapshot with which the node is still a witness after a restart.
+It needs no sync: if it is lost or out of date, or an earlier release has replaced the
+snapshot, the node only has to be confirmed again.
 """
 
 from __future__ import annotations
@@ -20,15 +24,30 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from hraftd.kv.store import KeyValueStore
+    from hraftd.raft.messages import Snapshot
     from hraftd.server.raft_server import RaftServer
 
 _log = Logger()
 
 _DISPUTED = (
     "the replicas differ, and no majority of the voters agrees on the data, so nodes "
-    "may give different answers. Start or upgrade any voter that is down or older than "
-    "0.8.0; if this warning stays, back up each node, and restore the backup that you "
-    "trust"
+    "may give different answers. Back up each node now, with `hraftd backup FILE "
+    "--endpoint ADDRESS`, because a node that falls behind is given the leader's data. "
+    "Then start any voter that is down. If this warning stays, pass the backup that "
+    "you trust to `hraftd restore`, which undoes all later writes"
+)
+
+_UNCOUNTED = (
+    "this node's data may be a copy of another node's, so it cannot help to outvote a "
+    "node until a comparison confirms it. Start any member that is down, and upgrade "
+    "any that runs an earlier release"
+)
+
+_WITHHOLDING = (
+    "this node leads although it is outvoted, and withholds its snapshot from {}. "
+    "Before you replace it, start the voters that are down, so that one can take over. "
+    "If they are lost, stop all nodes, and run `hraftd recover` on the one whose data "
+    "you trust"
 )
 
 
@@ -36,6 +55,10 @@ def was_outvoted(data_dir: Path, cluster_id: str) -> bool:
     """Return whether a data directory is marked as outvoted in this cluster."""
     # On a full disk, the file stays empty.
     return Marker(data_dir, "outvoted").read() in (b"", cluster_id.encode())
+
+
+def _name_of(snapshot: Snapshot) -> bytes:
+    return f"{snapshot.last_index} {snapshot.digest.hex()}".encode()
 
 
 class ReplicaMonitor:
@@ -47,14 +70,30 @@ class ReplicaMonitor:
         self._server, self._data_dir = server, data_dir
         self._comparisons = server.comparisons
         self._was_outvoted = self._was_disputed = False
-        self._comparisons.start(store.checksums, is_outvoted=self._is_marked())
+        self._witness = Marker(data_dir, "witness")
+        #: The snapshot that the file names, if this run has had it.
+        self._named = server.consensus.log.snapshot
+        if self._named is not None and self._witness.read() != _name_of(self._named):
+            self._named = None
+        self._comparisons.start(
+            store.checksums,
+            is_outvoted=self._is_marked(),
+            is_witness=self._named is server.consensus.log.snapshot,
+        )
         server.on_change(self._poll)
 
     def warnings(self) -> list[str]:
-        """Return the warning for the status, if there is one."""
-        if self._comparisons.is_outvoted:
-            return [self._advice()]
-        return [_DISPUTED] if self._comparisons.is_disputed else []
+        """Return the warnings for the status, in the order in which to act on them."""
+        comparisons, found = self._comparisons, []
+        if waiting := comparisons.withholds_snapshot_from:
+            found.append(_WITHHOLDING.format(", ".join(waiting)))
+        if comparisons.is_outvoted:
+            return [*found, self._advice()]
+        if comparisons.is_disputed:
+            found.append(_DISPUTED)
+        if comparisons.is_uncounted:
+            found.append(_UNCOUNTED)
+        return found
 
     def _advice(self) -> str:
         me, members = self._server.server_id, self._server.configuration.servers
@@ -79,6 +118,18 @@ class ReplicaMonitor:
             self._was_disputed = comparisons.is_disputed
             if self._was_disputed:
                 _log.warn(_DISPUTED)
+        if comparisons.is_witness:
+            self._name_snapshot()
+
+    def _name_snapshot(self) -> None:
+        snapshot = self._server.consensus.log.snapshot
+        if snapshot is None or snapshot is self._named:
+            return
+        # Otherwise it is the leader's, and has yet to replace the state.
+        if snapshot.last_index <= self._server.last_applied:
+            self._named = snapshot
+            with suppress(OSError):
+                self._witness.write(_name_of(snapshot))
 
     def _is_marked(self) -> bool:
         data_dir, cluster_id = self._data_dir, self._server.cluster_id

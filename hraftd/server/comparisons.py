@@ -12,9 +12,14 @@ A false alarm is worse than a missed one, so:
 
 - A member abstains unless it is exactly at the round's entry. It may have restarted or
   installed a snapshot since, or run an earlier release, which ignores the round.
-- A member is *outvoted* only by a majority of the voters, and never by a single member.
-  Any other difference is a *dispute*, which blames nobody.
-- Being outvoted ends with the first round in which the member agrees.
+- A member is *outvoted* only by *witnesses* that form a majority of the voters, and
+  never by a single one. Any other difference is a *dispute*, which blames nobody.
+- A member that installs a snapshot is no longer a witness, since it has copied any
+  fault of the leader's, whether or not that fault is known yet. So a leader can send
+  snapshots during a dispute, and the cluster keeps its redundancy.
+- The first round in which a member has the agreed digest makes it a witness, and ends
+  its being outvoted. If witnesses are too few, a digest is agreed only when every
+  member has it, so that nobody is left to outvote.
 
 This is not in the paper.
 """
@@ -24,7 +29,7 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING
 
-from attrs import define, field
+from attrs import define, evolve, field
 from twisted.logger import Logger
 
 from hraftd.common.steps import PAUSE_SECONDS
@@ -37,6 +42,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
     from hraftd.raft.consensus import ConsensusModule
+    from hraftd.raft.messages import AppendEntries, AppendEntriesResponse
 
 #: What clients of an outvoted server are told.
 OUTVOTED = "this node's data differs from the majority's; try another node"
@@ -65,6 +71,8 @@ class _Round:
     agreed: int | None = None
     #: On the leader, the digest of each member that has reported one.
     reports: dict[str, int] = field(factory=dict)
+    #: Those of them that were witnesses when they reported.
+    witnesses: set[str] = field(factory=set)
     is_judged: bool = False
 
     @property
@@ -91,6 +99,8 @@ class Comparisons:
     is_outvoted: bool = field(default=False, init=False)
     #: Whether the last round found differences, and no majority.
     is_disputed: bool = field(default=False, init=False)
+    #: False while this server's state may be an unconfirmed copy of another's.
+    is_witness: bool = field(default=True, init=False)
     #: How often this server has compared its state with the majority's.
     completed: int = field(default=0, init=False)
 
@@ -98,13 +108,19 @@ class Comparisons:
     _round: _Round = field(factory=_Round, init=False)
     _next_step: IDelayedCall | None = field(default=None, init=False)
     _completed_at: float = field(default=0.0, init=False)
+    #: Whether a round has ended without an agreed digest since the last one completed.
+    _was_undecided: bool = field(default=False, init=False)
     #: The next round begins at the later of these times. The first can be brought
     #: forward; the second limits the cost, and lets the last round finish.
     _due: float = field(default=-inf, init=False)
     _not_before: float = field(default=-inf, init=False)
 
     def start(
-        self, checksums: Callable[[], Iterator[int]], *, is_outvoted: bool = False
+        self,
+        checksums: Callable[[], Iterator[int]],
+        *,
+        is_outvoted: bool = False,
+        is_witness: bool = True,
     ) -> None:
         """
         Take part from now on.
@@ -112,8 +128,10 @@ class Comparisons:
         :param checksums: freezes the state, and returns numbers whose sum depends only
             on that state. Each takes at most a few milliseconds to compute.
         :param is_outvoted: whether the server was outvoted before it restarted.
+        :param is_witness: whether the state that it has loaded is a witness's.
         """
-        self._checksums, self.is_outvoted = checksums, is_outvoted
+        self._checksums = checksums
+        self.is_outvoted, self.is_witness = is_outvoted, is_witness
         self._completed_at = self._clock.seconds()
 
     def stop(self) -> None:
@@ -126,7 +144,24 @@ class Comparisons:
         """Seconds since this server last completed a comparison, or else started."""
         return self._clock.seconds() - self._completed_at
 
+    @property
+    def is_uncounted(self) -> bool:
+        """Whether this server is not a witness, and a round has failed to change it."""
+        return not self.is_witness and (self.is_disputed or self._was_undecided)
+
     # The leader.
+
+    @property
+    def withholds_snapshot_from(self) -> list[str]:
+        """The members that need this server's snapshot, if it leads while outvoted."""
+        core = self._core
+        if not self.is_outvoted or core.led_term is None:
+            return []
+        return [
+            server_id
+            for server_id, progress in core.check_leader().progress.items()
+            if progress.next_index < core.log.first_index
+        ]
 
     def hurry(self) -> None:
         """Begin the next round soon, because a member may have just started."""
@@ -147,13 +182,27 @@ class Comparisons:
         self._enter(_Round((core.led_term, number + 1)), core.log.last_index)
         self._announce()
 
-    def record(self, server_id: str, term: int, number: int, digest: int) -> None:
-        """Count the digest that a member reports for a round of this leader."""
+    def record(
+        self, server_id: str, request: AppendEntries, response: AppendEntriesResponse
+    ) -> None:
+        """Count the digest in a follower's response, if there is one."""
+        comparison, digest = request.comparison, response.own_digest
+        if comparison is None or (request.term, comparison.number) != self._round.id:
+            return
+        if digest is not None:
+            self._count(server_id, digest, is_witness=response.digest is not None)
+        elif response.digest is not None:
+            # Release 0.8.0 does not know whether its state is a copy.
+            self._count(server_id, response.digest, is_witness=False)
+
+    def _count(self, server_id: str, digest: int, *, is_witness: bool) -> None:
         current = self._round
-        is_current = (term, number) == current.id and term == self._core.led_term
-        if not is_current or server_id in current.reports:
+        term, _ = current.id
+        if term != self._core.led_term or server_id in current.reports:
             return
         current.reports[server_id] = digest
+        if is_witness:
+            current.witnesses.add(server_id)
         if current.has_differences:
             _log.warn(
                 "the replicas differ at entry {index}; the digests are {digests}",
@@ -162,7 +211,7 @@ class Comparisons:
                     f"{each:x} on {who}" for who, each in current.reports.items()
                 ),
             )
-        if current.agreed is None and self._has_majority(digest):
+        if current.agreed is None and self._is_agreed(digest):
             current.agreed = digest
             self._set_disputed(False)
             self._announce()
@@ -174,12 +223,13 @@ class Comparisons:
     def _have_all_reported(self) -> bool:
         return self._core.configuration.by_id.keys() <= self._round.reports.keys()
 
-    def _has_majority(self, digest: int) -> bool:
-        configuration, reports = self._core.configuration, self._round.reports
-        holders = {who for who, each in reports.items() if each == digest}
+    def _is_agreed(self, digest: int) -> bool:
+        current = self._round
+        if self._have_all_reported() and not current.has_differences:
+            return True
+        holders = {who for who in current.witnesses if current.reports[who] == digest}
         # If a sole voter differs from a nonvoter, either of them may be wrong.
-        has_witness = len(holders) > 1 or len(configuration.servers) == 1
-        return has_witness and configuration.is_majority(holders)
+        return len(holders) > 1 and self._core.configuration.is_majority(holders)
 
     def _announce(self) -> None:
         """Put the round into the leader's requests, and give it time to arrive."""
@@ -194,13 +244,15 @@ class Comparisons:
 
     # A follower.
 
-    def follow(self, term: int, comparison: Comparison) -> int | None:
-        """Take part in a leader's round; return this server's digest, if known."""
+    def follow(
+        self, term: int, comparison: Comparison, response: AppendEntriesResponse
+    ) -> AppendEntriesResponse:
+        """Take part in a leader's round, and add any digest to the response."""
         if self._checksums is None or term != self._core.current_term:
-            return None
+            return response
         round_id = term, comparison.number
         if round_id < self._round.id:
-            return None
+            return response
         if round_id > self._round.id:
             self._enter(_Round(round_id), comparison.last_index)
         # Requests may arrive out of order, but a majority is final.
@@ -208,11 +260,20 @@ class Comparisons:
             self._round.agreed = comparison.agreed
             self._set_disputed(comparison.is_disputed)
             self._judge()
-        return self._round.own
+        own = self._round.own
+        return evolve(response, own_digest=own, digest=own if self.is_witness else None)
+
+    def record_copy(self) -> None:
+        """Record that a leader's snapshot has replaced this server's state."""
+        # A digest of the former state must not confirm the new one.
+        self._enter(evolve(self._round, own=None, is_judged=False), self.index)
+        self.is_witness = self._was_undecided = False
 
     # Every member.
 
     def _enter(self, new: _Round, index: int) -> None:
+        if self._round.own is not None and self._round.agreed is None:
+            self._was_undecided = True
         if self._next_step is not None:
             self._next_step.cancel()
         self._round, self.index, self._next_step = new, index, None
@@ -250,7 +311,7 @@ class Comparisons:
             return
         self._postpone(_IDLE_FACTOR * busy)
         self._round.own = total % _MODULUS
-        self.record(self._core.server_id, *self._round.id, self._round.own)
+        self._count(self._core.server_id, self._round.own, is_witness=self.is_witness)
         self._judge()
 
     def _judge(self) -> None:
@@ -260,6 +321,8 @@ class Comparisons:
         current.is_judged = True
         self.completed += 1
         self._completed_at = self._clock.seconds()
+        self._was_undecided = False
+        self.is_witness |= current.own == current.agreed
         if self.is_outvoted != (current.own != current.agreed):
             self.is_outvoted = not self.is_outvoted
             self._on_change()

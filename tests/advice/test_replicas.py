@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
+from attrs import evolve
 
 from hraftd.kv.records import record_of
 from hraftd.node.recovery import stopped_node
-from hraftd.server.comparisons import OUTVOTED
+from hraftd.server.comparisons import OUTVOTED, Comparisons
 
 if TYPE_CHECKING:
+    from hraftd.raft.messages import AppendEntriesResponse
     from tests.advice.hosts import Host, Hosts
 
 pytestmark = pytest.mark.medium
 
 ADVICE = "differs from the majority's, so it refuses requests"
 DISPUTE = "no majority of the voters agrees"
+UNCOUNTED = "may be a copy of another node's"
 LEVELS = "local", "auto", "weak", "lease", "linearizable", "strong"
 COMPACTING = "--snapshot-trailing", "1"
 
@@ -181,10 +184,121 @@ def test_outvoted_leader_sends_no_snapshot_and_accepts_no_write(hosts: Hosts) ->
     hosts.until(lambda: odd.node.server.leads, "the only complete log wins")
     assert "error" in behind.ask("POST", "/key?forward", {"a": "1"})
     assert behind.node.server.counts.snapshots_restored == 0
+    assert f"withholds its snapshot from {behind.id}" in warnings_of(odd)
     leader.start()
     hosts.until(lambda: behind.ask("GET", "/key/missed") == {"missed": "1"}, "it has")
     assert behind.ask("GET", "/key/kept") == {"kept": "1"}
     assert not odd.node.server.leads
+    assert "withholds" not in warnings_of(odd)
+
+
+def compact(hosts: Hosts, *nodes: Host) -> None:
+    """Make new members, and those that are down, need a snapshot from these nodes."""
+    for _ in range(3):
+        hosts.write(nodes[0], missed="1")
+    wait(hosts, 0.5)
+    for node in nodes:
+        node.ask("POST", "/snapshot")
+
+
+def until_copied(hosts: Hosts, node: Host) -> None:
+    hosts.until(lambda: node.node.server.counts.snapshots_restored, "it has a copy")
+
+
+def compare_twice(hosts: Hosts) -> None:
+    """Let a round begin and end, even if a member takes no part in it."""
+    for _ in range(2):
+        hurry(hosts)
+        wait(hosts, 2)
+
+
+def spread_wrong_value(hosts: Hosts) -> list[Host]:
+    """Let a wrong leader's snapshot reach a voter while the correct one is down."""
+    wrong, right, copy = nodes = hosts.cluster(options=COMPACTING)
+    copy.kill()
+    corrupt(hosts, wrong)
+    compact(hosts, wrong)
+    right.kill()
+    until_copied(hosts, copy.start())
+    assert copy.ask("GET", "/key/kept?level=none") == {"kept": "wrong"}
+    return nodes
+
+
+@pytest.mark.parametrize("event", ["nothing", "restart", "own snapshot", "election"])
+def test_copy_does_not_outvote_the_correct_node(hosts: Hosts, event: str) -> None:
+    wrong, right, copy = nodes = spread_wrong_value(hosts)
+    compare_twice(hosts)
+    assert UNCOUNTED in warnings_of(copy)
+    right.start()
+    hosts.until(lambda: right.ask("GET", "/key/kept") == {"kept": "1"}, "it serves")
+    if event == "own snapshot":
+        compact(hosts, copy)
+        wait(hosts, 1)
+    if event in ("restart", "own snapshot"):
+        copy.start()
+    if event == "election":
+        hosts.change(wrong, "POST", "/leader", {"id": copy.id})
+    compare_twice(hosts)
+    assert not any(map(is_refusing, nodes))
+    assert all(DISPUTE in warnings_of(node) for node in nodes)
+    assert [UNCOUNTED in warnings_of(node) for node in nodes] == [False, False, True]
+
+    hosts.write(right, kept="1")
+    compare_twice(hosts)
+    assert not any(DISPUTE in warnings_of(node) for node in nodes)
+    assert UNCOUNTED not in warnings_of(copy)
+
+
+@pytest.mark.parametrize("options", [[], ["--nonvoter"]], ids=["voter", "promoted"])
+def test_new_member_does_not_decide_a_dispute(hosts: Hosts, options: list[str]) -> None:
+    wrong, right = hosts.cluster("ab", COMPACTING)
+    corrupt(hosts, wrong)
+    compact(hosts, wrong)
+    until_copied(hosts, new := hosts.new("c", wrong, options=options).start())
+    hosts.change(wrong, "POST", "/join", {"id": "c", "addr": new.raft, "voter": True})
+    hosts.until_members(wrong, right, new)
+    compare_twice(hosts)
+    assert DISPUTE in warnings_of(right)
+
+
+@pytest.mark.parametrize("is_marker_lost", [False, True])
+def test_confirmed_copy_is_a_witness(hosts: Hosts, is_marker_lost: bool) -> None:
+    [first] = hosts.cluster("a", COMPACTING)
+    compact(hosts, first)
+    copy, odd = (hosts.new(each, first).start() for each in "bc")
+    hosts.until_members(first, copy, odd)
+    compare_twice(hosts)
+    copy.kill()
+    if is_marker_lost:
+        (copy.data_dir / "hraftd.sqlite3-witness").unlink()
+    corrupt(hosts, odd)
+    copy.start()
+    compare_twice(hosts)
+    assert is_refusing(odd) is not is_marker_lost
+
+
+@pytest.mark.parametrize("is_old", ["leader", "follower"])
+def test_copy_is_no_witness_beside_release_0_8_0(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch, is_old: str
+) -> None:
+    record = Comparisons.record
+
+    def translated(
+        self: Comparisons, who: str, request: Any, response: AppendEntriesResponse
+    ) -> None:
+        if is_old == "leader":
+            # It counts each ``digest``, and knows no other field.
+            response = evolve(response, own_digest=response.digest)
+        else:
+            response = evolve(response, digest=response.own_digest, own_digest=None)
+        record(self, who, request, response)
+
+    monkeypatch.setattr(Comparisons, "record", translated)
+    _, right, _ = spread_wrong_value(hosts)
+    right.start()
+    wait(hosts, 2)
+    compare_twice(hosts)
+    assert DISPUTE in warnings_of(right)
 
 
 @pytest.mark.parametrize("ids", ["ab", "abc"])
