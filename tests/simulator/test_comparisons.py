@@ -1,4 +1,4 @@
-"""Whole schedules fail if comparing replicas raises an alarm."""
+"""Whole schedules fail if comparing replicas raises a false alarm."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from itertools import count
 import pytest
 
 from hraftd.kv.store import KeyValueStore
+from hraftd.server.comparisons import Comparisons
 from hraftd.simulator.failures import ScheduleFailed
 from hraftd.simulator.whole.checks.comparisons import COMPLETED
 from hraftd.simulator.whole.schedule import WholeSchedule
@@ -33,3 +34,17 @@ def test_digests_that_differ_fail_the_schedule(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(KeyValueStore, "checksums", lambda _: iter([next(numbers)]))
     with pytest.raises(ScheduleFailed, match="raises no false alarm"):
         calm_schedule().run()
+
+
+@pytest.mark.slow
+def test_copy_that_outvotes_a_correct_replica_fails_the_schedule(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Comparisons, "record_copy", Comparisons.scan_if_reached)
+
+    def run_schedules() -> None:
+        for seed in range(20):
+            WholeSchedule(seed, seconds=4.0, only=["damaged replicas"]).run()
+
+    with pytest.raises(ScheduleFailed, match="although its data is correct"):
+        run_schedules()

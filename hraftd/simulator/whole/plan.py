@@ -84,6 +84,8 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
     by_the_book.remove("start wrongly")
     # The checks of the quota do not follow the data through restores and recoveries.
     by_the_book.remove("fill quota")
+    # A flaw is corrected at a log index, which a recovery or a new cluster would reuse.
+    by_the_book.remove("damage replica")
     plan = Plan(
         theme="anything",
         size=rng.choice((1, 3, 3, 3, 3, 3, 3, 5)),
@@ -370,6 +372,21 @@ def _full_quota(plan: Plan, rng: Random) -> Plan:
     )
 
 
+def _damaged_replicas(plan: Plan, rng: Random) -> Plan:
+    """Damage a replica that then sends snapshots, amid restarts and elections."""
+    kinds = _some(rng, ("kill", "power cut", "partition", "deaf leader"), 0.4)
+    triggers = _some(rng, (Moment.SNAPSHOT, Moment.COMPACTION, Moment.ELECTION), 0.5)
+    return evolve(
+        plan,
+        size=rng.choice((2, 3, 3, 3, 5)),
+        faults=FaultPlan(kinds, rate=0.2, triggers=triggers, durations=(0.1, 0.5)),
+        actions=("damage replica",),
+        operator_pause=0.5,
+        tasks=plan.tasks[:1],
+        compaction_chance=1.0,
+    )
+
+
 def _in_memory(plan: Plan, rng: Random) -> Plan:
     """Run nodes without disks, which are removed before they come back."""
     kinds = "partition", *_some(rng, ("lost disk", "pause", "deaf leader"), 0.5)
@@ -410,6 +427,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "split batches": (_split_batches, 1),
     "late attempts": (_late_attempts, 2),
     "bad disks": (_bad_disks, 1),
+    "damaged replicas": (_damaged_replicas, 2),
     "in memory": (_in_memory, 1),
     "wrong starts": (_wrong_starts, 1),
 }

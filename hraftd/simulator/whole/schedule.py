@@ -69,6 +69,7 @@ if TYPE_CHECKING:
 
     from twisted.logger import LogEvent
 
+    from hraftd.simulator.whole.checks.flaws import Flaws
     from hraftd.simulator.whole.machines import Machine
     from hraftd.simulator.whole.plan import Plan
 
@@ -117,6 +118,7 @@ class WholeSchedule:
     transcript: Transcript = field(init=False)
     cluster: Cluster = field(init=False)
     _verdict: Verdict = field(init=False)
+    _flaws: Flaws = field(init=False)
     _users: list[User] = field(init=False, factory=list)
     _next_collection: float = field(init=False, default=_COLLECTION_INTERVAL)
 
@@ -186,7 +188,7 @@ class WholeSchedule:
         is_ours = event["log_namespace"].startswith("hraftd")
         if level == LogLevel.warn and is_ours:
             self.cluster.warnings.append(formatEvent(event))
-        if is_alarm(event):
+        if is_alarm(event) and not self._flaws.has_struck:
             self._verdict.fail(Promise.COMPARISONS, f"{who}: {formatEvent(event)}")
         if level >= LogLevel.error and failure is not None:
             details = f"{who} logged {formatEvent(event)}\n{failure.getTraceback()}"
@@ -295,6 +297,7 @@ class WholeSchedule:
         self._start_users(plan)
         office = User(cluster, "ops", self._rng("operator"))
         operator = Operator(office, expects=plan.expects)
+        self._flaws = operator.divergence.flaws
         office.start("ops", operator.run(plan.actions, plan.operator_pause))
         faults = Faults(cluster, self._rng("faults"), plan.faults)
         faults.start()

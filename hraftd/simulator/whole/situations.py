@@ -52,6 +52,10 @@ class Situation(Enum):
     # Monitoring.
     MONITORED_IN_CALM = "a status request in a settled cluster"
 
+    # Comparisons.
+    OUTVOTED = "a node that is outvoted"
+    COPIED_FLAW = "a snapshot that spreads a damaged replica"
+
     # Leaders.
     READ_AT_DEPOSED_LEADER = "a read at a deposed leader"
 

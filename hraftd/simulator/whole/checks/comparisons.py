@@ -1,4 +1,4 @@
-"""Checks that the nodes compare their replicas, and never find a difference."""
+"""Checks that the nodes compare their replicas, and invent no difference."""
 
 from __future__ import annotations
 

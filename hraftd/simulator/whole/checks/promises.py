@@ -70,8 +70,8 @@ class Promise(Enum):
     #: position after each log entry and each restart, and all catch up in the end.
     #: Every snapshot holds that state, and loads.
     REPLICAS = "replicas agree"
-    #: No node reports a difference, however often the nodes compare their digests. Once
-    #: the faults have ended, every member completes a comparison.
+    #: No node reports a difference unless a replica was damaged, and a correct replica
+    #: is never outvoted. Once the faults have ended, all members complete a comparison.
     COMPARISONS = "comparing replicas raises no false alarm"
     #: No program counts on a lock for longer than its key lives, and a free lock is not
     #: refused.

@@ -9,6 +9,7 @@ from hraftd.client.errors import HraftdError
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.operations.backups import Backups
 from hraftd.simulator.whole.operations.disasters import Disasters
+from hraftd.simulator.whole.operations.divergence import Divergence
 from hraftd.simulator.whole.operations.drills import Drills
 from hraftd.simulator.whole.operations.inspection import get
 from hraftd.simulator.whole.operations.members import Members
@@ -30,6 +31,7 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "fill disks": lambda operator: operator.drills.fill_disks(),
     "fill quota": lambda operator: operator.quota_drill.run(),
     "hang disk": lambda operator: operator.drills.hang_disk(),
+    "damage replica": lambda operator: operator.divergence.run(),
     "upgrade class": lambda operator: operator.upgrades.upgrade_class(),
     "add": lambda operator: operator.members.add(),
     "add nonvoter": lambda operator: operator.members.add_nonvoter(),
@@ -63,6 +65,7 @@ class Operator:
     members: Members
     backups: Backups
     disasters: Disasters
+    divergence: Divergence
     drills: Drills
     quota_drill: QuotaDrill
     upgrades: Upgrades
@@ -78,6 +81,7 @@ class Operator:
         self.members = Members(user, self._upkeep)
         self.backups = Backups(user)
         self.disasters = Disasters(user, self._upkeep, self.backups)
+        self.divergence = Divergence(user, self._upkeep, self.members)
         self.drills = Drills(user, self._upkeep)
         self.quota_drill = QuotaDrill(user, self.backups)
         self.upgrades = Upgrades(user, self._upkeep)
