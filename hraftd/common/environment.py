@@ -42,6 +42,10 @@ CLIENT_VARIABLES = {
 #: program may ask a different node than hraftd did, and must not see an older state.
 FRESH_READS = {LEVEL: "linearizable"}
 
+#: Set by :mod:`hraftd.testing`: an address that overrides every client variable but the
+#: level, since the program under test may load its real settings from a .env file.
+TEST_STORE = "HRAFTD_TEST_STORE"
+
 FENCING_TOKEN = "HRAFTD_FENCING_TOKEN"
 LOCK = "HRAFTD_LOCK"
 
@@ -91,6 +95,8 @@ def client_variables(environment: Mapping[str, str]) -> dict[str, str]:
     name of an existing file may really contain them, and is left as it is.
     """
     values = {name: environment.get(name, "") for name in CLIENT_VARIABLES}
+    if TEST_STORE in environment:
+        values = {ENDPOINTS: environment[TEST_STORE], LEVEL: values[LEVEL]}
     return {
         name: value if name == USER or os.path.exists(value) else unwrap(value)
         for name, value in values.items()
@@ -108,7 +114,7 @@ def is_known(name: str) -> bool:
     return (
         name in CLIENT_VARIABLES
         or name in LOCK_VARIABLES
-        or name in UNIT_VARIABLES
+        or name in (*UNIT_VARIABLES, TEST_STORE)
         or re.fullmatch(_SERVICE_LINK, name) is not None
     )
 

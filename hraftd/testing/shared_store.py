@@ -14,7 +14,7 @@ import pytest
 
 from hraftd.common.environment import ENDPOINTS
 from hraftd.testing.controller import HostError
-from hraftd.testing.store import TemporaryStore, replace_variables
+from hraftd.testing.store import TemporaryStore, direct_clients_to
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -61,12 +61,12 @@ def install(config: pytest.Config, import_path: Sequence[str]) -> None:
     if options.help or options.version:
         # pytest still imports conftest.py, but tolerates its errors. An invalid
         # address stops the application at once, where none would mean localhost.
-        replace_variables({ENDPOINTS: "no store runs for --help"})
+        direct_clients_to("no store runs for --help")
         ignored = "ignore:could not load initial conftests:pytest.PytestConfigWarning"
         config.addinivalue_line("filterwarnings", ignored)
     else:
         store = _start_store(import_path)
-        replace_variables({ENDPOINTS: store.endpoint})
+        direct_clients_to(store.endpoint)
         config.pluginmanager.register(_Fixtures(store), _PLUGIN)
 
 

@@ -11,7 +11,7 @@ import os
 import sys
 from typing import TYPE_CHECKING, Self
 
-from hraftd.common.environment import ENDPOINTS
+from hraftd.common.environment import ENDPOINTS, TEST_STORE
 from hraftd.testing.controller import Controller
 
 if TYPE_CHECKING:
@@ -26,13 +26,19 @@ def replace_variables(variables: Mapping[str, str]) -> dict[str, str]:
     return previous
 
 
+def direct_clients_to(endpoint: str) -> dict[str, str]:
+    """Make clients use a test store from now on; return the previous variables."""
+    return replace_variables({ENDPOINTS: endpoint, TEST_STORE: endpoint})
+
+
 class TemporaryStore:
     """
     A context manager that runs an empty in-memory store in another process.
 
-    Inside the block, ``HRAFTD_ENDPOINTS`` is the store's address, and all other
-    ``HRAFTD_`` variables are unset. If the block never ends, the store stops when the
-    program exits.
+    Inside the block, ``HRAFTD_ENDPOINTS`` is the store's address, and the other
+    ``HRAFTD_`` variables are unset. ``Client.from_env()`` and the ``hraftd`` command
+    use the store even if the program sets them again. If the block never ends, the
+    store stops when the program exits.
 
     :ivar endpoint: the store's ``host:port``, once the block has begun.
     """
@@ -45,7 +51,7 @@ class TemporaryStore:
     def __enter__(self) -> Self:
         self._controller = Controller(self._import_path)
         self.endpoint = self._controller.start_node()
-        self._variables = replace_variables({ENDPOINTS: self.endpoint})
+        self._variables = direct_clients_to(self.endpoint)
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -63,6 +63,25 @@ def test_every_recipe_can_be_tested(project: Path, developer: dict[str, str]) ->
     assert re.match(r"\d+ passed(, 2 skipped)? in", output.splitlines()[-1]), output
 
 
+def test_settings_from_a_dotenv_file_do_not_lead_to_the_real_cluster(
+    project: Path, developer: dict[str, str]
+) -> None:
+    real = developer["HRAFTD_ENDPOINTS"]
+    (project / ".env").write_text(f"HRAFTD_ENDPOINTS={real}\nHRAFTD_USER=app:secret\n")
+    suite = """
+import dotenv
+from hraftd import Client
+
+dotenv.load_dotenv(".env", override=True)
+client = Client.from_env()
+
+def test_write(hraftd_client):
+    client.set("a", "1")
+    assert hraftd_client.value("a") == "1"
+"""
+    assert "1 passed" in run(project, suite, PYTEST + ALONE, **developer)
+
+
 #: Like pytest-django, this plugin imports the program before any conftest.py.
 EARLY_PLUGIN = """
 def pytest_load_initial_conftests():
