@@ -92,7 +92,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
 
     When the global reactor stops, the client removes the keys of the locks and
     ``present`` blocks that are still open. It does so after all other shutdown
-    triggers, with its built-in transport even if it was given an ``agent``.
+    triggers and non-daemon threads, and does not use the ``agent`` for that.
     """
 
     # Twisted runs a generator as a coroutine that yields Deferreds.
@@ -159,8 +159,6 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
             rng=rng or SystemRandom(),
         )
         self._access = access
-        #: The locks that this client holds, by the values of their keys.
-        self._held_locks: dict[str, Lock] = {}
         # The pool's timer would otherwise keep the sockets of a dropped client open.
         finalize(self, self._session.connections.stop_pooling).atexit = False
 
@@ -208,7 +206,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
             waits indefinitely. If another program still holds the lock then, acquiring
             it fails with :exc:`~hraftd.client.errors.NotAcquired`.
         """
-        return Lock(self, name, ttl, holder, wait, self._held_locks)
+        return Lock(self, name, ttl, holder, wait)
 
     def present(self, key: str, value: str, ttl: Duration) -> Presence:
         """
@@ -229,4 +227,4 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         :param candidate: this candidate's name, shown to others while it is the leader.
         :param ttl: seconds until another candidate can take over if the leader dies.
         """
-        return Election(self, name, ttl, candidate, None, self._held_locks)
+        return Election(self, name, ttl, candidate, None)

@@ -28,7 +28,7 @@ from logging import getLogger
 from math import inf
 from types import coroutine
 from typing import TYPE_CHECKING, Any, TypeVar, cast
-from weakref import WeakSet
+from weakref import WeakSet, WeakValueDictionary
 
 from twisted.internet.defer import (
     CancelledError,
@@ -92,6 +92,9 @@ RENEWALS_PER_TTL = 3
 
 _TOO_LATE = "it was not renewed in time, and may have expired"
 
+#: The locks that this process holds, by the values of their keys.
+_held_locks: WeakValueDictionary[str, Lock] = WeakValueDictionary()
+
 
 class _Reentered(NotAcquired, RuntimeError):
     """A lock with a limited wait was entered by the thread or task that holds it."""
@@ -136,14 +139,11 @@ class Lock:
         ttl: Duration,
         holder: str,
         wait: Duration | None,
-        held_locks: dict[str, Lock] | None = None,
     ) -> None:
         """Create a lock without acquiring it; see ``Client.lock`` for the arguments."""
         in_path(name)
         utf8(holder, "a holder")
         self._client = client
-        #: All locks that the client holds, by the values of their keys.
-        self._held_locks = {} if held_locks is None else held_locks
         self._reactor = client._session.reactor
         #: A clock, in seconds, that keeps counting while the machine is suspended.
         self._seconds = client._session.seconds
@@ -290,7 +290,7 @@ class Lock:
             raise
         self._needs_release, self._is_in_block = True, is_block
         self._owners.add(caller)
-        self._held_locks[self._value] = self
+        _held_locks[self._value] = self
         if self._was_lost:
             self._was_lost = False
             _log.info("the lock %r was reacquired", self.name)
@@ -327,7 +327,9 @@ class Lock:
         :param problem: why the key is not a lock, in which case it names no holder.
         """
         holder = parse_holder(value) or "another program"
-        note = " (this client is the holder)" if value in self._held_locks else ""
+        lock = _held_locks.get(value)
+        is_own = lock is not None and lock._client._session is self._client._session
+        note = " (this client is the holder)" if is_own else ""
         if problem is not None:
             holder, note = "another program", f" ({problem})"
         return NotAcquired(f"the lock {self.name!r} is held by {holder}{note}")
@@ -524,7 +526,7 @@ class Lock:
     def _end(self, reason: str, loss: LockLost | None) -> None:
         """Record why the lock is no longer held; fire the Deferreds from ``lost()``."""
         self._reason = reason
-        self._held_locks.pop(self._value, None)
+        _held_locks.pop(self._value, None)
         waiters, self._loss_waiters = self._loss_waiters, []
         for waiter in waiters:
             waiter.callback(loss)
@@ -618,8 +620,11 @@ class Lock:
 
     def _is_held_by(self, caller: object, value: str) -> bool:
         """Return whether a value is that of a lock whose block the caller is in."""
-        holder = self._held_locks.get(value)
-        return holder is not None and holder._is_in_block and caller in holder._owners
+        holder = _held_locks.get(value)
+        # A forked child has another reactor, and only a copy of its parent's lock.
+        if holder is None or holder._reactor is not self._reactor:
+            return False
+        return holder._is_in_block and caller in holder._owners
 
     def _is_nearly_over(self, began: float) -> bool:
         """Return whether a request's response leaves the lock valid, but only just."""

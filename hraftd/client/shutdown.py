@@ -4,12 +4,15 @@ Removes the keys of the Twisted client's locks and presences when the reactor st
 SIGTERM stops the reactor without leaving any ``async with`` block. The keys are removed
 only *after* the shutdown, because until then the program's own triggers and its thread
 pool may still be working under a lock. The reactor can send nothing by that time, so
-the requests go through the background thread of the blocking client.
+the requests go through the background thread of the blocking client. If the program has
+other threads that will run to their end, the removal waits for the exit.
 """
 
 from __future__ import annotations
 
+import atexit
 import sys
+import threading
 from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, Protocol
@@ -46,8 +49,16 @@ def remove_at_shutdown(reactor: object, kept: KeptKey) -> None:
 @cache
 def _kept_keys(reactor: Any) -> WeakSet[KeptKey]:
     kept_keys: WeakSet[KeptKey] = WeakSet()
-    reactor.addSystemEventTrigger("after", "shutdown", _remove, kept_keys)
+    reactor.addSystemEventTrigger("after", "shutdown", _remove_if_idle, kept_keys)
     return kept_keys
+
+
+def _remove_if_idle(kept_keys: WeakSet[KeptKey]) -> None:
+    others = set(threading.enumerate()) - {threading.current_thread()}
+    if any(not thread.daemon and thread.is_alive() for thread in others):
+        atexit.register(_remove, kept_keys)
+    else:
+        _remove(kept_keys)
 
 
 def _remove(kept_keys: WeakSet[KeptKey]) -> None:

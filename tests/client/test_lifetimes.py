@@ -97,7 +97,10 @@ for address in ("{address}", "127.0.0.1:1"):
 
 
 @pytest.mark.medium
-def test_stopping_reactor_removes_kept_keys_after_the_programs_own_work(address):
+@pytest.mark.parametrize("run_in", ["threads.deferToThread", "in_own_thread"])
+def test_stopping_reactor_removes_kept_keys_after_the_programs_own_work(
+    address, run_in
+):
     """A shutdown trigger and a thread both still count on the lock."""
     with blocking.Client(address) as client, client.lock("stop/busy", 600):
         printed, errors = run(f"""
@@ -109,6 +112,13 @@ def show_keys():
     with blocking.Client("{address}") as client:
         print(len(client.list("stop/").items), flush=True)
 
+def in_own_thread(work):
+    def after_the_main_thread():
+        threading.main_thread().join()
+        work()
+
+    threading.Thread(target=after_the_main_thread).start()
+
 async def main(reactor):
     client = Client("{address}")
     await client.lock("stop/acquired", 600).acquire()
@@ -116,7 +126,7 @@ async def main(reactor):
     while not (await client.list("stop/busy/")).items:
         pass
     stopped = threading.Event()
-    threads.deferToThread(lambda: stopped.wait() and show_keys())
+    {run_in}(lambda: stopped.wait() and show_keys())
     for trigger in (stopped.set, lambda: threads.deferToThread(show_keys)):
         reactor.addSystemEventTrigger("before", "shutdown", trigger)
     async with client.lock("stop/block", 600), client.present("stop/me", "", 600):

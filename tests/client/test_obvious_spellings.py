@@ -122,6 +122,19 @@ def test_release_does_not_warn_of_another_holder(warned):
     assert world.get("job").value == second.condition.value
 
 
+def test_wait_for_the_callers_own_block_through_another_client_warns(warned):
+    world = RealWorld()
+
+    async def nest():
+        async with world.client.lock("job", TTL), world.other.lock("job", TTL):
+            pass
+
+    Deferred.fromCoroutine(nest())
+    world.pass_time(TTL)
+    [warning] = warned
+    assert "already holds" in str(warning.message)
+
+
 def test_only_a_wait_for_the_callers_own_block_warns(warned):
     world = RealWorld()
 

@@ -82,8 +82,10 @@ def test_busy_member_stores_exactly_the_calls_that_returned(
 
 
 BLOCK = """
+member = TwistedMember(Counter, **options)
+
 async def main(reactor):
-    async with TwistedMember(Counter, **options) as member:
+    async with member:
         await member.call(Counter.add)
         reactor.addSystemEventTrigger("before", "shutdown", add, member)
         reactor.callLater(0, reactor.stop)
@@ -91,6 +93,7 @@ async def main(reactor):
 
 defer.ensureDeferred(main(reactor))
 reactor.run()
+assert member.peek(lambda counter: counter.total) == 2
 os._exit(0)
 """
 
@@ -110,23 +113,34 @@ async def main(reactor):
 task.react(main)
 """
 
-EXIT = """
-atexit.register(lambda: member.call(Counter.add))
-member = Member(Counter, **options).__enter__()
-member.call(Counter.add)
+SIBLING = """
+class Worker(Service):
+    def stopService(self):
+        return add(member).addCallback(lambda _: add(member))
+
+parent = MultiService()
+member = TwistedMember(Counter, **options)
+for service in (member, Worker()):
+    service.setServiceParent(parent)
+# As twistd does.
+parent.startService()
+reactor.addSystemEventTrigger("before", "shutdown", parent.stopService)
+reactor.callLater(0, reactor.stop)
+reactor.run()
+os._exit(0)
 """
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "program", [BLOCK, SERVICE, EXIT], ids=["block", "service", "exit"]
+    "program", [BLOCK, SERVICE, SIBLING], ids=["block", "service", "sibling"]
 )
 def test_member_stops_cleanly_after_the_programs_last_call(options, program):
     run_python(f"""
-import atexit, os
-from twisted.application.service import MultiService
+import os
+from twisted.application.service import MultiService, Service
 from twisted.internet import defer, reactor, task
-from hraftd.replicated import Member, TwistedMember
+from hraftd.replicated import TwistedMember
 from {__name__} import Counter
 
 options = {options}

@@ -47,12 +47,21 @@ async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
     """
     # The client would log the loss of the lock, which is reported below.
     getLogger("hraftd.client").addHandler(NullHandler())
+    if options.wait is None and os.environ.get(LOCK) == options.name:
+        screen.error(
+            f"hraftd lock: this command runs under the lock {options.name!r}, which is "
+            "not reentrant, so it waits until the outer command has ended"
+        )
+    with warnings.catch_warnings(action="default", category=RuntimeWarning):
+        warnings.showwarning = lambda text, *_: screen.error(f"hraftd lock: {text}")
+        return await _acquire_and_run(client, options, screen)
+
+
+async def _acquire_and_run(client: Client, options: Namespace, screen: Screen) -> int:
     holder = f"process {os.getpid()} on {platform.node()}"
     lock = client.lock(options.name, options.ttl, holder=holder, wait=options.wait)
     try:
-        with warnings.catch_warnings(action="always", category=RuntimeWarning):
-            warnings.showwarning = lambda text, *_: screen.error(f"hraftd lock: {text}")
-            await options.signals.interruptible(lock.__aenter__())
+        await options.signals.interruptible(lock.__aenter__())
     except NotAcquired as error:
         raise CommandError(NOT_ACQUIRED, str(error)) from error
     try:
