@@ -30,6 +30,7 @@ from hraftd.cli.option_values import (
 )
 from hraftd.common.environment import client_variables, client_warnings
 from hraftd.common.parsing import READ_LEVELS
+from hraftd.common.redaction import redact_setting
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -80,7 +81,7 @@ exit status:
 PROGRAM = "-- COMMAND ..."
 
 #: The options with which other programs take credentials.
-_CREDENTIAL_OPTION = r"(^| )(-u ?\S*:|--?(user|pass|token|auth))"
+_CREDENTIAL_OPTION = r"-u$|-u\S*:|--?(user|pass|token|auth)"
 
 _NO_CREDENTIAL_OPTION = (
     "there is no option for a user or a password, because other users can see a "
@@ -497,12 +498,14 @@ def read_options(name: str, arguments: Sequence[str]) -> Namespace:
             options = _parse_with_program(name, parser, arguments)
         else:
             options = _parse(parser, arguments)
-    except CommandError:
+    except CommandError as error:
         own = takewhile(lambda argument: argument != "--", arguments)
-        if re.search(_CREDENTIAL_OPTION, " ".join(own)):
+        # A program's own options are not ours, even if the "--" was forgotten.
+        is_ours = COMMANDS[name].program_action is None or "--" in arguments
+        if is_ours and any(re.match(_CREDENTIAL_OPTION, word) for word in own):
             # The parser's own message may quote the password.
             raise CommandError(USAGE, _NO_CREDENTIAL_OPTION) from None
-        raise
+        raise CommandError(error.status, redact_setting(error.line)) from None
     options.warnings = []
     if "endpoint" in options:
         has_endpoints = bool(options.endpoint)

@@ -17,10 +17,8 @@ GENERATED_PASSWORD = r"hraftd_(?=[a-z0-9_-]{0,31}[A-Z])[A-Za-z0-9_-]{32}"
 _PORT = r"\d{1,5}(?![\w-])"
 
 _SECRETS = (
-    GENERATED_PASSWORD,
-    # An administrator's own password: made as the manual suggests, or after the name.
-    r"\b[0-9a-f]{48}\b",
-    rf"(?<=admin:)(?!{_PORT}|\s)[^\n'\"]{{16,}}",
+    # The name of a backup may look the same, but has an extension.
+    rf"{GENERATED_PASSWORD}(?![\w-]*\.\w)",
     # The user and the password in a URL, which loses a slash if it is read as a path.
     r"(?:(?<=://)|(?<=http:/)|(?<=https:/))[^\s/:@\[]*:(?!\d{1,5}[/,])\S{0,512}(?=@)",
     # The text of a key file, as it is or in Base64.
@@ -28,16 +26,29 @@ _SECRETS = (
     r"LS0tLS1CRUdJTi[\w+/=]*",
 )
 
+#: An administrator's own password: made as the manual suggests, or after the name.
+#: Ordinary keys have these forms too.
+_POSSIBLE_SECRETS = (
+    r"\b[0-9a-f]{48}\b",
+    rf"(?<=admin:)(?<![\w-]admin:)(?!{_PORT}|\s)[^\n'\"]{{16,}}",
+)
+
 
 def redact(text: str) -> str:
-    """Replace everything that has the form of a secret with asterisks."""
+    """Replace secrets with asterisks, in a message that may also quote keys."""
     return re.sub("|".join(_SECRETS), "***", text)
+
+
+def redact_setting(text: str) -> str:
+    """Replace whatever may be a secret, in a message about an invalid setting."""
+    return re.sub("|".join((*_SECRETS, *_POSSIBLE_SECRETS)), "***", text)
 
 
 def may_be_secret(value: str) -> bool:
     """
     Return whether an error must not quote any part of a rejected value.
 
-    Unlike :func:`redact`, this covers an administrator's password of any form.
+    Unlike :func:`redact_setting`, this covers an administrator's password of any form.
     """
-    return redact(value) != value or re.search(f"admin:(?!{_PORT})", value) is not None
+    has_admin = re.search(f"admin:(?!{_PORT})", value) is not None
+    return has_admin or redact_setting(value) != value

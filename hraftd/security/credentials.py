@@ -19,7 +19,7 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
 from hraftd.common.periodic import Periodic
-from hraftd.common.redaction import redact
+from hraftd.common.redaction import redact_setting
 from hraftd.security import contexts
 from hraftd.security.access import for_loaded_files
 from hraftd.security.directory import read_directory
@@ -134,7 +134,7 @@ def _certificates(contents: Contents, names: Sequence[str]) -> Certificates:
         of_node = new_certificate(ca_pem, contents["ca.key"], [*names, *valid])
         if invalid := [line for line in lines if not is_certificate_name(line)]:
             others = f" and {len(invalid) - 1} more" if len(invalid) > 1 else ""
-            first = redact(invalid[0])[:80]
+            first = redact_setting(invalid[0])[:80]
             problems.append(
                 f"ignoring invalid line {first!r}{others} in the file "
                 "'names'; expected one host name or IP address per line, without a "

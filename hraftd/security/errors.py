@@ -1,6 +1,6 @@
 """The exception raised by this package."""
 
-from hraftd.common.redaction import redact
+from hraftd.common.redaction import redact_setting
 
 
 class SecurityError(ValueError):
@@ -8,4 +8,4 @@ class SecurityError(ValueError):
 
     def __init__(self, message: str) -> None:
         """Redact the message, which may quote a line of a file."""
-        super().__init__(redact(message))
+        super().__init__(redact_setting(message))

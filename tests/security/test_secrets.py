@@ -244,7 +244,7 @@ PLACES: dict[str, Callable[[str], object]] = {
     },
     **{
         f"{name}=": lambda value, name=name: Client(reactor=Clock(), **{name: value})
-        for name in ("endpoints", "ca", "secure", "level")
+        for name in ("endpoints", "ca", "secure", "level", "timeout")
     },
     "endpoints=[]": lambda value: blocking.Client([value]),
     **{f"--{name}": _node(name) for name in ("join", "hadv", "log-level", "quota")},
@@ -284,6 +284,19 @@ def test_option_for_credentials_is_refused_without_its_value(line: str) -> None:
     with pytest.raises(CommandError, match="set HRAFTD_USER") as caught:
         read_options(name, words)
     assert "hunter2" not in caught.value.line
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["admin:settings/theme/color", HEX, "hraftd_backup_2026-12-31T10-00-00_node0.bak"],
+)
+def test_names_of_keys_and_files_are_not_taken_for_secrets(name: str) -> None:
+    assert redact(f"{name}: not found") == f"{name}: not found"
+
+
+def test_options_of_a_program_are_not_taken_for_credentials() -> None:
+    with pytest.raises(CommandError, match="put -- before"):
+        read_options("lock", ["job", "psql", "--user", "bob"])
 
 
 def test_security_directory_does_not_show_its_secrets(secure: Path) -> None:

@@ -14,7 +14,7 @@ from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.exit_codes import USAGE
 from hraftd.cli.unix import die_on_ctrl_c
 from hraftd.common.printable import printable
-from hraftd.common.redaction import redact
+from hraftd.common.redaction import redact_setting
 
 _STANDARD_ERROR = ("default", "stderr", "/dev/stderr", "systemd/journal")
 
@@ -33,7 +33,7 @@ def main() -> None:
             else:
                 _run(complete(given, os.environ))
         except FlagError as error:
-            sys.stderr.write(f"hraftd-etcd: {printable(redact(str(error)))}\n")
+            sys.stderr.write(f"hraftd-etcd: {printable(redact_setting(str(error)))}\n")
             sys.exit(USAGE)
 
 

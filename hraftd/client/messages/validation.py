@@ -10,7 +10,7 @@ from typing import Literal, TypeAlias
 from urllib.parse import quote
 
 from hraftd.common.parsing import MAX_TTL_SECONDS, READ_LEVELS, parse_duration
-from hraftd.common.redaction import redact
+from hraftd.common.redaction import redact_setting
 
 #: Seconds, a ``timedelta``, or a string such as ``500ms``, ``30s`` or ``10m``.
 Duration: TypeAlias = float | timedelta | str
@@ -62,7 +62,7 @@ def checked_level(level: str | None) -> str | None:
     """
     if level is not None and level not in READ_LEVELS:
         raise ValueError(
-            f"invalid read level {redact(repr(level))}; use one of "
+            f"invalid read level {redact_setting(repr(level))}; use one of "
             f"{', '.join(READ_LEVELS)}"
         )
     return level
@@ -76,7 +76,8 @@ def in_seconds(duration: Duration) -> float:
     :raises ValueError: if it is a string that is not a valid duration.
     """
     if isinstance(duration, str):
-        return float(parse_duration(duration))
+        # The error quotes the text.
+        return float(parse_duration(redact_setting(duration)))
     if isinstance(duration, timedelta):
         return duration.total_seconds()
     if not isinstance(duration, Real):

@@ -25,7 +25,7 @@ from hraftd.cli.node_options import Exit, Options
 from hraftd.client.threaded.background import Background
 from hraftd.common.log_escaping import escape_record
 from hraftd.common.reactor_patches import install_epoll_loop
-from hraftd.common.redaction import redact
+from hraftd.common.redaction import redact_setting
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -133,7 +133,7 @@ def parse_settings(
     try:
         options.parseOptions(words)
     except Exit as error:
-        raise ValueError(redact(str(error.__cause__ or error))) from None
+        raise ValueError(redact_setting(str(error.__cause__ or error))) from None
     assert options.settings is not None
     return options.settings
 
