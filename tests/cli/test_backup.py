@@ -386,7 +386,7 @@ def test_node_that_lacks_a_majority_has_the_last_word(
     shell.group.cut("node0")
     server = shell.group.servers["node0"]
     shell.group.until(lambda: server.status().leader is None)
-    server.record_leaderless(Leaderless("do this", cause=cause))
+    server.condition.record_leaderless(Leaderless("do this", cause=cause))
     level = " --level linearizable" if command.startswith(("get", "backup")) else ""
     ran = shell.run(f"{command.format(tmp_path.as_posix())}{level} --timeout 9s")
     assert ran.err.endswith("do this" if cause else "with --endpoint")

@@ -16,8 +16,7 @@ from hraftd.replicated import classes
 from hraftd.replicated.encoding import values
 from hraftd.replicated.remote import json_calls, outcomes
 from hraftd.server import waiters
-from hraftd.web.connections import request
-from hraftd.web.parsing import long_bodies, target
+from hraftd.web.parsing import target
 from hraftd.web.watching import watchers
 from tests.project.pages import text_of
 
@@ -41,8 +40,8 @@ LIMITS = {
     "Pending writes": [TUNING.pending_proposals, TUNING.pending_bytes],
     "Pending reads": [waiters.MAX_WAITING],
     "Forwarded requests": [outbound.MAX_FORWARDED, outbound.MAX_FORWARDED_BYTES],
-    "Partly received request bodies": [request.ARRIVING_BYTES],
-    "Large bodies yet to be parsed": [long_bodies.MAX_WAITING_BYTES],
+    "Partly received request bodies": [TUNING.arriving_bytes],
+    "Large bodies yet to be parsed": [TUNING.unparsed_bytes],
     "Unsent responses": [TUNING.output_bytes],
     "Watchers": [watchers.MAX_WATCHERS],
     "etcd key": [REQUEST.max_key_bytes - len("etcd/key/")],

@@ -13,10 +13,9 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.steps import PAUSE_SECONDS
-from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.errors import Overloaded
 from hraftd.gateway.limits import Limits
-from hraftd.web.parsing import long_bodies
 from hraftd.web.parsing.bodies import pairs, pairs_in_steps
 from hraftd.web.parsing.long_bodies import LongBodies
 from hraftd.web.responses import Refusal
@@ -91,7 +90,7 @@ def test_each_step_parses_only_a_small_part_of_the_body() -> None:
 class QueueTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
-        self.bodies = LongBodies()
+        self.bodies = LongBodies(DEFAULT_TUNING.unparsed_bytes)
         self.read: list[str] = []
 
     def steps(self, name: str, count: int) -> Generator[None, None, str]:
@@ -130,7 +129,7 @@ class QueueTests(SynchronousTestCase):
         assert not self.clock.getDelayedCalls()
 
     def test_total_size_of_queued_bodies_is_limited(self) -> None:
-        self.patch(long_bodies, "MAX_WAITING_BYTES", 10)
+        self.bodies = LongBodies(10)
         first = self.bodies.read(b"123456", self.steps("a", 1), self.clock.callLater)
         with pytest.raises(Overloaded):
             self.bodies.read(b"12345", self.steps("b", 1), self.clock.callLater)
@@ -169,9 +168,8 @@ class RouteTests(SynchronousTestCase):
             assert served > 10
 
     def test_long_body_gets_503_when_the_queue_is_full(self) -> None:
-        self.patch(long_bodies, "MAX_WAITING_BYTES", 1)
         clock = Clock()
-        browser = Browser(OneNode(clock).site, clock)
+        browser = Browser(OneNode(clock, tuning=Tuning(unparsed_bytes=1)).site, clock)
         body = json.dumps({f"{number:06}": "v" for number in range(20_000)}).encode()
         answer = self.successResultOf(browser.start("POST", "/key", body))
         assert answer.code == 503

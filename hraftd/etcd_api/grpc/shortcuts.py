@@ -33,7 +33,6 @@ from hraftd.kv.etcd.commands import Evaluated
 from hraftd.kv.etcd.layout import KeyValue, name_of
 from hraftd.kv.etcd.requests import Put, Txn
 from hraftd.server.refusals import Refusal
-from hraftd.web.connections.request import ARRIVING_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -100,7 +99,8 @@ class Shortcuts:
     def take(self, parts: list[Part]) -> Iterator[Part]:
         """Begin the calls that can take a shortcut, and yield the other parts."""
         site = self._site
-        has_room = site.arriving_bytes + len(parts) * REQUEST_OVERHEAD <= ARRIVING_BYTES
+        needed = len(parts) * REQUEST_OVERHEAD
+        has_room = site.arriving_bytes + needed <= site.max_arriving_bytes
         if not (has_room and self._leader.is_met and self._api.is_member):
             yield from parts
             return

@@ -20,7 +20,6 @@ from hraftd.etcd_api.grpc.http2 import WINDOW_BYTES, Reason
 from hraftd.etcd_api.grpc.status import OK, TOO_MANY_REQUESTS, Code, Status
 from hraftd.web.connections.channel import BUFFER_BYTES
 from hraftd.web.connections.output import Output
-from hraftd.web.connections.request import ARRIVING_BYTES
 
 if TYPE_CHECKING:
     from hraftd.etcd_api.grpc.connection import GrpcConnection
@@ -116,7 +115,7 @@ class Stream(msgspec.Struct, eq=False):
         if not self.is_over:
             self._held += size
             self.site.arriving_bytes += size
-            if size > 0 and self.site.arriving_bytes > ARRIVING_BYTES:
+            if size > 0 and self.site.arriving_bytes > self.site.max_arriving_bytes:
                 self.finish(_OVERLOADED)
 
     def data_received(self, data: bytes, is_last: bool) -> None:

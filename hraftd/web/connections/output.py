@@ -13,6 +13,7 @@ Each connection writes through an :class:`Output`, whatever its protocol. The ru
    client sees a lost connection, and never an error that suggests a failed write.
 5. A response that outgrows its reservation takes more room as it is built, but never
    the last eighth of the budget.
+6. A restore borrows up to five eighths of the budget from the responses that can wait.
 
 TCP reports progress in large steps, so a client that reads less than 20 kB a second can
 count as stalled. The newest and the oldest waiting requests get equal shares of the
@@ -59,8 +60,14 @@ class OutputBudget:
     :ivar dropped: how many connections were closed to stay within the limit.
     """
 
-    def __init__(self, clock: IReactorTime, tuning: Tuning = DEFAULT_TUNING) -> None:
+    def __init__(
+        self,
+        clock: IReactorTime,
+        tuning: Tuning = DEFAULT_TUNING,
+        staged_bytes: Callable[[], int] = lambda: 0,
+    ) -> None:
         self._clock = clock
+        self._staged_bytes = staged_bytes
         self.limit = tuning.output_bytes
         self.small_bytes = tuning.small_response_bytes
         self.used = self.dropped = 0
@@ -87,7 +94,12 @@ class OutputBudget:
     @property
     def is_full(self) -> bool:
         """Whether the share for large responses is used up."""
-        return self.used >= self.limit * 3 // 4
+        return self.used >= self.limit * 3 // 4 - self._borrowed
+
+    @property
+    def _borrowed(self) -> int:
+        # A backup is held both as keys and as chunks while it is uploaded.
+        return min(2 * self._staged_bytes(), self.limit * 5 // 8)
 
     @property
     def _can_grant(self) -> bool:
@@ -108,7 +120,7 @@ class OutputBudget:
 
     def take(self, size: int) -> bool:
         """Count ``size`` more bytes of a very large response, if they fit now."""
-        most_used = self.limit * 7 // 8 - size
+        most_used = self.limit * 7 // 8 - self._borrowed - size
         self._drop_stalled(most_used)
         if fits := self.used <= most_used:
             self.add(size)
@@ -144,7 +156,7 @@ class OutputBudget:
         self._drop_stalled_while_full()
 
     def _drop_stalled_while_full(self) -> None:
-        self._drop_stalled(self.limit * 3 // 4 - 1)
+        self._drop_stalled(self.limit * 3 // 4 - self._borrowed - 1)
 
     def _drop_stalled(self, target: int) -> None:
         """Close stalled connections until at most ``target`` bytes are used."""

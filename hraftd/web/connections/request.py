@@ -30,9 +30,6 @@ if TYPE_CHECKING:
     from hraftd.web.connections.output import Output
     from hraftd.web.responses import Dependency
 
-#: The maximum total size of incomplete bodies across all clients, in bytes.
-ARRIVING_BYTES = 256 * 1024 * 1024
-
 #: The path of a gRPC method, such as ``/etcdserverpb.KV/Put``.
 _GRPC_PATH = re.compile(rb"/\w+\.[\w.]+/\w+")
 
@@ -127,12 +124,13 @@ class Request(PlainRequest):
         """Buffer a chunk of the body, unless that would exceed a limit."""
         if self._body_refused:
             return
+        site = self.channel.site
         if self.upload is not None:
             self.channel.restart_timeout(read=False)
             self.upload.received(data)
         elif self.content.tell() + len(data) > self._max_body_bytes:
             self._refuse_body()
-        elif self.channel.site.arriving_bytes + len(data) > ARRIVING_BYTES:
+        elif site.arriving_bytes + len(data) > site.max_arriving_bytes:
             refusal = unavailable(
                 ErrorCode.OVERLOADED, "this node is receiving too much data; try again"
             )
@@ -140,7 +138,7 @@ class Request(PlainRequest):
         else:
             self.content.write(data)
             self._arriving += len(data)
-            self.channel.site.arriving_bytes += len(data)
+            site.arriving_bytes += len(data)
 
     def _release_arriving(self) -> None:
         self.channel.site.arriving_bytes -= self._arriving

@@ -26,14 +26,12 @@ if TYPE_CHECKING:
 
 _Read = TypeVar("_Read")
 
-#: The maximum total size of large bodies that are waiting or being parsed.
-MAX_WAITING_BYTES = 128 << 20
-
 
 class LongBodies:
     """The queue of large request bodies that a node is parsing."""
 
-    def __init__(self) -> None:
+    def __init__(self, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
         self._lock = DeferredLock()
         self._bytes = 0
 
@@ -56,7 +54,7 @@ class LongBodies:
             next(steps)
         except StopIteration as end:
             return succeed(end.value)
-        if self._bytes + len(body) > MAX_WAITING_BYTES:
+        if self._bytes + len(body) > self._max_bytes:
             raise Overloaded()
         self._bytes += len(body)
 

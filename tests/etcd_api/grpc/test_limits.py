@@ -106,7 +106,7 @@ class InputTests(WithClient):
         self.assert_released()
 
     def test_incomplete_messages_share_the_limit_for_arriving_bytes(self):
-        self.patch(streams, "ARRIVING_BYTES", 25_000)
+        self.site.max_arriving_bytes = 25_000
         begun = framed(bytes(99_000))[:10_000]
         started = [self.client.send(self.client.begin("KV/Put"), begun) for _ in "abc"]
         assert [call.status and call.status[0] for call in started] == [

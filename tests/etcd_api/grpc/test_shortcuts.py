@@ -236,7 +236,7 @@ class LimitTests(WithClient):
 
     def test_lookups_are_refused_when_the_node_holds_too_many_requests(self):
         self.client.put(b"a")
-        self.site.arriving_bytes = shortcuts.ARRIVING_BYTES
+        self.site.arriving_bytes = self.site.max_arriving_bytes
         [call] = self.look_up(1)
         self.client.wait()
         assert call.status[0] == Code.UNAVAILABLE
