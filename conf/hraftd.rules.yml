@@ -82,7 +82,10 @@ groups:
             again, or let a new one join.
 
       - alert: HraftdLeaderChanges
-        expr: increase(hraftd_leader_changes_total[15m]) > 3
+        # A rolling restart may change the leader once for each node.
+        expr: |
+          increase(hraftd_leader_changes_total[15m]) > 3
+            unless on (job) changes(process_start_time_seconds{job="hraftd"}[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} sees one leader after the other"
@@ -146,11 +149,13 @@ groups:
           description: A node ends when it cannot write.
 
       - alert: HraftdLogIsNotShortened
-        expr: hraftd_applied_index - hraftd_snapshot_index > 100000
+        # Under heavy load, the next snapshot may be due as soon as one is finished.
+        expr: hraftd_snapshot_due > 0 unless changes(hraftd_snapshot_index[15m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has taken no snapshot for a long time"
+          description: If its log says that the snapshot does not fit, enlarge the disk.
 
       - alert: HraftdWritesWait
         expr: hraftd_proposals_pending > 5000
@@ -167,8 +172,9 @@ groups:
           summary: "Large responses wait at {{ $labels.instance }}; clients read too slowly"
 
       - alert: HraftdRequestsFail
+        # The next alert covers status 500, and 501 is an unsupported feature of etcd.
         expr: |
-          sum by (instance) (rate(hraftd_http_requests_total{status=~"5..", route!="/readyz"}[5m]))
+          sum by (instance) (rate(hraftd_http_requests_total{status=~"503|504", route!~"/readyz.*"}[5m]))
             / sum by (instance) (rate(hraftd_http_requests_total[5m])) > 0.05
         for: 5m
         labels: {severity: warning}
@@ -176,11 +182,11 @@ groups:
           summary: "More than a twentieth of the requests at {{ $labels.instance }} fail"
 
       - alert: HraftdFaults
-        # The series begins with the first fault, which increase() does not count.
+        # A series may begin with a fault, which increase() does not count.
         # As in etcd, locks and elections also use this status for ordinary errors.
         expr: |
           increase(hraftd_http_requests_total{status="500", route!~"/v3/(lock|election)/.*"}[15m]) > 0
-            or hraftd_http_requests_total{status="500", route!~"/v3/(lock|election)/.*"}
+            or hraftd_http_requests_total{status="500", route!~"/v3/(lock|election)/.*"} > 0
               unless hraftd_http_requests_total{status="500", route!~"/v3/(lock|election)/.*"} offset 15m
         labels: {severity: warning}
         annotations:

@@ -1,7 +1,8 @@
 """
-The alerts in ``conf/hraftd.rules.yml`` fire when they should.
+The alerts in ``conf/hraftd.rules.yml`` fire when they should, and only then.
 
-``promtool``, from Debian's ``prometheus`` package, evaluates them.
+``promtool``, from Debian's ``prometheus`` package, evaluates them on the metrics of
+real clusters (:mod:`tests.project.record_metrics`), and on invented ones.
 ``tests/web/test_metrics.py`` checks that the metrics exist.
 """
 
@@ -11,9 +12,15 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 import yaml
+
+from tests.project.record_metrics import SCENARIOS, load
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
 
 RULES = Path(__file__).parents[2] / "conf" / "hraftd.rules.yml"
 
@@ -25,8 +32,33 @@ pytestmark = [
     ),
 ]
 
-#: How each case differs from :data:`HEALTHY` over 40 minutes, and which alerts fire at
-#: the end. Prometheus records ``stale`` for all metrics of a node that does not
+#: The alerts that fire at any time during each recording.
+RECORDED = {
+    "idle_node": [],
+    "small_cluster": [],
+    "large_cluster": [],
+    "rolling_restart": [],
+    "dead_follower": [
+        "HraftdNodeDown",
+        "HraftdMemberGone",
+        "HraftdMemberLags",
+        "HraftdToleratesNoFailure",
+    ],
+    "lost_majority": [
+        "HraftdNodeDown",
+        "HraftdNoLeader",
+        "HraftdKnowsNoLeader",
+        "HraftdRequestsFail",
+    ],
+    "crashing_node": ["HraftdRestarts"],
+    "restless_leadership": ["HraftdLeaderChanges"],
+    "full_quota": ["HraftdQuotaNearlyFull", "HraftdQuotaFull"],
+    "full_disk": ["HraftdLogIsNotShortened", "HraftdDiskFull"],
+    "slow_disk": ["HraftdSlowDisk", "HraftdDiskHangs"],
+}
+
+#: How each invented case differs from :data:`HEALTHY` over 40 minutes, and which alerts
+#: fire at the end. Prometheus records ``stale`` for all metrics of a node that does not
 #: respond.
 CASES = {
     "nothing is wrong": ({}, []),
@@ -80,6 +112,13 @@ CASES = {
         {"hraftd_http_requests_total{status='500', instance='a'}": "_x5 1x35"},
         [],
     ),
+    "a node is always busy with the next snapshot": (
+        {
+            "hraftd_snapshot_due{instance='a'}": "1x40",
+            "hraftd_snapshot_index{instance='a'}": "0+9000x40",
+        },
+        [],
+    ),
     "a disk is nearly full": (
         {
             "node_filesystem_avail_bytes{mountpoint='/var', instance='a:9100'}": "9x40",
@@ -112,7 +151,7 @@ CASES = {
             "hraftd_sync_duration_seconds_bucket{instance='a', le='0.2'}": "0x40",
             "hraftd_sync_duration_seconds_bucket{instance='a', le='+Inf'}": "0+9x40",
             "hraftd_sync_under_way_seconds{instance='a'}": "9x40",
-            "hraftd_applied_index{instance='a'}": "200000x40",
+            "hraftd_snapshot_due{instance='a'}": "1x40",
             "hraftd_snapshot_index{instance='a'}": "9x40",
             "hraftd_output_waiting{instance='a'}": "9x40",
             "hraftd_proposals_pending{instance='a'}": "9000x40",
@@ -162,29 +201,81 @@ def test_each_scenario_fires_exactly_the_expected_alerts(tmp_path: Path) -> None
     """Every alert is covered by at least one case."""
     fired = {alert for _, firing in CASES.values() for alert in firing}
     assert fired == set(re.findall("alert: (.*)", RULES.read_text("utf-8")))
+    firing_now = "ALERTS{alertstate='firing'}"
     tests = [
-        {
-            "name": name,
-            "interval": "1m",
-            "input_series": [
-                {"series": series, "values": values}
-                for series, values in (HEALTHY | changed).items()
-            ],
-            "promql_expr_test": [
-                {
-                    "expr": "group by (alertname) (ALERTS{alertstate='firing'})",
-                    "eval_time": "40m",
-                    "exp_samples": [
-                        {"labels": f'{{alertname="{alert}"}}', "value": 1}
-                        for alert in firing
-                    ],
-                }
-            ],
-        }
+        promtool_test(name, HEALTHY | changed, 60, firing_now, 40, firing)
         for name, (changed, firing) in CASES.items()
     ]
-    file = tmp_path / "tests.yml"
-    file.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": tests}))
+    run_tests(tests, "1m", tmp_path)
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_real_cluster_fires_exactly_the_expected_alerts(
+    scenario: str, tmp_path: Path
+) -> None:
+    recording = load(scenario)
+    metrics = set(re.findall(r"\w+", RULES.read_text("utf-8")))
+    # The counters of unused routes are all 0, and would take most of promtool's time.
+    routes = {route_of(name) for name, values in recording.items() if any(values)}
+    series = {
+        name: " ".join("stale" if value is None else f"{value:f}" for value in values)
+        for name, values in recording.items()
+        if name.partition("{")[0] in metrics and route_of(name) in routes
+    }
+    last = max(map(len, recording.values())) - 1
+    ever_fired = "count_over_time(ALERTS{alertstate='firing'}[1d])"
+    test = promtool_test(scenario, series, 15, ever_fired, last, RECORDED[scenario])
+    run_tests([test], "15s", tmp_path)
+
+
+def route_of(series: str) -> str | None:
+    found = re.search(r'route="(.*?)"', series)
+    return found[1] if found else None
+
+
+def test_recordings_have_every_metric_that_an_alert_uses() -> None:
+    """Otherwise that alert would be silent on any recording; record them again."""
+    recorded = {name.partition("{")[0] for each in SCENARIOS for name in load(each)}
+    used = set(re.findall(r"\b(?:hraftd|process)_\w+", RULES.read_text("utf-8")))
+    # Only secure nodes have these.
+    assert used - recorded == {
+        "hraftd_certificate_expires_seconds",
+        "hraftd_security_outdated",
+    }
+
+
+def promtool_test(
+    name: str,
+    series: Mapping[str, str],
+    interval: int,
+    query: str,
+    scrape: int,
+    alerts: Sequence[str],
+) -> dict[str, object]:
+    """Return a test that a query finds exactly these alerts at the given scrape."""
+    return {
+        "name": name,
+        "interval": f"{interval}s",
+        "input_series": [
+            {"series": each, "values": values} for each, values in series.items()
+        ],
+        "promql_expr_test": [
+            {
+                "expr": f"group by (alertname) ({query})",
+                "eval_time": f"{scrape * interval}s",
+                "exp_samples": [
+                    {"labels": f'{{alertname="{alert}"}}', "value": 1}
+                    for alert in alerts
+                ],
+            }
+        ],
+    }
+
+
+def run_tests(tests: Sequence[object], interval: str, directory: Path) -> None:
+    file = directory / "tests.yml"
+    content = {"rule_files": [str(RULES)], "evaluation_interval": interval}
+    file.write_text(yaml.safe_dump({**content, "tests": tests}))
     promtool("test", "rules", str(file))
 
 
