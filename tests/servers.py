@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import define, evolve, field, frozen
 from twisted.internet.defer import Deferred, fail
 
-from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.peers.outbound import NotConnected
@@ -310,6 +310,7 @@ class Group:
         leases: LeasePolicy | None = None,
         chunk_bytes: int = DEFAULT_TUNING.chunk_bytes,
         make_store: Callable[[], Any] | None = None,
+        tuning: Tuning = DEFAULT_TUNING,
     ) -> None:
         """
         Start without servers.
@@ -333,6 +334,7 @@ class Group:
             votes or VotePolicy(),
         )
         self.cluster.leases = leases or self.cluster.leases
+        self.cluster.tuning = tuning
         self.cluster.member, self.cluster.make_store = member, make_store
         if make_store is not None:
             # The monitor can only compare key-value stores.

@@ -107,7 +107,7 @@ class KeyService:
             may_write |= self._check(request, part, named)
             if number % _AT_ONCE == 0:
                 yield
-        yield from check_no_duplicates(txn)
+        yield from check_no_duplicates(txn, self._backend.store.tuning.etcd_step_keys)
         return may_write
 
     def _check(

@@ -54,11 +54,6 @@ DELAYED = (
 )
 
 
-#: An index counts as recent for this many entries. The leader keeps their idempotency
-#: keys at hand, so the writes of a busy client need no lookup in the large table.
-_RECENT_ENTRIES = 32
-
-
 def too_old(index: int, remembered_seconds: float) -> Refusal:
     """
     Return the refusal of an attempt whose key is missing, but may have been forgotten.
@@ -112,7 +107,8 @@ class Attempts:
         store = self._store
         applied = self._server.last_applied + store.history.index_offset
         is_covered = since is None or store.forgotten_index <= since <= applied
-        if since is not None and is_covered and applied - since < _RECENT_ENTRIES:
+        recent = store.tuning.recent_entries
+        if since is not None and is_covered and applied - since < recent:
             return since
         if (known := store.idempotency_table.find(idempotency_key)) is not None:
             return known.index - 1
@@ -185,7 +181,7 @@ class Attempts:
             self._journal_entries.clear()
         while self._journal_entries and self._journal_entries[0][0] <= applied:
             self._journal_entries.popleft()
-        oldest = applied - _RECENT_ENTRIES
+        oldest = applied - self._store.tuning.recent_entries
         while self._keyed_entries and self._keyed_entries[0][0] <= oldest:
             self._recent_from, keys = self._keyed_entries.popleft()
             for key in keys:

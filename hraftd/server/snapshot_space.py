@@ -22,7 +22,6 @@ from attrs import define, field
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from hraftd.common.tuning import SMALL_SNAPSHOT_BYTES
 from hraftd.errors import DiskStalled, SnapshotImpossible
 
 if TYPE_CHECKING:
@@ -30,19 +29,10 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.common.tuning import Tuning
     from hraftd.interfaces import IStateMachine, IStorage
 
 _log = Logger()
-
-#: Data that has shrunk by less than this is not worth a snapshot.
-_LEAST_SHRINKAGE_BYTES = 4 << 20
-
-#: Measuring a large store takes longer than applying a small entry, so it is measured
-#: only after this many bytes of entries.
-_SAMPLE_BYTES = 64 << 10
-
-#: On a full disk, a snapshot must free at least this much.
-_LEAST_GAIN_BYTES = 64 << 10
 
 #: On a full disk, a snapshot is worthwhile once it frees this share of the remaining
 #: space. That is before a leader stops accepting overwrites.
@@ -55,6 +45,7 @@ class Waste:
 
     #: Returns a lower bound on the size of a snapshot of the current state.
     size: Callable[[], int]
+    _tuning: Tuning
     #: That size at the latest snapshot, and the largest that it has been since. A start
     #: passes through all of these states, so it needs memory for the largest.
     _base: int = field(init=False)
@@ -72,7 +63,7 @@ class Waste:
     def applied(self, entry_bytes: int) -> None:
         """Count an applied entry, which may have made the data larger."""
         self._unsampled_bytes += entry_bytes
-        if self._unsampled_bytes >= _SAMPLE_BYTES:
+        if self._unsampled_bytes >= self._tuning.unmeasured_bytes:
             self.sample()
 
     def sample(self) -> None:
@@ -85,14 +76,15 @@ class Waste:
     def has_halved(self) -> bool:
         """Whether a start would load at least twice as much data as is left."""
         size = self.size()
-        return self._peak - size >= max(size, _LEAST_SHRINKAGE_BYTES)
+        return self._peak - size >= max(size, self._tuning.least_shrinkage_bytes)
 
     def is_worth_freeing(self, log_bytes: int, free_bytes: int) -> bool:
         """Return whether a snapshot would free enough of a full disk."""
         size = self.size()
         gain = self._base + log_bytes - size
         # A snapshot that frees more than it writes is always worthwhile.
-        return gain >= max(min(free_bytes * _GAIN_SHARE, size), _LEAST_GAIN_BYTES)
+        enough = min(free_bytes * _GAIN_SHARE, size)
+        return gain >= max(enough, self._tuning.least_gain_bytes)
 
 
 @define(eq=False)
@@ -102,6 +94,8 @@ class SnapshotRoom:
     _storage: IStorage
     _state_machine: IStateMachine
     _clock: IReactorTime
+    #: A snapshot up to this size is never refused.
+    _small_bytes: int
     #: The latest measurement for a snapshot from the leader; whether one is running.
     _room_to_receive: float = inf
     _is_measuring: bool = False
@@ -117,7 +111,7 @@ class SnapshotRoom:
     async def room_for(self, size: int) -> float:
         """Return the room for this much new data; infinite if it need not be known."""
         measure = getattr(self._storage, "room_to_take", None)
-        if measure is None or size <= SMALL_SNAPSHOT_BYTES:
+        if measure is None or size <= self._small_bytes:
             return inf
         room: int = await measure(size)
         return room
@@ -133,9 +127,9 @@ class SnapshotRoom:
         """
         measure = getattr(self._storage, "room_to_take", None)
         room = free_bytes
-        if measure is not None and most > SMALL_SNAPSHOT_BYTES:
+        if measure is not None and most > self._small_bytes:
             room = await measure(most)
-        if room is None or most <= (limit := max(room, SMALL_SNAPSHOT_BYTES)):
+        if room is None or most <= (limit := max(room, self._small_bytes)):
             return
         size = least if least > limit else await self._exact_size()
         if size > limit:
@@ -167,7 +161,7 @@ class SnapshotRoom:
             0.4.0 understand this error, and send the chunk again later.
         """
         measure = getattr(self._storage, "room_to_receive", None)
-        if measure is None or size <= SMALL_SNAPSHOT_BYTES:
+        if measure is None or size <= self._small_bytes:
             return
         if not self._is_measuring:
             self._is_measuring = True

@@ -6,13 +6,11 @@ from typing import TYPE_CHECKING, TypeVar
 
 from twisted.internet.defer import Deferred, fail
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import Overloaded
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-#: How many callers may wait for the same thing.
-MAX_WAITING = 10_000
 
 _Answer = TypeVar("_Answer")
 _Key = TypeVar("_Key")
@@ -25,6 +23,10 @@ class Waiters(dict["Deferred[_Answer]", _Key]):
     If a caller cancels its Deferred, the Deferred is removed.
     """
 
+    def __init__(self, limit: int = DEFAULT_TUNING.pending_reads) -> None:
+        super().__init__()
+        self._limit = limit
+
     def add(self, key: _Key) -> Deferred[_Answer]:
         """
         Return a Deferred that fires when a call to :meth:`answer` selects ``key``.
@@ -32,7 +34,7 @@ class Waiters(dict["Deferred[_Answer]", _Key]):
         It fails immediately with :exc:`~hraftd.errors.Overloaded` if too many callers
         are waiting.
         """
-        if len(self) >= MAX_WAITING:
+        if len(self) >= self._limit:
             return fail(Overloaded())
         answer: Deferred[_Answer] = Deferred(self._forget)
         self[answer] = key

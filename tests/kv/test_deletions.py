@@ -2,13 +2,14 @@
 
 from random import Random
 
+from hraftd.common.tuning import Tuning
 from hraftd.kv.etcd.deletions import Deletions
 from hraftd.kv.etcd.layout import name_of, span_of
 from tests.seeds import SEED
 
 
 def test_churn_under_some_prefixes_does_not_concern_their_siblings():
-    random, deletions = Random(SEED), Deletions(40_000)
+    random, deletions = Random(SEED), Deletions(Tuning(deletion_bytes=40_000))
     prefixes = random.choices([b"/myapp/q/", b"/myapp/locks/", b"x"], k=3000)
     keys = [b"%b%x" % (prefix, random.getrandbits(64)) for prefix in prefixes]
     for index, key in enumerate(keys, 1):

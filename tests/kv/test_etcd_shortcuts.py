@@ -116,8 +116,8 @@ def test_shortcuts_agree_with_the_general_evaluation(seed, monkeypatch) -> None:
     rng, now, taken = Generator(seed), 0, Counter()
     quick, general = KeyValueStore(), KeyValueStore(Tuning(shortcuts=False))
 
-    def plan_put(get, index, revision, command):
-        if plan := shortcuts.plan_put(get, index, revision, command):
+    def plan_put(get, index, revision, command, max_bytes):
+        if plan := shortcuts.plan_put(get, index, revision, command, max_bytes):
             taken[bool(command.txn), len(plan[1])] += 1
         return plan
 

@@ -14,10 +14,8 @@ from hraftd.kv.codec import (
     decode_command,
     encode_command,
     encode_in_steps,
-    fields,
     may_have_parts,
     sets,
-    transactions,
 )
 from hraftd.kv.commands import (
     BackupChunk,
@@ -41,17 +39,20 @@ if TYPE_CHECKING:
 
 #: A few keys fill a leaf and a step.
 AT_ONCE = Tuning(leaf_keys=3)
-IN_STEPS = Tuning(leaf_keys=3, keys_at_once=2, step_keys=2, many_keys=1)
+IN_STEPS = Tuning(
+    leaf_keys=3,
+    keys_at_once=2,
+    step_keys=2,
+    many_keys=1,
+    decoded_parts=2,
+    decoded_bytes=2,
+)
 
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lower the limits of the codec so that a few keys fill a step."""
+    """Let even a few keys be encoded as lines."""
     monkeypatch.setattr(sets, "_MIN_PAIRS_FOR_LINES", 2)
-    monkeypatch.setattr(sets, "_READ_AHEAD", 2)
-    monkeypatch.setattr(sets, "_READ_AHEAD_BYTES", 2)
-    monkeypatch.setattr(transactions, "_READ_AHEAD", 2)
-    monkeypatch.setattr(fields, "_ENCODED_PER_STEP", 3)
 
 
 def steps_of(
@@ -186,7 +187,7 @@ def test_incremental_encoding_matches_one_shot_encoding(command: Command) -> Non
     encoded: list[bytes] = []
 
     def steps() -> Generator[None, None, None]:
-        encoded.append((yield from encode_in_steps(command)))
+        encoded.append((yield from encode_in_steps(command, 3)))
 
     for _ in steps():
         pass

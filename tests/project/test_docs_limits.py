@@ -15,7 +15,6 @@ from hraftd.peers import outbound
 from hraftd.replicated import classes
 from hraftd.replicated.encoding import values
 from hraftd.replicated.remote import json_calls, outcomes
-from hraftd.server import waiters
 from hraftd.web.parsing import target
 from hraftd.web.watching import watchers
 from tests.project.pages import text_of
@@ -38,7 +37,7 @@ LIMITS = {
     "Names of deleted etcd keys": [TUNING.deletion_bytes],
     "Idempotency keys": [SHARED.idempotency_keys, SHARED.idempotency_bytes],
     "Pending writes": [TUNING.pending_proposals, TUNING.pending_bytes],
-    "Pending reads": [waiters.MAX_WAITING],
+    "Pending reads": [TUNING.pending_reads],
     "Forwarded requests": [outbound.MAX_FORWARDED, outbound.MAX_FORWARDED_BYTES],
     "Partly received request bodies": [TUNING.arriving_bytes],
     "Large bodies yet to be parsed": [TUNING.unparsed_bytes],

@@ -5,9 +5,9 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.common.tuning import Tuning
 from hraftd.errors import Overloaded
 from hraftd.interfaces import ReadConfirmation
-from hraftd.server import waiters
 from hraftd.server.waiters import Waiters
 from tests.servers import Group, set_command
 
@@ -56,8 +56,7 @@ class WaitersTests(SynchronousTestCase):
 
     def test_number_of_waiters_is_limited(self) -> None:
         """A waiter that is answered or cancelled frees its slot."""
-        self.patch(waiters, "MAX_WAITING", 2)
-        waiting: Waiters[str, int] = Waiters()
+        waiting: Waiters[str, int] = Waiters(2)
         first, second = waiting.add(1), waiting.add(2)
         self.failureResultOf(waiting.add(3), Overloaded)
         first.cancel()
@@ -73,7 +72,10 @@ class ServerTests(SynchronousTestCase):
     """Three servers; a leads."""
 
     def setUp(self) -> None:
-        self.group = Group()
+        self.start(Tuning())
+
+    def start(self, tuning: Tuning) -> None:
+        self.group = Group(tuning=tuning)
         self.a = self.group.first("a")
         self.b, _ = self.group.join("b"), self.group.join("c")
         self.write("old")
@@ -116,7 +118,7 @@ class ServerTests(SynchronousTestCase):
 
     def test_reads_beyond_the_waiting_limit_are_refused(self) -> None:
         """New reads are accepted again once the waiting ones are answered."""
-        self.patch(waiters, "MAX_WAITING", 3)
+        self.start(Tuning(pending_reads=3))
         taken = [self.a.read_barrier(ReadConfirmation.MAJORITY) for _ in range(3)]
         self.failureResultOf(self.a.read_barrier(ReadConfirmation.MAJORITY), Overloaded)
         self.failureResultOf(self.a.read_index(ReadConfirmation.MAJORITY), Overloaded)
@@ -131,7 +133,7 @@ class ServerTests(SynchronousTestCase):
     def test_cancelled_read_no_longer_counts_towards_the_limit_on_waiting_reads(
         self,
     ) -> None:
-        self.patch(waiters, "MAX_WAITING", 1)
+        self.start(Tuning(pending_reads=1))
 
         def give_up(barrier: Deferred[None]) -> None:
             self.assertNoResult(barrier)

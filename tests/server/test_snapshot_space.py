@@ -7,11 +7,11 @@ from twisted.internet.defer import fail, succeed
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.common.tuning import Tuning
 from hraftd.errors import SnapshotImpossible
 from hraftd.interfaces import InsufficientSpace
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set, Timestamped
-from hraftd.server import snapshot_space
 from hraftd.server.snapshots import SnapshotPolicy
 from tests.servers import Group
 
@@ -28,11 +28,13 @@ class SpaceTestCase(SynchronousTestCase):
     policy = SnapshotPolicy()
 
     def setUp(self) -> None:
-        self.patch(snapshot_space, "_LEAST_SHRINKAGE_BYTES", 4 * VALUE_BYTES)
-        self.patch(snapshot_space, "_SAMPLE_BYTES", VALUE_BYTES)
-        self.patch(snapshot_space, "_LEAST_GAIN_BYTES", VALUE_BYTES)
-        self.patch(snapshot_space, "SMALL_SNAPSHOT_BYTES", VALUE_BYTES)
-        self.group = Group(policy=self.policy, chunk_bytes=VALUE_BYTES)
+        tuning = Tuning(
+            least_shrinkage_bytes=4 * VALUE_BYTES,
+            unmeasured_bytes=VALUE_BYTES,
+            least_gain_bytes=VALUE_BYTES,
+            small_snapshot_bytes=VALUE_BYTES,
+        )
+        self.group = Group(policy=self.policy, chunk_bytes=VALUE_BYTES, tuning=tuning)
         self.a = self.group.first("a")
         for name in self.names[1:]:
             self.group.join(name)

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
-from unittest.mock import patch
 
 import pytest
 from attrs import evolve
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.common.tuning import Tuning
 from hraftd.errors import SnapshotImpossible, Stopped
 from hraftd.interfaces import StorageError
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Entry, HardState, InstallSnapshot, Piece, RequestVote
 from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.raft.ready import Timing
-from hraftd.server import snapshots
 from hraftd.server.snapshots import SnapshotPolicy
 from tests.server.journal import Journal
 from tests.servers import Group, member
@@ -36,10 +35,16 @@ class SnapshotsTestCase(SynchronousTestCase):
     #: The settings of every server.
     policy = ON_DEMAND
     timing = Timing()
+    tuning = Tuning(small_snapshot_bytes=0, keep_up_bytes=100)
     names: Sequence[str] = "abc"
 
     def setUp(self) -> None:
-        self.group = Group(policy=self.policy, timing=self.timing, make_store=Journal)
+        self.group = Group(
+            policy=self.policy,
+            timing=self.timing,
+            make_store=Journal,
+            tuning=self.tuning,
+        )
         self.a = self.group.first("a")
         for server_id in self.names[1:]:
             self.group.join(server_id)
@@ -140,7 +145,6 @@ class EntryThresholdTests(SingleServerTestCase):
             self.a.status().last_applied,
         ]
 
-    @patch("hraftd.server.snapshot_space.SMALL_SNAPSHOT_BYTES", 0)
     def test_snapshot_on_a_full_disk_is_taken_only_if_it_fits(self) -> None:
         """It keeps no trailing entries."""
         self.a.free_disk_bytes, self.a.allowed_when_full = 100, lambda _: True
@@ -310,7 +314,6 @@ class OnDemandTests(SingleServerTestCase):
     def test_several_chunks_are_written_at_a_time_if_the_log_grows_quickly(
         self,
     ) -> None:
-        self.patch(snapshots, "_KEEP_UP_BYTES", 100)
         self.write(20)
         self.disk.hold("snapshot")
         taken = self.a.take_snapshot()
@@ -604,7 +607,8 @@ class PreloadTests(BehindTestCase):
         assert c.restoring == []
 
     def test_chunks_that_do_not_fit_into_the_queue_are_read_from_disk(self) -> None:
-        self.patch(self.group.servers["c"]._driver.snapshots, "_preload_bytes", 1)
+        snapshots = self.group.servers["c"]._driver.snapshots
+        self.patch(snapshots, "_tuning", Tuning(preload_bytes=1))
         disk = self.group.disk("c")
         disk.hold("read")
         c = self.start_transfer()

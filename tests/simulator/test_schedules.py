@@ -13,6 +13,7 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 from zope.interface.verify import verifyObject
 
+from hraftd.common.tuning import Tuning
 from hraftd.interfaces import IPeers, IStateMachine, IStorage
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.server.membership import MembershipChanges
@@ -118,10 +119,11 @@ def test_liveness_check_detects_a_cluster_stuck_on_a_hung_disk(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Both remedies for a leader's bad disk are disabled here."""
-    monkeypatch.setattr("hraftd.server.raft_server.MAX_UNSYNCED_BYTES", 0)
     monkeypatch.setattr("hraftd.server.failover.Failover.poll", lambda *_: False)
+    schedule = Schedule(1, seconds=1.0, servers=3, only=["hung disk"])
+    schedule.cluster.tuning = Tuning(unsynced_bytes=0)
     with pytest.raises(ScheduleFailed, match=r"no write sent to s. succeeded"):
-        Schedule(1, seconds=1.0, servers=3, only=["hung disk"]).run()
+        schedule.run()
 
 
 @pytest.mark.medium

@@ -6,6 +6,7 @@ import struct
 from typing import TYPE_CHECKING, Any, get_args, get_type_hints
 
 from hraftd.common.steps import run_to_completion
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec.fields import (
     EPOCH_AND_LENGTH,
@@ -73,7 +74,7 @@ def decode_command(data: bytes) -> Command:
 
 
 def decode_long(
-    data: bytes, position: int, before_value: bytes
+    data: bytes, position: int, before_value: bytes, tuning: Tuning
 ) -> Generator[None, None, IncrementalSet | Transaction | None]:
     """
     Decode a large write incrementally, yielding between short steps.
@@ -84,7 +85,7 @@ def decode_long(
     """
     letter = data[position : position + 1]
     if letter in (SET, SET_EXPIRING) or data[:1] == SET_IN_LINES:
-        return read_long_set(data, position, before_value)
+        return read_long_set(data, position, before_value, tuning)
     if letter == VERSIONED:
         # msgspec is fast enough to decode it in one step.
         command, _ = read_versioned(data, position)
@@ -92,7 +93,7 @@ def decode_long(
         return command if isinstance(command, Transaction) else None
     if letter not in (TRANSACTION, TTL_TRANSACTION):
         return None
-    transaction, end = yield from read_transaction(data, position)
+    transaction, end = yield from read_transaction(data, position, tuning.decoded_parts)
     if end != len(data):
         raise CodecError(
             "the command is malformed: its length does not match the operations it "
@@ -130,7 +131,8 @@ def _read_command(data: bytes) -> tuple[Command, int]:
 
 
 def _read_whole_transaction(data: bytes, position: int) -> tuple[Transaction, int]:
-    return run_to_completion(read_transaction(data, position))
+    steps = read_transaction(data, position, DEFAULT_TUNING.decoded_parts)
+    return run_to_completion(steps)
 
 
 def _read_prefix(data: bytes, position: int) -> tuple[DeletePrefix, int]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Any
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec.fields import (
     COUNT,
@@ -67,7 +68,7 @@ def encode_command(command: Command) -> bytes:
         if type(command) is not Set:
             return _encode(command)
         if can_encode_as_lines(command):
-            return b"".join(encode_as_lines(command))
+            return b"".join(encode_as_lines(command, DEFAULT_TUNING.encoded_parts))
         return encode_set(command)
     except UnicodeEncodeError as error:
         raise CodecError("a key or value is not valid Unicode") from error
@@ -75,19 +76,23 @@ def encode_command(command: Command) -> bytes:
         raise CodecError("a key, a value or a number is too large") from error
 
 
-def encode_in_steps(command: Command) -> Generator[None, None, bytes]:
+def encode_in_steps(
+    command: Command, step: int = DEFAULT_TUNING.encoded_parts
+) -> Generator[None, None, bytes]:
     """
     Encode like :func:`encode_command`, yielding between short steps.
 
     Other clients' writes can then proceed while a large command is encoded. Freeing the
     command can be slow, so that gets a separate step.
+
+    :param step: how many pairs or operations are encoded at a time.
     """
     parts: list[bytes] = []
     try:
         for part in (
-            encode_as_lines(command)
+            encode_as_lines(command, step)
             if type(command) is Set and can_encode_as_lines(command)
-            else _encode_parts(command)
+            else _encode_parts(command, step)
         ):
             parts.append(part)
             yield
@@ -118,21 +123,21 @@ def _encode(command: Command) -> bytes:
     return _ENCODERS[type(command)](command)
 
 
-def _encode_parts(command: Command) -> Iterator[bytes]:
+def _encode_parts(command: Command, step: int) -> Iterator[bytes]:
     """Encode like :func:`_encode`, but yield the bytes incrementally."""
     match command:
         case Set():
-            yield from encode_set_in_steps(command)
+            yield from encode_set_in_steps(command, step)
         case Transaction() if (
             version := required_version(command)
         ) <= LAST_UNPREFIXED_VERSION:
-            yield from encode_transaction_in_steps(command, version)
+            yield from encode_transaction_in_steps(command, version, step)
         case Idempotent():
             yield _idempotent_header(command.idempotency_key)
-            yield from _encode_parts(command.command)
+            yield from _encode_parts(command.command, step)
         case Timestamped() if command.command is not None:
             yield STAMP + encode_milliseconds(command.now)
-            yield from _encode_parts(command.command)
+            yield from _encode_parts(command.command, step)
         case _:
             yield _encode(command)
 

@@ -26,9 +26,6 @@ TWO = Struct(">II")
 MILLISECONDS = Struct(">Q")
 EPOCH_AND_LENGTH = Struct(">QI")
 
-#: How many pairs or operations of a long command are encoded in one step.
-_ENCODED_PER_STEP = 2000
-
 
 def encode_text(text: str) -> bytes:
     encoded = text.encode()
@@ -66,7 +63,7 @@ def check_idempotency_key(idempotency_key: str) -> None:
         )
 
 
-def slices(items: Sequence[_T]) -> Iterator[Sequence[_T]]:
+def slices(items: Sequence[_T], step: int) -> Iterator[Sequence[_T]]:
     """Split pairs or operations into the groups that are encoded in one step."""
-    for start in range(0, len(items), _ENCODED_PER_STEP):
-        yield items[start : start + _ENCODED_PER_STEP]
+    for start in range(0, len(items), step):
+        yield items[start : start + step]

@@ -21,13 +21,10 @@ from hraftd.kv.commands import Set
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from hraftd.common.tuning import Tuning
+
 #: The number of pairs from which the line-based form P pays off.
 _MIN_PAIRS_FOR_LINES = 16
-
-#: How many pairs of a long command are decoded in one step, and how many bytes of pairs
-#: or lines. This keeps each step short.
-_READ_AHEAD = 1000
-_READ_AHEAD_BYTES = 1 << 16
 
 #: Keys, and the value of each in UTF-8.
 Columns: TypeAlias = "tuple[Sequence[str], Sequence[bytes]]"
@@ -50,10 +47,10 @@ def encode_set(command: Set) -> bytes:
     return _set_header(command) + _encode_pairs(command.pairs)
 
 
-def encode_set_in_steps(command: Set) -> Iterator[bytes]:
+def encode_set_in_steps(command: Set, step: int) -> Iterator[bytes]:
     """Encode like :func:`encode_set`, but yield the bytes incrementally."""
     yield _set_header(command)
-    yield from map(_encode_pairs, slices(command.pairs))
+    yield from map(_encode_pairs, slices(command.pairs, step))
 
 
 def _set_header(command: Set) -> bytes:
@@ -76,7 +73,7 @@ def can_encode_as_lines(command: Set) -> bool:
     return command.ttl is None and len(command.pairs) >= _MIN_PAIRS_FOR_LINES
 
 
-def encode_as_lines(command: Set) -> Iterator[bytes]:
+def encode_as_lines(command: Set, step: int) -> Iterator[bytes]:
     """
     Encode a ``Set`` in the newline-separated ``P`` format, if possible.
 
@@ -84,11 +81,11 @@ def encode_as_lines(command: Set) -> Iterator[bytes]:
     """
     # Each part is preceded by a newline.
     columns: tuple[list[bytes], list[bytes]] = ([], [])
-    for some in slices(command.pairs):
+    for some in slices(command.pairs, step):
         for column, texts in zip(columns, zip(*some, strict=True), strict=True):
             lines = "\n".join(texts)
             if lines.count("\n") >= len(some):
-                yield from encode_set_in_steps(command)
+                yield from encode_set_in_steps(command, step)
                 return
             column += (b"\n", lines.encode())
         # No output yet; this only ends a step.
@@ -138,12 +135,14 @@ def read_set_in_lines(data: bytes) -> tuple[Set, int]:
     return _set_of(columns), end
 
 
-def read_long_set(data: bytes, position: int, before_value: bytes) -> IncrementalSet:
+def read_long_set(
+    data: bytes, position: int, before_value: bytes, tuning: Tuning
+) -> IncrementalSet:
     """Begin to read a ``Set`` of any form that extends to the end of ``data``."""
     if data[:1] == SET_IN_LINES:
-        return IncrementalSet(_iterate_lines(data, before_value))
+        return IncrementalSet(_iterate_lines(data, before_value, tuning.decoded_bytes))
     ttl, position = _read_ttl(data, position)
-    return IncrementalSet(_iterate_pairs(data, position, before_value), ttl)
+    return IncrementalSet(_iterate_pairs(data, position, before_value, tuning), ttl)
 
 
 def _read_ttl(data: bytes, position: int) -> tuple[int | None, int]:
@@ -198,14 +197,14 @@ def _read_lines(
 
 
 def _iterate_pairs(
-    data: bytes, position: int, before_value: bytes
+    data: bytes, position: int, before_value: bytes, tuning: Tuning
 ) -> Iterator[Columns]:
     (left,) = COUNT.unpack_from(data, position)
     position += COUNT.size
     while left:
         # Read fewer pairs if they are long.
-        fit = _READ_AHEAD_BYTES * left // max(len(data) - position, 1)
-        some = min(left, _READ_AHEAD, fit + 1)
+        fit = tuning.decoded_bytes * left // max(len(data) - position, 1)
+        some = min(left, tuning.decoded_parts, fit + 1)
         columns, position = _read_pairs(data, position, before_value, some)
         yield columns
         left -= some
@@ -216,7 +215,7 @@ def _iterate_pairs(
         )
 
 
-def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[Columns]:
+def _iterate_lines(data: bytes, before_value: bytes, step: int) -> Iterator[Columns]:
     keys_length, values_length = TWO.unpack_from(data, 1)
     start = 1 + TWO.size
     middle = start + keys_length
@@ -226,7 +225,8 @@ def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[Columns]:
             "the command is malformed: its length does not match the keys and values "
             "it contains"
         )
-    more_keys, more_values = _lines(data, start, middle), _lines(data, middle, end)
+    more_keys = _lines(data, start, middle, step)
+    more_values = _lines(data, middle, end, step)
     keys: list[str] = []
     values: list[bytes] = []
     while True:
@@ -246,9 +246,9 @@ def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[Columns]:
         raise CodecError("the command has different numbers of keys and values")
 
 
-def _lines(data: bytes, start: int, end: int) -> Iterator[bytes]:
-    """Yield ``data[start:end]`` in blocks of whole lines."""
-    while (cut := data.find(b"\n", start + _READ_AHEAD_BYTES, end)) >= 0:
+def _lines(data: bytes, start: int, end: int, step: int) -> Iterator[bytes]:
+    """Yield ``data[start:end]`` in blocks of whole lines, of about ``step`` bytes."""
+    while (cut := data.find(b"\n", start + step, end)) >= 0:
         yield data[start:cut]
         start = cut + 1
     yield data[start:end]

@@ -39,9 +39,6 @@ if TYPE_CHECKING:
     from hraftd.kv.commands import Operation
     from hraftd.kv.conditions import Condition
 
-#: How many conditions or operations of a long transaction are decoded in one step.
-_READ_AHEAD = 1000
-
 
 # Encoding.
 
@@ -57,13 +54,15 @@ def encode_transaction(command: Transaction, version: int) -> bytes:
     return b"".join(encoded)
 
 
-def encode_transaction_in_steps(command: Transaction, version: int) -> Iterator[bytes]:
+def encode_transaction_in_steps(
+    command: Transaction, version: int, step: int
+) -> Iterator[bytes]:
     """Encode like :func:`encode_transaction`, but yield the bytes incrementally."""
     yield _letter_for(version)
     parts: Sequence[Condition | Operation]
     for parts in (command.conditions, command.then, command.otherwise):
         yield COUNT.pack(len(parts))
-        for some in slices(parts):
+        for some in slices(parts, step):
             yield b"".join([_ENCODERS[type(part)](part) for part in some])
 
 
@@ -118,9 +117,9 @@ _CONDITIONS: dict[bytes, Callable[..., Condition]] = {
 
 
 def read_transaction(
-    data: bytes, position: int
+    data: bytes, position: int, step: int
 ) -> Generator[None, None, tuple[Transaction, int]]:
-    """Decode a transaction, starting at its letter, and yield between short steps."""
+    """Decode a transaction, starting at its letter, and yield every ``step`` parts."""
     letter = data[position : position + 1]
     position += 1
     parts: list[tuple[Any, ...]] = []
@@ -132,7 +131,7 @@ def read_transaction(
         for number in range(1, count + 1):
             item, position = read(data, position)
             items.append(item)
-            if number % _READ_AHEAD == 0:
+            if number % step == 0:
                 yield
         parts.append(tuple(items))
     transaction = Transaction(*parts)

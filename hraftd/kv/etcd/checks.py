@@ -22,9 +22,6 @@ if TYPE_CHECKING:
 MAX_NESTING = 32
 NESTED_TOO_DEEPLY = f"transactions are nested more than {MAX_NESTING} levels deep"
 
-#: How many operations are checked before yielding.
-_AT_ONCE = 500
-
 
 def parts_of(
     request: KeyRequest, depth: int = 1
@@ -58,18 +55,20 @@ def check_part(part: Compare | Range | Put | DeleteRange) -> None:
             raise EtcdError(400, "lease is provided")
 
 
-def check_no_duplicates(txn: Txn) -> Steps[None]:
+def check_no_duplicates(txn: Txn, step: int) -> Steps[None]:
     """
     Raise ``EtcdError`` if a branch of a transaction has conflicting writes.
 
     A branch may not put the same key twice, or both put and delete it.
+
+    :param step: how many operations are checked before yielding.
     """
     for operations in (txn.success, txn.failure):
         if len(operations) > 1 or (operations and operations[0].request_txn):
-            yield from _writes_of(operations)
+            yield from _writes_of(operations, step)
 
 
-def _writes_of(operations: Sequence[Operation]) -> Steps[_Writes]:
+def _writes_of(operations: Sequence[Operation], step: int) -> Steps[_Writes]:
     """
     Return the keys that ``operations`` may put and the ranges that they may delete.
 
@@ -84,10 +83,10 @@ def _writes_of(operations: Sequence[Operation]) -> Steps[_Writes]:
             each.append(([], [request]))
         elif isinstance(request, Txn):
             # Only one branch runs, so the two may write the same keys.
-            puts, deletes = yield from _writes_of(request.success)
-            more_puts, more_deletes = yield from _writes_of(request.failure)
+            puts, deletes = yield from _writes_of(request.success, step)
+            more_puts, more_deletes = yield from _writes_of(request.failure, step)
             each.append((sorted({*puts, *more_puts}), deletes + more_deletes))
-        if number % _AT_ONCE == 0:
+        if number % step == 0:
             yield
     all_puts = sorted(key for puts, _ in each for key in puts)
     is_duplicate = len(set(all_puts)) < len(all_puts)
@@ -96,11 +95,11 @@ def _writes_of(operations: Sequence[Operation]) -> Steps[_Writes]:
         for delete in deletes:
             is_duplicate |= _count(all_puts, delete) > _count(own_puts, delete)
             all_deletes.append(delete)
-            if len(all_deletes) % _AT_ONCE == 0:
+            if len(all_deletes) % step == 0:
                 yield
     if is_duplicate:
         raise EtcdError(400, "duplicate key given in txn request")
-    if len(all_puts) >= _AT_ONCE:
+    if len(all_puts) >= step:
         yield
     return all_puts, all_deletes
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv.etcd.layout import KEYS, LAST_CHARACTER, common_prefix
 
 if TYPE_CHECKING:
@@ -29,9 +30,6 @@ _FORMAT = MARK + b"1\n"
 #: The bytes that a deletion takes besides its key, at most.
 _OVERHEAD = 16
 
-#: The oldest deletions are summarised by this many prefixes, of at most this length.
-_MAX_PREFIXES, _PREFIX_LENGTH = 128, len(KEYS) + 48
-
 _Encoded = tuple[int, list[tuple[str, int]], dict[str, int]]
 
 
@@ -43,8 +41,10 @@ class Deletions:
         recovery has happened; ``None`` if it is not known yet.
     """
 
-    def __init__(self, max_bytes: int) -> None:
-        self._max_bytes = max_bytes
+    def __init__(self, tuning: Tuning = DEFAULT_TUNING) -> None:
+        self._max_bytes = tuning.deletion_bytes
+        self._max_prefixes = tuning.deletion_prefixes
+        self._prefix_length = len(KEYS) + tuning.deletion_prefix_length
         self.start: int | None = 0
         #: Each deleted key with the index of its deletion, sorted.
         self._recent: list[tuple[str, int]] = []
@@ -69,8 +69,9 @@ class Deletions:
         dropped = [each for each in self._recent if each[1] <= last]
         self._recent = [each for each in self._recent if each[1] > last]
         self._bytes -= sum(_size(name) for name, _ in dropped)
-        older = [(name[:_PREFIX_LENGTH], index) for name, index in dropped]
-        self._older = _merged(sorted([*self._older.items(), *older]), _MAX_PREFIXES)
+        older = [(name[: self._prefix_length], index) for name, index in dropped]
+        older += self._older.items()
+        self._older = _merged(sorted(older), self._max_prefixes)
 
     def since(self, span: Span, after: int) -> list[tuple[str, int]]:
         """Return the known deletions in a span after an index, each with its index."""

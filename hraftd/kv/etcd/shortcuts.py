@@ -39,9 +39,6 @@ if TYPE_CHECKING:
     #: with the etcd key.
     _Plan: TypeAlias = tuple[Evaluated, dict[str, str | None]]
 
-#: Larger values and commands take no shortcut. This is far below every limit.
-MAX_BYTES = 64 << 10
-
 #: The most comparisons and operations in a request that :func:`only_put` accepts.
 MAX_PARTS = 3
 
@@ -70,12 +67,13 @@ def only_put(request: Put | Txn) -> Put | None:
 
 
 def plan_put(
-    get: _Get, index: int, revision: int, command: EtcdCommand
+    get: _Get, index: int, revision: int, command: EtcdCommand, max_bytes: int
 ) -> _Plan | None:
     """
     Evaluate a command for which :func:`only_put` finds a put.
 
     :param revision: the revision to report if no key changes.
+    :param max_bytes: the size of the largest value that it may have to return.
     """
     txn = command.txn
     if (request := txn or command.put) is None or (put := only_put(request)) is None:
@@ -88,7 +86,8 @@ def plan_put(
         return None
     if txn is not None and not satisfies(before, txn.compare[0]):
         if txn.failure:
-            return _plan_else(stored, name, revision)
+            is_large = stored is not None and len(stored[1]) > max_bytes
+            return None if is_large else _plan_else(stored, name, revision)
         return Evaluated(200, revision, "{}", ran_else=True), {}
     text = "{}" if txn is None else _SWAPPED % index
     result = Evaluated(200, index, text, ran_else=False)
@@ -106,12 +105,10 @@ def plan_put(
     return result, changes
 
 
-def _plan_else(stored: Stored | None, name: str, revision: int) -> _Plan | None:
+def _plan_else(stored: Stored | None, name: str, revision: int) -> _Plan:
     """Evaluate a transaction whose comparison has failed, so that it reads its key."""
     found: Response = {}
     if stored is not None:
-        if len(stored[1]) > MAX_BYTES:
-            return None
         found = {"kvs": [KeyValue.read(name, stored).shown()], "count": "1"}
     found["header"] = {"revision": str(revision)}
     text = msgspec.json.encode({"responses": [{"response_range": found}]}).decode()

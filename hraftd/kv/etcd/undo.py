@@ -38,9 +38,6 @@ if TYPE_CHECKING:
 #: Approximate bytes of memory for a change besides its key and its record.
 _OVERHEAD = 300
 
-#: A step of a read ends after this many bytes of changes, even inside one revision.
-_BYTES_AT_ONCE = 256 << 10
-
 
 class Forgotten(LookupError):
     """The undo log does not know what a key held before a change."""
@@ -51,7 +48,7 @@ class UndoLog:
 
     def __init__(self, history: History, tuning: Tuning) -> None:
         self._max_bytes = tuning.undo_bytes
-        self._step = tuning.etcd_step_keys
+        self._step, self._step_bytes = tuning.etcd_step_keys, tuning.etcd_step_bytes
         self._history = history
         #: The replaced record, or ``None`` if there was none, by index and key.
         self._records: OrderedDict[tuple[int, str], bytes | None] = OrderedDict()
@@ -98,7 +95,8 @@ class UndoLog:
         history = self._history
         # After a reset, the history counts as complete from the first time it is asked.
         history.complete_after(revision)
-        return Past(history, self, history.epoch, history.revisions.last)
+        last = history.revisions.last
+        return Past(history, self, history.epoch, last, self._step_bytes)
 
 
 @frozen
@@ -111,6 +109,7 @@ class Past:
     _epoch: int
     #: The last change to an etcd key in the view.
     _last: int
+    _step_bytes: int
 
     def rewind(self, view: View, revision: int, span: Span) -> Steps[KeyState]:
         """See :meth:`hraftd.kv.etcd.view.Past.rewind`."""
@@ -137,7 +136,7 @@ class Past:
             # Only changes to other keys can have been dropped.
             position = max(position, history.first)
             changes, rest = history.read(
-                position, span.prefix, revision, view.step, _BYTES_AT_ONCE
+                position, span.prefix, revision, view.step, self._step_bytes
             )
             view.count((history.end if rest is None else rest) - position)
             for (index, name, _, _), _ in changes:

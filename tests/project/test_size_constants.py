@@ -1,0 +1,128 @@
+"""
+A size threshold is part of the tuning, so that the simulator runs on both sides of it.
+
+Any other whole number that the server, the gateway or the store names needs a reason.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import hraftd
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+PACKAGE = Path(hraftd.__file__).parent
+
+#: Names that say that a number is not a size.
+NOT_A_SIZE = re.compile(r"(SECONDS|TICKS|POLLS|TTL|VERSION|FORMAT|FACTOR)$")
+
+#: The constants that are not tuned, by reason.
+NOT_TUNED = {
+    "not a size, but a code, an index or a time": """
+        gateway.backup_file._MAX_INDEX
+        gateway.backups.MIN_JUMP
+        kv.etcd.leases.MAX_STEP
+        kv.etcd.past_ranges._LONG_AGO
+        kv.etcd.past_ranges._NEVER
+        kv.etcd.revisions.FIRST
+        kv.indexes.MAX_BUMPED_INDEX
+        kv.indexes.MAY_BE_LOST
+        kv.indexes._TOO_LONG_FOR_LUA
+        kv.state.SAME_DEADLINE
+        server.comparisons._MODULUS
+        server.distance.BATCHES_PER_ROUND_TRIP
+        server.distance._POLLS_PER_PERIOD
+    """,
+    "a fact about a format or a kind of request": """
+        gateway.backup_file.BEGINNING_BYTES
+        kv.codec.headers.STAMP_BYTES
+        kv.commands.DIGEST_BYTES
+        kv.etcd.shortcuts.MAX_PARTS
+        kv.growth.MAX_EXPANSION
+        kv.growth._LINE_END
+        kv.idempotency._INDEX
+        kv.idempotency._RESULT
+        kv.records.INDEX_BYTES
+        kv.snapshot.ITEM_HEADER_BYTES
+        kv.ttl._DEADLINE
+        kv.ttl._DIGITS
+    """,
+    "an estimate of a cost, which is compared with a limit that is set elsewhere": """
+        kv.etcd.deletions._OVERHEAD
+        kv.etcd.leases._SEEK_WORK
+        kv.etcd.read_view._KEY_OVERHEAD
+        kv.etcd.undo._OVERHEAD
+        kv.etcd.view.CHANGE_WORK
+        kv.etcd.view._KEY_OVERHEAD
+        kv.etcd.view._RANGE_WORK
+        kv.history._OVERHEAD
+        kv.state.ITEM_BYTES
+        server.slowness._BYTES_PER_SECOND
+        server.snapshots.ENTRY_BYTES
+    """,
+    "a limit on input: beyond it there is only a refusal, and within it a promise": """
+        gateway.backup_file.MAX_CHUNK_BYTES
+        gateway.backup_file._MAX_HEADER_BYTES
+        kv.commands.MAX_IDEMPOTENCY_KEY_LENGTH
+        kv.etcd.checks.MAX_NESTING
+        kv.etcd.keys.MAX_SORTED
+        kv.etcd.view.MAX_EXAMINED_BY_READ
+        kv.etcd.view.MAX_EXAMINED_BY_WRITE
+        kv.etcd.view.MAX_RESPONSE_BYTES
+        kv.growth.SMALL_BYTES
+        kv.results.MAX_RESULT_BYTES
+        server.admission._SMALL_COMMAND_BYTES
+        server.other_clusters._MAX_ID_LENGTH
+        server.raft_server.MAX_COMMAND_BYTES
+    """,
+    "small enough that schedules are on both sides of it": """
+        kv.codec.sets._MIN_PAIRS_FOR_LINES
+        kv.records._SPARE_KEYS
+        kv.records._TABLE_BYTES_PER_KEY
+        server.slowness.SLOW_SYNCS
+    """,
+    "the length of a table that just drops its oldest item": """
+        gateway.timeline.KEPT
+        server.address_book.MAX_REPORTS
+        server.timers.MAX_PAUSES
+    """,
+}
+
+
+def assigned_names(source: str) -> Iterator[str]:
+    """Yield each name that a module assigns at its top level."""
+    for statement in ast.parse(source).body:
+        if isinstance(statement, ast.Assign | ast.AnnAssign):
+            for node in ast.walk(statement):
+                if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+                    yield node.id
+
+
+def whole_numbers() -> Iterator[str]:
+    for package in ("server", "gateway", "kv"):
+        for path in (PACKAGE / package).rglob("*.py"):
+            parts = path.relative_to(PACKAGE).with_suffix("").parts
+            module = ".".join(parts).removesuffix(".__init__")
+            values = vars(import_module(f"hraftd.{module}"))
+            for name in assigned_names(path.read_text(encoding="utf-8")):
+                if type(values.get(name)) is int and not NOT_A_SIZE.search(name):
+                    yield f"{module}.{name}"
+
+
+def test_each_form_of_assignment_is_found() -> None:
+    source = "A = 1; B: int = 2; C, D = 3, A"
+    assert [*assigned_names(source)] == ["A", "B", "C", "D"]
+
+
+def test_each_size_constant_has_a_reason_not_to_be_tuned() -> None:
+    excused = {name for names in NOT_TUNED.values() for name in names.split()}
+    # These are gRPC's status codes.
+    found = {name for name in whole_numbers() if not name.startswith("kv.etcd.errors.")}
+    assert not found - excused, "move it to hraftd.common.tuning, or to NOT_TUNED"
+    assert not excused - found, "remove it from NOT_TUNED"
