@@ -45,7 +45,8 @@ A schedule contains the following:
 - **Disks** also fail to sync, fill up, hang and get damaged, while the operator polls
   the nodes' status, and upgrades the replicated class after trying edits on a backup or
   a data directory.
-- **A small quota** is filled by the operator, while the users go on.
+- **A small quota**, not always the same on each node, is filled by the operator, who
+  may then restore or recover the full cluster. The users go on meanwhile.
 - **Some partitions are aimed** at a leader that has replicated only part of a batch, or
   at a follower whose long command then lasts until a snapshot arrives. One-way cuts hit
   a leader just as it proposes a write, hands over or is elected.

@@ -105,7 +105,8 @@ class Cluster:
             self.world, self.verdict, self.options.limits.may_overload
         )
         quota = SMALL_QUOTA if "--quota" in self.options.words else inf
-        self.quota = QuotaChecks(quota, self.history, self.verdict)
+        is_unequal = quota < inf and self.rng.random() < 0.4
+        self.quota = QuotaChecks(quota, is_unequal, self.history, self.verdict)
         if self.quota.can_fill:
             self.listeners.append(self._check_data_size)
 

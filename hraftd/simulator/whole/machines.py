@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from hraftd.raft.messages import Entry, HardState
     from hraftd.simulator.whole.checks.history import History
     from hraftd.simulator.whole.checks.promises import Verdict
+    from hraftd.simulator.whole.checks.quota import QuotaChecks
     from hraftd.simulator.whole.checks.timeline import Timeline
     from hraftd.simulator.whole.small_limits import SmallLimits
     from hraftd.simulator.whole.system.network import Network
@@ -140,6 +141,7 @@ class Surroundings(Protocol):
     rng: Random
     options: NodeOptions
     history: History
+    quota: QuotaChecks
     verdict: Verdict
     transcript: Transcript
     members: list[Machine]
@@ -293,12 +295,14 @@ class Machine:
             self.cluster.announce(moment, self)
 
     def fill_disk(self) -> None:
-        """Leave little free space, apart from the reserve that a node soon makes."""
-        if os.path.isfile(self.data_dir / "hraftd.sqlite3"):
-            reserve = self.data_dir / "hraftd.sqlite3-reserve"
+        """Leave little more than a reserve's space, which the node may not hold yet."""
+        reserve = self.data_dir / "hraftd.sqlite3-reserve"
+        has_database = os.path.isfile(self.data_dir / "hraftd.sqlite3")
+        if has_database and self.cluster.rng.random() < 0.5:
             reserve.write_bytes(bytes(SIZE // 8))
             self.volume.sync_path(reserve)
-        self.volume.fill(leaving=SIZE // 64)
+        held = os.path.getsize(reserve) if os.path.isfile(reserve) else 0
+        self.volume.fill(leaving=SIZE // 64 + SIZE // 8 - held)
 
     def shut_down(self) -> None:
         """Kill the node, and keep it from restarting."""
@@ -342,6 +346,8 @@ class Machine:
         if self.is_nonvoter:
             words.append("--nonvoter")
         words += shared.words
+        if (quota := self.cluster.quota).is_unequal:
+            words += ["--quota", f"{quota.quota_of(int(self.id[-1])):.0f}"]
         if not shared.is_in_memory:
             words.append(str(self.data_dir))
         options = Options()

@@ -82,7 +82,7 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
     by_the_book.remove("upgrade class")
     # A fault could keep the node from noticing that its address is useless.
     by_the_book.remove("start wrongly")
-    # The checks of the quota do not follow the data through restores and recoveries.
+    # The conformance tasks, which most schedules should have, ignore the quota.
     by_the_book.remove("fill quota")
     # A flaw is corrected at a log index, which a recovery or a new cluster would reuse.
     by_the_book.remove("damage replica")

@@ -27,6 +27,9 @@ QUOTA_EXCEEDED = "quota_exceeded"
 _KEY_BYTES = 158
 _MARGIN = 0.05
 
+#: The smaller of two unequal quotas, as a share of the larger.
+_SMALLER = 0.85
+
 #: The share of the quota by which these sizes may be too low. The manual gives the size
 #: of a TTL only roughly, and the history has no requests for locks and leases.
 _TOLERANCE = 0.01
@@ -60,12 +63,18 @@ def _most_growth(command: object) -> int:
 class QuotaChecks:
     #: In bytes; infinite if the schedule cannot reach the quota.
     _quota: float
+    #: Whether every other node has a smaller quota.
+    is_unequal: bool
     _history: History
     _verdict: Verdict
 
     @property
     def can_fill(self) -> bool:
         return self._quota < inf
+
+    def quota_of(self, node_number: int) -> float:
+        """Return the quota of a node, in bytes."""
+        return self._quota * (_SMALLER if self.is_unequal and node_number % 2 else 1)
 
     def check_size(self) -> None:
         """Check that the latest data is within the quota and its margin."""
@@ -77,7 +86,9 @@ class QuotaChecks:
     def check_refusal(self, request: Request) -> None:
         """Check that a write adds data, for which there may have been no room."""
         began = request.invoked
-        steps = request.start.timeline.since(began)
+        # After a recovery, the refusal may have come from the new cluster.
+        timelines = request.start.timeline, self._history.timeline
+        steps = [step for timeline in timelines for step in timeline.since(began)]
         stored = max(_data_size(step.state) for step in steps)
         # The leader has to keep room for concurrent writes, whose outcome is open.
         in_flight = sum(
@@ -85,7 +96,7 @@ class QuotaChecks:
             for each in self._history.requests
             if each.returned is None or each.returned >= began
         )
-        has_room = stored + in_flight < self._quota * (1 - _TOLERANCE)
+        has_room = stored + in_flight < self.quota_of(1) * (1 - _TOLERANCE)
         if has_room or not _most_growth(request.command):
             details = (
                 f"{request!s:.200} was refused for the quota, with {stored} bytes "

@@ -143,7 +143,10 @@ class Backups:
             details = f"a restore took effect, but failed with {error!r}"
             self._user.verdict.fail(Promise.FAILED_WRITES, details)
         is_damaged = isinstance(error, Refused) and error.status == 400
-        if is_damaged and self._is_worth_saving():
+        # Leased keys may be in the way, and a smaller node may lack the room.
+        is_too_large = "the backup needs" in str(error)
+        has_room = not self._user.cluster.quota.is_unequal
+        if (is_damaged and self._is_worth_saving()) or (is_too_large and has_room):
             self._user.verdict.fail(Promise.BACKUPS, f"a restore is refused: {error}")
         self._pending = remaining
 

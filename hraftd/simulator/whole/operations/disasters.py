@@ -199,7 +199,10 @@ class Disasters:
         while True:
             start = self._user.history.start()
             with suppress(HraftdError):
-                index = await self._user.client.set("recovered", "")
+                if self._cluster.quota.can_fill:
+                    index = (await self._user.client.delete("recovered")).index
+                else:
+                    index = await self._user.client.set("recovered", "")
                 self._user.history.record_new_index("the first write", index, start)
                 return
             await self._user.sleep(0.3)

@@ -83,7 +83,7 @@ class Operator:
         self.disasters = Disasters(user, self._upkeep, self.backups)
         self.divergence = Divergence(user, self._upkeep, self.members)
         self.drills = Drills(user, self._upkeep)
-        self.quota_drill = QuotaDrill(user, self.backups)
+        self.quota_drill = QuotaDrill(user, self.backups, self.disasters)
         self.upgrades = Upgrades(user, self._upkeep)
         self._monitoring = Monitoring(user)
         self.doing = "create the cluster"

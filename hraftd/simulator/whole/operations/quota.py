@@ -7,7 +7,7 @@ The writes that fill the quota are in the history, so a refused one must have no
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any
@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd.client.errors import HraftdError, Unavailable
+from hraftd.client.transactions import Delete, Exists, Set
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.quota import QUOTA_EXCEEDED
 from hraftd.simulator.whole.checks.timeline import ETCD, OWN
@@ -30,9 +31,11 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable
 
     from hraftd.simulator.whole.operations.backups import Backups
+    from hraftd.simulator.whole.operations.disasters import Disasters
     from hraftd.simulator.whole.users.user import User
 
 _KEY, _LOCK, _LEASE = "drill", "drill/lock", 77
+_JOB, _SEEN = "drill/job/", "drill/seen/"
 
 #: Each value takes half of the margin, so concurrent writers could overrun it.
 _PADDING, _WRITERS = "." * 10_000, 6
@@ -47,8 +50,12 @@ async def _concurrently(tasks: Iterable[Coroutine[Any, Any, None]]) -> None:
 
 
 class QuotaDrill:
-    def __init__(self, user: User, backups: Backups) -> None:
+    def __init__(self, user: User, backups: Backups, disasters: Disasters) -> None:
         self._user, self._backups = user, backups
+        #: What may happen to a full cluster. Elections come from the schedule's faults.
+        self._interludes = [backups.restore, disasters.recover]
+        if not user.cluster.quota.is_unequal:
+            self._interludes.append(disasters.replace_cluster)
         self._actions = Actions(user, "ops.fill", endings=(_PADDING,))
         self._names = (f"fill/{number}" for number in count())
 
@@ -56,14 +63,19 @@ class QuotaDrill:
         """Fill the quota, use the cluster, and recover by deleting keys."""
         user, client = self._user, self._user.client
         await self._until_done(lambda: client.set(_KEY, _PADDING), may_grow=True)
+        await self._until_done(lambda: client.set(_JOB, _PADDING), may_grow=True)
         await self._until_done(partial(self._call_lease, "grant", TTL=_TTL))
         await self._fill()
+        await self._crowd_out_locks()
         user.count(Situation.FULL_QUOTA)
         await _concurrently(
             self._until_done(call)
             for call in (
                 lambda: client.set(_KEY, "!" * len(_PADDING)),
                 lambda: client.get(_KEY),
+                # Only one of these moves the job, and so neither needs room.
+                partial(self._move_job, "a"),
+                partial(self._move_job, "b"),
                 partial(self._call_lease, "keepalive"),
                 # One of these two waits for the other.
                 self._hold_lock,
@@ -72,15 +84,19 @@ class QuotaDrill:
         )
         while not await self._backups.take():
             await user.sleep(_PAUSE)
+        if user.rng.random() < 0.6:
+            await user.rng.choice(self._interludes)()
         await self._fill()
         await self._until_done(partial(self._call_lease, "revoke"))
         while True:
             for prefix in (OWN, ETCD):
                 await perform(user, "ops.fill", self._actions.delete_prefix(prefix))
+            with suppress(HraftdError):
+                await client.delete_prefix(_SEEN)
             if await self._reports() == (False, False):
                 break
             await user.sleep(_PAUSE)
-        await self._until_done(lambda: client.delete(_KEY))
+        await self._until_done(lambda: client.delete_prefix(_KEY))
         while not await self._insert(OWN):
             await user.sleep(_PAUSE)
         return True
@@ -137,6 +153,20 @@ class QuotaDrill:
             "the quota is full" in " ".join(status["weaknesses"]),
             any(each["alarm"] == "NOSPACE" for each in alarms.get("alarms", ())),
         )
+
+    async def _crowd_out_locks(self) -> None:
+        """Store long-lived keys that look like locks, until they are refused."""
+        client = self._user.client
+        for size in (2000, 200):
+            with suppress(HraftdError):
+                while True:
+                    key = _SEEN + next(self._names)
+                    await client.set(key, "." * size, ttl="24h", if_absent=True)
+
+    async def _move_job(self, worker: str) -> None:
+        # The new name is no longer than the old one.
+        moved = Set(_JOB[:-1] + worker, _PADDING)
+        await self._user.client.transact([Exists(_JOB)], [Delete(_JOB), moved])
 
     async def _hold_lock(self) -> None:
         async with self._user.client.lock(_LOCK, 6, wait=_TTL):
