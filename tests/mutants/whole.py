@@ -387,8 +387,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a backup's header has the index before its last entry",
         "gateway.backups",
-        "index = reading.snapshot.last_index + index_offset",
-        "index = reading.snapshot.last_index + index_offset - 1",
+        "index=snapshot.last_index + index_offset",
+        "index=snapshot.last_index + index_offset - 1",
         only="back up",
     ),
     _bug(

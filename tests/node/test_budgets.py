@@ -1,0 +1,43 @@
+"""The budgets for requests follow a node's memory."""
+
+from __future__ import annotations
+
+import pytest
+
+from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.gateway.limits import Limits
+from hraftd.node.budgets import fit_to_memory
+from hraftd.node.memory import MemoryLimit
+from hraftd.node.node import Node
+from hraftd.node.quota_monitor import default_quota
+from hraftd.node.system import System
+from tests.node.test_node import SETTINGS, Reactor
+
+MIB = 1 << 20
+
+
+@pytest.mark.parametrize("memory", [512 * MIB, 768 * MIB, 1024 * MIB, 2048 * MIB])
+def test_budgets_fit_beside_a_full_quota(memory: int) -> None:
+    tuning = fit_to_memory(DEFAULT_TUNING, memory)
+    requests = tuning.arriving_bytes + tuning.unparsed_bytes + tuning.pending_bytes
+    assert 200 * MIB + default_quota(memory) + requests + tuning.output_bytes < memory
+
+
+def test_largest_request_fits_however_little_memory_there_is() -> None:
+    tuning = fit_to_memory(DEFAULT_TUNING, 100 * MIB)
+    least = min(tuning.arriving_bytes, tuning.unparsed_bytes, tuning.pending_bytes)
+    assert least >= Limits().max_body_bytes
+
+
+def test_large_node_keeps_the_documented_budgets() -> None:
+    assert fit_to_memory(DEFAULT_TUNING, 5 << 30) == DEFAULT_TUNING
+
+
+def test_node_applies_the_budgets_for_its_memory() -> None:
+    system = System(memory_limit=lambda: MemoryLimit(512 * MIB, "the test"))
+    node = Node(SETTINGS, Reactor(), pytest.fail, system)
+    node.startService()
+    try:
+        assert node.gateway.tuning == fit_to_memory(DEFAULT_TUNING, 512 * MIB)
+    finally:
+        node.stopService()
