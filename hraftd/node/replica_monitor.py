@@ -46,8 +46,8 @@ _UNCOUNTED = (
 _WITHHOLDING = (
     "this node leads although it is outvoted, and withholds its snapshot from {}. "
     "Before you replace it, start the voters that are down, so that one can take over. "
-    "If they are lost, stop all nodes, and run `hraftd recover` on the one whose data "
-    "you trust"
+    "If they are lost, stop all nodes, and run `hraftd recover` on this one, which "
+    "keeps its wrong data, or on another, which loses the latest writes"
 )
 
 
