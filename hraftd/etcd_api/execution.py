@@ -133,14 +133,15 @@ class EtcdRequests:
         """
         Repeat a check until it passes, for up to :data:`WAIT_SECONDS` seconds.
 
-        :raises Refusal: the last refusal; at once if the node is stopping.
+        :raises Refusal: the last refusal; at once on a stopping node or a non-member.
         """
         end = self._clock.seconds() + WAIT_SECONDS
         while True:
             try:
                 check()
             except Refusal as refusal:
-                if refusal.code is ErrorCode.STOPPING or self._clock.seconds() >= end:
+                is_final = refusal.code in (ErrorCode.STOPPING, ErrorCode.NOT_MEMBER)
+                if is_final or self._clock.seconds() >= end:
                     raise
             else:
                 return

@@ -15,6 +15,7 @@ class ObserveCall(Call, kw_only=True):
         if self.leader is not None:
             self.leader.add(self)
         fields = convert(await self.decode_in_steps(request), Named)
+        self.api.check_member(fields)
         await self.api.locks.observe(request, fields, self._send_leader)
 
     def _send_leader(self, text: str, revision: int) -> None:

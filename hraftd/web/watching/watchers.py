@@ -220,12 +220,12 @@ class Watchers:
 
         :param is_shared: whether the watcher will share its connection.
         :param watches_keys: false for the status page, which an outvoted node serves.
-        :raises Refusal: if the node is stopping, is outvoted or has too many watchers.
+        :raises Refusal: if the node is stopping, unfit or has too many watchers.
         """
         if self.is_stopped:
             raise unavailable(ErrorCode.STOPPING, "this node is stopping")
         if watches_keys:
-            availability.require(self._server, Need.SOUND_DATA)
+            availability.require(self._server, Need.CONSENSUS)
         if is_shared:
             is_full = self._shared_bytes >= SHARED_BYTES
         else:
@@ -252,7 +252,7 @@ class Watchers:
 
         :raises Refusal: if the node :attr:`is_cut_off`.
         """
-        availability.require(self._server, Need.SOUND_DATA)
+        availability.require(self._server, Need.CONSENSUS)
         if self.is_cut_off:
             raise unavailable(
                 ErrorCode.STALE,

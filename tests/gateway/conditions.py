@@ -1,0 +1,220 @@
+"""Puts a node into each condition, and sends it many requests at once."""
+
+from __future__ import annotations
+
+import re
+from random import Random
+from typing import TYPE_CHECKING, NamedTuple
+
+from attrs import evolve
+from twisted.python.failure import Failure
+
+from hraftd.etcd_api.grpc import messages
+from hraftd.etcd_api.grpc.protocol import METHODS
+from hraftd.etcd_api.loading import load_etcd_api
+from hraftd.replicated.classes import Application
+from hraftd.replicated.remote.callee import MemberCallee
+from hraftd.replicated.remote.queries import RemoteInterface
+from hraftd.replicated.runtime.service import ReplicatedService
+from hraftd.server.status import Leaderless
+from hraftd.web.site import HttpSite
+from tests.etcd_api.grpc import Client, framed
+from tests.grpc_codes import Code
+from tests.replicated.tally import Tally
+from tests.servers import Group, member
+from tests.web import connect
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from hraftd.server.raft_server import RaftServer
+
+#: The gRPC method for each path of the JSON API.
+GRPC_NAMES = {method.path.decode(): name for name, method in METHODS.items()}
+
+#: Seconds after which a request counts as waiting. Some are retried for much longer.
+_PATIENCE = 2.5
+
+
+class Outcome(NamedTuple):
+    is_refused: bool
+    #: The body of an HTTP response, or the message of a gRPC status.
+    text: str
+
+
+class Node:
+    """One node of a cluster of three, which ``a`` leads, with a replicated class."""
+
+    def __init__(self, name: str, *, has_fast_paths: bool) -> None:
+        self.name, self._has_fast_paths = name, has_fast_paths
+        group = self._new_group()
+        group.first("a")
+        for each in "bc":
+            group.join(each)
+        self._serve()
+        group.ticks(8)
+
+    @property
+    def server(self) -> RaftServer:
+        return self.group.servers[self.name]
+
+    def _new_group(self) -> Group:
+        self.group = group = Group()
+        tuning = evolve(group.cluster.tuning, shortcuts=self._has_fast_paths)
+        group.cluster.tuning, self.clock = tuning, group.clock
+        return group
+
+    def _serve(self) -> None:
+        running = self.group.machines[self.name].running
+        server, gateway, clock = running.server, running.gateway, running.clock
+        application = Application(Tally)
+        service = ReplicatedService(
+            application,
+            server,
+            gateway,
+            clock,
+            session=len(self.group.sent),
+            timeout=2.0,
+            on_failure=lambda _: None,
+        )
+        callee = MemberCallee(
+            RemoteInterface(application), service, running, clock, Random(0)
+        )
+        service.startService()
+        self.site = HttpSite(
+            gateway,
+            server,
+            clock,
+            load_etcd_api,
+            fast_path=self._has_fast_paths,
+            hosted=lambda: service,
+            callee=lambda: callee,
+            measures_process=False,
+        )
+        self._grpc = _GrpcClient(self)
+        # The first call on a connection never takes a shortcut.
+        self._grpc.call("Auth/AuthStatus")
+
+    # Requests.
+
+    def send(self, line: str, body: str) -> Callable[[], Outcome | None]:
+        """Begin an HTTP request, and return a function that polls its outcome."""
+        channel, transport = connect(self.site)
+        # A real transport does not mind being resumed while it closes.
+        transport.resumeProducing = lambda: None
+        head = f"{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}"
+        channel.dataReceived(f"{head}\r\n\r\n{body}".encode("latin-1"))
+
+        def poll() -> Outcome | None:
+            head, _, text = transport.value().decode("latin-1").partition("\r\n\r\n")
+            status = re.match(r"HTTP/1.1 (\d+)", head)
+            return status and Outcome(status[1] in ("503", "504"), text)
+
+        return poll
+
+    def call(self, path: str, body: str) -> Callable[[], Outcome | None]:
+        """Like :meth:`send`, for the gRPC equivalent of a JSON request."""
+        name, client = GRPC_NAMES[path], self._grpc
+        request = messages.encode(METHODS[name].request, body)
+        call = client.begin(name)
+        is_stream = name.endswith(("Watch", "KeepAlive"))
+        client.h2.send_data(call.id, framed(request), end_stream=not is_stream)
+
+        def poll() -> Outcome | None:
+            if call.messages:
+                return Outcome(is_refused=False, text="")
+            code, text = call.status or (None, "")
+            return None if code is None else Outcome(code == Code.UNAVAILABLE, text)
+
+        return poll
+
+    def check_health(self, path: bytes) -> Callable[[], Outcome | None]:
+        """Like :meth:`send`, for a method of gRPC's health service."""
+        call = self._grpc.begin(path.decode())
+        self._grpc.h2.send_data(call.id, framed(b""), end_stream=True)
+
+        def poll() -> Outcome | None:
+            [response] = call.messages
+            return Outcome(response != {1: [1]}, "NOT_SERVING")
+
+        return poll
+
+    def outcomes(
+        self, polls: Sequence[Callable[[], Outcome | None]]
+    ) -> list[Outcome | None]:
+        """Wait for the outcomes of the requests that have been begun."""
+        end = self.clock.seconds() + _PATIENCE
+        while True:
+            self._grpc.settle()
+            found = [poll() for poll in polls]
+            if all(found) or self.clock.seconds() > end:
+                return found
+            self.clock.advance(0.25)
+
+    # Conditions.
+
+    def stay_healthy(self) -> None:
+        pass
+
+    def outvote(self) -> None:
+        self.server.comparisons.is_outvoted = True
+
+    def isolate(self) -> None:
+        self.group.cut(self.name)
+        self.group.until(lambda: self.server.status().leader is None)
+
+    def restart_isolated(self) -> None:
+        self.group.settled(self.server.take_snapshot())
+        self.group.cut(self.name)
+        self.group.start(self.name)
+        self._serve()
+
+    def replace_with_new_node(self) -> None:
+        self.name = "d"
+        self.group.start(self.name)
+        self._serve()
+
+    def replace_with_founder(self) -> None:
+        """Let it create another cluster, which waits for two more voters."""
+        group = self._new_group()
+        group.start(self.name).bootstrap(member(self.name), expect=3)
+        group.until(lambda: self.server.is_established_leader)
+        self._serve()
+
+    def remove(self) -> None:
+        self.group.leader().remove_server(self.name)
+        self.group.until(lambda: self.server.condition.is_former_member)
+        self.group.ticks(40)
+
+    def remove_unnoticed(self) -> None:
+        """Let it learn of its removal from the others, and not from its own log."""
+        self.isolate()
+        self.group.leader().remove_server(self.name)
+        diagnosis = Leaderless("this node was removed from it", is_removed=True)
+        self.server.condition.record_leaderless(diagnosis)
+        self.group.ticks(40)
+
+    def hang_disk(self) -> None:
+        self.group.disk(self.name).hold()
+        self.group.leader().flush()
+        self.group.until(lambda: self.server.condition.is_stalled)
+        # The others go on without it.
+        self.group.leader().flush()
+        self.group.ticks(20)
+
+    def drain(self) -> None:
+        self.server.drain(1.0)
+
+    def fail(self) -> None:
+        self.server._driver.fail(Failure(OSError("the disk has failed")))
+
+
+class _GrpcClient(Client):
+    def settle(self) -> None:
+        """Exchange frames, without letting any time pass."""
+        transport = self.connection.transport
+        self.connection.channel.dataReceived(self.h2.data_to_send())
+        self.clock.advance(0)
+        for event in self.h2.receive_data(transport.value()):
+            self._handle(event)
+        transport.clear()
