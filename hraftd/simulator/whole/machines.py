@@ -354,7 +354,13 @@ class Machine:
         options.parseOptions(words)
         assert options.settings is not None
         timing = shared.limits.timing(options.settings.timing, self.cluster.rng)
-        return evolve(options.settings, application=shared.application, timing=timing)
+        snapshots = shared.limits.policy(options.settings.snapshots, self.cluster.rng)
+        return evolve(
+            options.settings,
+            application=shared.application,
+            timing=timing,
+            snapshots=snapshots,
+        )
 
 
 class RunningNode:
