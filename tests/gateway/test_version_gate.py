@@ -6,6 +6,7 @@ from twisted.internet.defer import Deferred
 
 from hraftd.common.wire_versions import RELEASES
 from hraftd.errors import Overloaded
+from hraftd.gateway.backup_file import BackupHeader
 from hraftd.gateway.backups import Backups
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.version_gate import VersionGate
@@ -121,8 +122,13 @@ class GateTests(GatedCluster):
 
     def begin_restore(self) -> Deferred:
         restoring = Backups(self.requests["a"], self.a, self.group.clock).begin_restore
-        putting = restoring(None).put(self.new_backup())
-        return self.group.settled(Deferred.fromCoroutine(putting))
+        upload, chunk = restoring(None), self.new_backup()
+
+        async def begin() -> object:
+            await upload.check_fits(BackupHeader("cluster", 1, 1, len(chunk), b""))
+            return await upload.put(chunk)
+
+        return self.group.settled(Deferred.fromCoroutine(begin()))
 
     def test_new_backup_format_is_refused_while_a_member_runs_an_old_version(
         self,
