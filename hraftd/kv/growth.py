@@ -6,8 +6,9 @@ accepts (:mod:`hraftd.gateway.quota`). It evaluates the command as the store wil
 the entries that precede it in the log, and compares each key before and after. So only
 a write's net effect counts, whichever API it came from.
 
-The forecast does not foresee keys that expire, or that a prefix delete removes, in the
-meantime. Both free room, although they may make a transaction take its other branch.
+A key may vanish in the meantime, because it expires or a prefix delete is in flight.
+That frees room, but may send a transaction down its other branch. A command that looks
+at such keys is therefore evaluated without them too, and the larger growth counts.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from collections import deque
 from enum import IntEnum
 from heapq import merge
 from itertools import groupby, islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 import msgspec
@@ -26,6 +28,7 @@ from hraftd.kv.codec import count_pairs, decode_command, needs_stamp
 from hraftd.kv.commands import (
     BackupChunk,
     Delete,
+    DeletePrefix,
     Idempotent,
     JournalEntry,
     Set,
@@ -57,6 +60,9 @@ SMALL_BYTES = 2048
 #: The longest TTL of a new lock or lease that gets priority, in milliseconds. If such
 #: keys use up the room for locks, it is free again after this time.
 BRIEF_TTL = 5 * 60 * 1000
+
+#: A key with no more milliseconds left may expire before a new entry is applied.
+_EXPIRES_SOON = 1000
 
 #: The line before an etcd value ends within this many bytes of a record.
 _LINE_END = 80
@@ -101,26 +107,39 @@ class Forecast:
         self._entries: deque[tuple[int, int, list[str]]] = deque()
         #: The latest change to each of those keys, with the index of its entry.
         self._changed: dict[str, tuple[int, _Item | None]] = {}
+        #: The prefixes that those entries delete, by index.
+        self._prefixes: dict[int, str] = {}
 
     def growth_of(self, index: int, command: bytes) -> Growth:
         """Return the effect of a command, if it became the next entry."""
-        return _Evaluation(self, self._store, index).measure(command)
+        growth, _ = self._evaluate(index, command)
+        return growth
 
     def append(self, index: int, command: bytes) -> None:
         """Add the next log entry."""
-        evaluation = _Evaluation(self, self._store, index)
-        size, _ = evaluation.measure(command)
+        (size, _), evaluation = self._evaluate(index, command)
+        if evaluation.deleted_prefix is not None:
+            self._prefixes[index] = evaluation.deleted_prefix
         for key, item in evaluation.changes.items():
             self._changed[key] = index, item
         self._entries.append((index, size, [*evaluation.changes]))
         self.size += size
         self.last_index = index
 
+    def _evaluate(self, index: int, command: bytes) -> tuple[Growth, _Evaluation]:
+        first = _Evaluation(self, self._store, index, hides_vanishing=False)
+        outcomes = [(first.measure(command), first)]
+        if first.has_seen_vanishing:
+            second = _Evaluation(self, self._store, index, hides_vanishing=True)
+            outcomes.append((second.measure(command), second))
+        return max(outcomes, key=itemgetter(0))
+
     def forget_applied(self, applied: int) -> None:
         """Drop the entries up to an index, which the store now reflects."""
         while self._entries and self._entries[0][0] <= applied:
             index, size, keys = self._entries.popleft()
             self.size -= size
+            self._prefixes.pop(index, None)
             for key in keys:
                 if self._changed[key][0] == index:
                     del self._changed[key]
@@ -133,6 +152,21 @@ class Forecast:
             return None
         seconds = self._store.ttl(key)
         return record, None if seconds is None else round(seconds * 1000)
+
+    def may_vanish(self, key: str, item: _Item) -> bool:
+        """Return whether a key may be gone when the next entry is applied."""
+        lifetime = self.lifetime(key, item)
+        if lifetime is not None and lifetime <= _EXPIRES_SOON:
+            return True
+        return any(map(key.startswith, self._prefixes.values()))
+
+    def lifetime(self, key: str, item: _Item) -> int | None:
+        """Return the milliseconds until a key or its lease expires, if either does."""
+        record, ttl = item
+        if ttl is None and key.startswith(KEYS):
+            lease = KeyValue.read(key, (0, record[INDEX_BYTES:_LINE_END])).lease
+            _, ttl = self.item(f"{LEASES}{lease}") or (b"", None)
+        return ttl
 
     def names(self, prefix: str, first: str) -> Iterator[str]:
         """Yield the keys that will exist and have a prefix, in order from ``first``."""
@@ -149,9 +183,21 @@ class _Evaluation:
     Evaluates one command on a forecast. It is also etcd's view of the state.
 
     :ivar changes: what the command leaves in each key that it changes.
+    :ivar deleted_prefix: set if the command deletes a prefix, which is not evaluated.
+    :ivar has_seen_vanishing: whether it has read a key that may vanish first.
     """
 
-    def __init__(self, before: Forecast, store: KeyValueStore, index: int) -> None:
+    def __init__(
+        self,
+        before: Forecast,
+        store: KeyValueStore,
+        index: int,
+        *,
+        hides_vanishing: bool,
+    ) -> None:
+        self._hides_vanishing = hides_vanishing
+        self.has_seen_vanishing = False
+        self.deleted_prefix: str | None = None
         self._before, self._store = before, store
         self._index = store.client_index(index)
         #: Looking at more keys than this would delay heartbeats.
@@ -177,6 +223,9 @@ class _Evaluation:
                 return Growth(0, Purpose.LOCK)
             case Set() | Delete():
                 changes, is_conditional = self._run(Transaction((), (part,))), False
+            case DeletePrefix(prefix):
+                self.deleted_prefix = prefix
+                return Growth()
             case Transaction():
                 changes, is_conditional = self._run(part), bool(part.conditions)
             case EtcdCommand():
@@ -232,7 +281,7 @@ class _Evaluation:
         length = len(key) + len(record) - INDEX_BYTES - _bookkeeping_bytes(key, record)
         is_small = length <= SMALL_BYTES or not new[0]
         if is_small and (is_conditional or old is not None):
-            lifetime = self._lease_ttl(key, record) if ttl is None else ttl
+            lifetime = self._before.lifetime(key, (record, ttl))
             if lifetime is not None and (size <= 0 or lifetime <= BRIEF_TTL):
                 return Growth(size, Purpose.LOCK)
             if lifetime is not None or old is not None:
@@ -241,20 +290,18 @@ class _Evaluation:
         needs_no_room = size <= 0 or key == COMPACTED
         return Growth(size, Purpose.OVERWRITE if needs_no_room else Purpose.INSERT)
 
-    def _lease_ttl(self, key: str, record: bytes) -> int | None:
-        """Return the TTL of the lease that a key is attached to, if there is one."""
-        if not key.startswith(KEYS):
-            return None
-        lease = KeyValue.read(key, (0, record[INDEX_BYTES:])).lease
-        _, ttl = self._item(f"{LEASES}{lease}") or (b"", None)
-        return ttl
-
     def _item(self, key: str) -> _Item | None:
         return self.changes[key] if key in self.changes else self._before.item(key)
 
     def _record(self, key: str) -> bytes | None:
         item = self._item(key)
-        return None if item is None else item[0]
+        if item is None:
+            return None
+        if self._before.may_vanish(key, item):
+            self.has_seen_vanishing = True
+            if self._hides_vanishing:
+                return None
+        return item[0]
 
     # hraftd.kv.etcd.view.State. No write depends on the time at which a key expires.
 
@@ -270,7 +317,8 @@ class _Evaluation:
         """Yield some of the keys, so that a large delete frees more than forecast."""
         for name in islice(self._before.names(prefix, first), self._keys_left):
             self._keys_left -= 1
-            yield name
+            if self._record(name) is not None:
+                yield name
 
 
 def _parts_of(part: Part) -> Iterable[Part]:

@@ -11,6 +11,7 @@ from hraftd.common.tuning import Tuning
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import (
     Delete,
+    DeletePrefix,
     Expire,
     Idempotent,
     Set,
@@ -211,3 +212,30 @@ def test_large_delete_pays_for_an_insert_without_being_examined_in_full() -> Non
     insert = etcd.Operation(request_put=etcd.Put(b"new", b"v"))
     size = store.growth(EtcdCommand.of(etcd.Txn([], [delete, insert]))).size
     assert -store.data_bytes / 5 < size < 0
+
+
+@pytest.mark.parametrize("cause", ["expiry", "prefix delete", "none"])
+def test_other_branch_counts_if_the_key_in_a_condition_may_vanish(cause) -> None:
+    store = Store()
+    store.run(put("flag", ttl=1 if cause == "expiry" else HOUR))
+    forecast = Forecast(store)
+    if cause == "prefix delete":
+        forecast.append(2, encoded(DeletePrefix("fl")))
+    command = Transaction((Exists("flag"),), (Delete("flag"),), (put("new", LARGE),))
+    size = forecast.growth_of(3, encoded(command)).size
+    assert size < 0 if cause == "none" else size > len(LARGE)
+
+
+def test_other_branch_counts_if_a_lease_is_about_to_expire() -> None:
+    store = Store()
+    store.run(EtcdCommand.of(etcd.Grant(1, 1)))
+    store.run(etcd_put(b"leased", lease=1))
+    if_absent = etcd_put(b"new", LARGE.encode(), compare=[etcd.Compare(b"leased")])
+    assert store.growth(if_absent).size > len(LARGE)
+
+
+def test_overwrite_of_a_key_that_is_about_to_expire_adds_nothing() -> None:
+    store = Store()
+    store.run(put("cached", LARGE, 1))
+    refresh = Transaction((Exists("cached"),), (), (put("cached", LARGE, HOUR),))
+    assert store.growth(refresh).size == 0
