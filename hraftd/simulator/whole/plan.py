@@ -363,12 +363,14 @@ def _bad_disks(plan: Plan, rng: Random) -> Plan:
 def _full_quota(plan: Plan, rng: Random) -> Plan:
     """Fill a small quota again and again, while nodes restart and leaders change."""
     kinds = "kill", *_some(rng, KINDS, 0.15)
+    tasks = _with_tasks(plan, _some(rng, ("locks", "leases", "etcd", "http"), 0.5))
     return evolve(
         plan,
         faults=evolve(plan.faults, kinds=kinds, durations=(0.1, 0.5, 2.0)),
         actions=("fill quota", "fill quota", *_some(rng, ["transfer"], 0.5)),
         operator_pause=0.5,
-        tasks=_with_tasks(plan, _some(rng, ("locks", "leases", "etcd", "http"), 0.5)),
+        # That task's writes are not in the history, which the check of refusals reads.
+        tasks=tuple(task for task in tasks if task != "etcd past"),
     )
 
 
