@@ -62,7 +62,7 @@ SMALL_BYTES = 2048
 BRIEF_TTL = 5 * 60 * 1000
 
 #: A key with no more milliseconds left may expire before a new entry is applied.
-_EXPIRES_SOON = 1000
+_VANISHING_TTL = 1000
 
 #: The line before an etcd value ends within this many bytes of a record.
 _LINE_END = 80
@@ -156,7 +156,7 @@ class Forecast:
     def may_vanish(self, key: str, item: _Item) -> bool:
         """Return whether a key may be gone when the next entry is applied."""
         lifetime = self.lifetime(key, item)
-        if lifetime is not None and lifetime <= _EXPIRES_SOON:
+        if lifetime is not None and lifetime <= _VANISHING_TTL:
             return True
         return any(map(key.startswith, self._prefixes.values()))
 
