@@ -58,7 +58,7 @@ MAX_EXPANSION = 64
 SMALL_BYTES = 2048
 
 #: The longest TTL of a new lock or lease that gets priority, in milliseconds. If such
-#: keys use up the room for locks, it is free again after this time.
+#: keys use up the room for locks, it is free again this long after their last renewal.
 BRIEF_TTL = 5 * 60 * 1000
 
 #: A key with no more milliseconds left may expire before a new entry is applied.
@@ -277,6 +277,9 @@ class _Evaluation:
         if key.startswith(LEASED):
             # A marker key belongs to the key that it attaches to a lease.
             return Growth(size)
+        if key == COMPACTED and len(record) < _LINE_END:
+            # etcd's procedure for a full quota begins with a compaction.
+            return Growth(0, Purpose.LOCK)
 
         length = len(key) + len(record) - INDEX_BYTES - _bookkeeping_bytes(key, record)
         is_small = length <= SMALL_BYTES or not new[0]
@@ -286,9 +289,7 @@ class _Evaluation:
                 return Growth(size, Purpose.LOCK)
             if lifetime is not None or old is not None:
                 return Growth(size, Purpose.OVERWRITE)
-        # etcd's procedure for a full quota begins with a compaction.
-        needs_no_room = size <= 0 or key == COMPACTED
-        return Growth(size, Purpose.OVERWRITE if needs_no_room else Purpose.INSERT)
+        return Growth(size, Purpose.OVERWRITE if size <= 0 else Purpose.INSERT)
 
     def _item(self, key: str) -> _Item | None:
         return self.changes[key] if key in self.changes else self._before.item(key)

@@ -8,7 +8,7 @@ from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.quota import MARGIN
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, JournalEntry, Set, Transaction
+from hraftd.kv.commands import BackupChunk, Delete, JournalEntry, Set, Transaction
 from hraftd.kv.conditions import Absent, Exists
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import refusal_of
@@ -127,6 +127,19 @@ class QuotaTests(Cluster):
         assert self.count_accepted(lambda n: lock(f"lock{n}")) > 1
         assert self.size <= before + self.quota * MARGIN
 
+    def test_locks_work_after_a_restore_of_more_data_than_the_quota(self) -> None:
+        self.fill()
+        self.quota, backup = QUOTA // 2, [*self.group.stores["a"].snapshot(), b""]
+        for number in range(5):
+            assert self.accepts(Delete(f"large{number}"))
+        assert self.accepts(lock("before"))
+        for number, chunk in enumerate(backup):
+            self.group.settled(
+                self.requests["a"].write(BackupChunk("b", number, chunk))
+            )
+        assert self.size > 0.99 * QUOTA
+        assert self.accepts(lock("after"))
+
     def error_at_the_election_after_a_restart(self, entries: int, deletes: int = 0):
         value, proposals = "v" * (QUOTA // entries - 200), []
         self.count_accepted(lambda n: put(f"{n}", value))
@@ -182,6 +195,13 @@ class QuotaTests(Cluster):
         self.a.free_disk_bytes = 20_000
         self.count_accepted(lambda _: put("small"))
         assert self.accepts(Transaction((), (Delete("old"), put("summary"))))
+
+    def test_full_disk_accepts_a_write_that_halves_a_value(self) -> None:
+        assert self.accepts(put("old", VALUE))
+        self.a.free_disk_bytes = 20_000
+        half = put("new", VALUE[: len(VALUE) // 2])
+        assert not self.accepts(half)
+        assert self.accepts(Transaction((), (Delete("old"), half)))
 
     def test_command_that_fills_the_disk_leaves_room_for_other_commands(self) -> None:
         def call(name: str) -> JournalEntry:

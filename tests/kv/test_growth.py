@@ -162,6 +162,7 @@ def test_overwrite_of_the_same_size_adds_nothing() -> None:
         (EtcdCommand.of(etcd.Grant(2, 60)), Purpose.LOCK),
         (EtcdCommand.of(etcd.KeepAlive(1)), Purpose.LOCK),
         (Idempotent("used", put("new", LARGE)), Purpose.LOCK),
+        (put("etcd/compacted", "7"), Purpose.LOCK),
         (put("old", "longer"), Purpose.OVERWRITE),
         (put("large", LARGE), Purpose.OVERWRITE),
         (put("old", LARGE), Purpose.INSERT),
