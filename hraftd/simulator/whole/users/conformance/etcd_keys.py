@@ -85,7 +85,7 @@ class _EtcdKeys:
             lambda: self._keys("put", self._any_put()): 5,
             lambda: self._keys("range", self._any_range()): 6,
             lambda: self._keys("delete_range", self._any_delete()): 1,
-            lambda: self._keys("txn", self._any_txn(2)): 6,
+            self._transact: 6,
             self._grant: 1.5,
             self._keep_alive: 0.7,
             self._time_to_live: 1.5,
@@ -258,6 +258,12 @@ class _EtcdKeys:
         await self._call(
             method, request, lambda _: self._model.evaluate(method, request)
         )
+
+    async def _transact(self) -> None:
+        request = self._any_txn(2)
+        # As in etcd, a transaction without operations is serializable, so may be stale.
+        if request.get("success") or request.get("failure"):
+            await self._keys("txn", request)
 
     async def _grant(self) -> None:
         round_, leases, now = self._round, self._model.leases, self._round.user.now
