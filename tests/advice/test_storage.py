@@ -154,10 +154,11 @@ def test_free_some_space_for_the_reserve(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The reserve is an eighth of the disk, and needs 1.5 times its size to be free.
-    disk = SimpleNamespace(total=8 << 20, free=1 << 20)
+    # Below 1.25 times its size, the disk would be full.
+    disk = SimpleNamespace(total=512 << 20, free=90 << 20)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: disk)
     [node] = hosts.cluster("a")
     assert "could not reserve disk space" in node.logs("until you free some space")
-    disk.free = 4 << 20
+    disk.free = 128 << 20
     hosts.until(lambda: node.storage.reserve, "the node has a reserve")
     hosts.until_healthy(node)
