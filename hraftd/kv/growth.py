@@ -61,6 +61,9 @@ SMALL_BYTES = 2048
 #: keys use up the room for locks, it is free again this long after their last renewal.
 BRIEF_TTL = 5 * 60 * 1000
 
+#: Giving a brief key at least this TTL is not taken for the late renewal of a lock.
+_LONG_TTL = 60 * 60 * 1000
+
 #: A key with no more milliseconds left may expire before a new entry is applied.
 _VANISHING_TTL = 1000
 
@@ -90,6 +93,9 @@ class Growth(NamedTuple):
     #: Negative if the command frees room.
     size: int = 0
     purpose: Purpose = Purpose.DELETE
+    #: The size of the small keys that it keeps for long, instead of letting them expire
+    #: soon. They may have been accepted as locks, whose room they must not occupy.
+    prolonged: int = 0
 
 
 class Forecast:
@@ -117,7 +123,7 @@ class Forecast:
 
     def append(self, index: int, command: bytes) -> None:
         """Add the next log entry."""
-        (size, _), evaluation = self._evaluate(index, command)
+        (size, _, _), evaluation = self._evaluate(index, command)
         if evaluation.deleted_prefix is not None:
             self._prefixes[index] = evaluation.deleted_prefix
         for key, item in evaluation.changes.items():
@@ -285,11 +291,21 @@ class _Evaluation:
         is_small = length <= SMALL_BYTES or not new[0]
         if is_small and (is_conditional or old is not None):
             lifetime = self._before.lifetime(key, (record, ttl))
+            if old is not None and self._is_prolonged(key, old, lifetime):
+                return Growth(size, Purpose.OVERWRITE, _size_of(key, old))
             if lifetime is not None and (size <= 0 or lifetime <= BRIEF_TTL):
                 return Growth(size, Purpose.LOCK)
             if lifetime is not None or old is not None:
                 return Growth(size, Purpose.OVERWRITE)
         return Growth(size, Purpose.OVERWRITE if size <= 0 else Purpose.INSERT)
+
+    def _is_prolonged(self, key: str, old: _Item, lifetime: int | None) -> bool:
+        """Return whether a key that would soon have expired gets a long lifetime."""
+        # A lease is always renewed with the TTL that it was granted.
+        if key.startswith(LEASES) or (lifetime is not None and lifetime < _LONG_TTL):
+            return False
+        remaining = self._before.lifetime(key, old)
+        return remaining is not None and remaining <= BRIEF_TTL
 
     def _item(self, key: str) -> _Item | None:
         return self.changes[key] if key in self.changes else self._before.item(key)
@@ -333,11 +349,12 @@ def _may_store(part: Part) -> bool:
 
 
 def _total(parts: Iterable[Growth]) -> Growth:
-    size, purpose = 0, Purpose.DELETE
+    size, purpose, prolonged = 0, Purpose.DELETE, 0
     for part in parts:
         size += part.size
         purpose = max(purpose, part.purpose)
-    return Growth(size, purpose)
+        prolonged += part.prolonged
+    return Growth(size, purpose, prolonged)
 
 
 def _size_of(key: str, item: _Item | None) -> int:

@@ -96,7 +96,20 @@ class QuotaTests(Cluster):
         self.fill()
         assert self.count_accepted(lambda n: lock(f"lock{n}")) > 10
         assert self.size <= QUOTA * (1 + MARGIN)
-        assert self.accepts(put("lock0", "holder", HOUR))
+        assert self.accepts(put("lock0", "holder", HOUR // 2))
+
+    def test_prolonged_keys_leave_room_for_locks(self) -> None:
+        self.fill()
+        for number in range(30):
+            # The key marks a message as in progress, and then as seen.
+            self.accepts(lock(f"seen{number}"))
+            self.accepts(put(f"seen{number}", "holder", [HOUR, None][number % 2]))
+        stored = self.group.stores["a"]
+        brief = [n for n in range(30) if 0 < (stored.ttl(f"seen{n}") or 0) < 600]
+        assert 1 < len(brief) < 15
+        for number in brief:
+            assert self.accepts(Delete(f"seen{number}"))
+        assert self.size <= QUOTA * (1 + MARGIN / 2)
 
     def test_long_lived_keys_and_overwrites_leave_room_for_locks(self) -> None:
         self.fill()

@@ -568,8 +568,8 @@ WHOLE_MUTANTS = (
     _bug(
         "the quota judges a write by its worst case",
         "gateway.quota",
-        "size, purpose = self._growth_of(command)\n            if",
-        "_, purpose = self._growth_of(command)\n            if",
+        "size, purpose, prolonged = self._growth_of(command)",
+        "_, purpose, prolonged = self._growth_of(command)",
         only="full quota",
     ),
     _bug(
