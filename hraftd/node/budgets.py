@@ -20,6 +20,7 @@ _BUDGETS = {
     "pending_bytes": (1 / 8, MAX_COMMAND_BYTES),
     # Enough for a response with all of the data, in base64.
     "output_bytes": (2, 64 << 20),
+    "stream_bytes": (1, 32 << 20),
 }
 
 

@@ -23,6 +23,12 @@ def test_budgets_fit_beside_a_full_quota(memory: int) -> None:
     assert 200 * MIB + default_quota(memory) + requests + tuning.output_bytes < memory
 
 
+def test_calls_and_watches_fit_beside_a_full_quota() -> None:
+    memory = 512 * MIB
+    calls = watches = fit_to_memory(DEFAULT_TUNING, memory).stream_bytes
+    assert 200 * MIB + default_quota(memory) + calls + watches < memory
+
+
 def test_largest_request_fits_however_little_memory_there_is() -> None:
     tuning = fit_to_memory(DEFAULT_TUNING, 100 * MIB)
     least = min(tuning.arriving_bytes, tuning.unparsed_bytes, tuning.pending_bytes)

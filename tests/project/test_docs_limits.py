@@ -50,7 +50,7 @@ LIMITS = {
     "Keys examined by a read": [view.MAX_EXAMINED_BY_READ],
     "Keys examined by a write": [view.MAX_EXAMINED_BY_WRITE],
     "Sorted or filtered range": [keys.MAX_SORTED],
-    "Watches of a node": [watchers.SHARED_BYTES],
+    "Watches of a node": [TUNING.stream_bytes],
     "Concurrent calls to a node": [connection_limit.MAX_IN_FLIGHT],
     "Response": [connections.MAX_ANSWER_BYTES],
     "Arguments of a call": [classes.MAX_ARGUMENT_BYTES],
@@ -83,7 +83,7 @@ def test_documented_grpc_limits_match_the_code() -> None:
     from hraftd.etcd_api.grpc import calls, connection, http2, renewals
 
     limits = {
-        "Open calls of a node": [connection.STREAM_BUDGET_BYTES],
+        "Open calls of a node": [TUNING.stream_bytes],
         "Open calls of a new connection": [connection.MAX_UNTRUSTED_STREAMS],
         "Unanswered renewals": [renewals.MAX_RENEWALS],
         "Unanswered watch requests": [calls.MAX_PENDING],

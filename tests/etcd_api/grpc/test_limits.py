@@ -157,7 +157,7 @@ class ManyStreamsTests(WithClient):
         return opened
 
     def test_streams_beyond_the_memory_budget_fail_but_other_calls_work(self):
-        self.patch(connection, "STREAM_BUDGET_BYTES", 100_000)
+        self.site.max_stream_bytes = 100_000
         served = []
         for padding in ("", "x" * 3000):
             client = Client(self.node)
