@@ -211,7 +211,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
-          description: Enlarge the disk, or delete keys.
+          description: Enlarge the disk, or delete as much data as hraftd status says.
 
       - alert: HraftdReplicaOutvoted
         expr: hraftd_outvoted > 0

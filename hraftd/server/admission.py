@@ -100,7 +100,8 @@ class Admission:
         full = f"the disk of the leader, {self._core.server_id}, is full"
         if not self.allowed_when_full(command):
             raise Overloaded(
-                f"{full}; until space is freed, keys can only be deleted",
+                f"{full}; until space is freed, keys can only be deleted; "
+                f"{self._condition.disk_advice}",
                 Cause.DISK_FULL,
             )
         # Deletes grow the log too, and a node without any space cannot even start.

@@ -230,9 +230,10 @@ class SlowParts:
             seconds = self._since(first - core.timing.stall_timeout)
             # A hung disk is slow at first, and then its member declines heartbeats too.
             is_fast = progress.sync_ms is None and leader.has_contact(server_id)
-            if is_fast and progress.sending is not None:
+            if is_fast:
+                what = "entries" if progress.sending is None else "snapshot"
                 message = (
-                    f"{server_id} has no room for the leader's snapshot, and cannot "
+                    f"{server_id} has no room for the leader's {what}, and cannot "
                     "catch up; enlarge its disk, or delete keys"
                 )
                 yield SlowPart(Problem.HUNG_DISK, server_id, seconds, message)

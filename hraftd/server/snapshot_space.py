@@ -9,7 +9,11 @@ fit, whether this server takes it or receives it.
 written, and a delete writes little. :class:`Waste` notices when the stored snapshot and
 log hold much that a new snapshot would drop.
 
-Neither is in the paper; dissertation 5.1.2 gives the usual thresholds.
+*Garbage is freed while that is still possible.* Only a snapshot frees the log, and it
+needs room itself. So it is taken before the log has used up that room, and trailing
+entries, which need no snapshot to be freed, are discarded whenever room is short.
+
+None of this is in the paper; dissertation 5.1.2 gives the usual thresholds.
 """
 
 from __future__ import annotations
@@ -35,7 +39,8 @@ if TYPE_CHECKING:
 _log = Logger()
 
 #: On a full disk, a snapshot is worthwhile once it frees this share of the remaining
-#: space. That is before a leader stops accepting overwrites.
+#: space. That is before a leader stops accepting overwrites. On a disk that is only
+#: short of room, it must free this share of its own size.
 _GAIN_SHARE = 1 / 16
 
 
@@ -86,6 +91,13 @@ class Waste:
         enough = min(free_bytes * _GAIN_SHARE, size)
         return gain >= max(enough, self._tuning.least_gain_bytes)
 
+    def is_crowding(self, log_bytes: int, room: float) -> bool:
+        """Return whether the waste has taken half the room that a snapshot leaves."""
+        size = self.size()
+        gain = self._base + log_bytes - size
+        least = max(size * _GAIN_SHARE, self._tuning.least_gain_bytes)
+        return gain >= max(room - size, least)
+
 
 @define(eq=False)
 class SnapshotRoom:
@@ -96,6 +108,8 @@ class SnapshotRoom:
     _clock: IReactorTime
     #: A snapshot up to this size is never refused.
     _small_bytes: int
+    #: Discards the trailing entries.
+    _trim_log: Callable[[], object]
     #: The latest measurement for a snapshot from the leader; whether one is running.
     _room_to_receive: float = inf
     _is_measuring: bool = False
@@ -129,6 +143,9 @@ class SnapshotRoom:
         room = free_bytes
         if measure is not None and most > self._small_bytes:
             room = await measure(most)
+            if room < most:
+                self._trim_log()
+                room = await measure(most)
         if room is None or most <= (limit := max(room, self._small_bytes)):
             return
         size = least if least > limit else await self._exact_size()
@@ -168,6 +185,7 @@ class SnapshotRoom:
             # If the storage has failed, the next save will report it.
             measure(size).addCallbacks(self._measured, lambda _: None)
         if size > self._room_to_receive:
+            self._trim_log()
             reason = _too_large(size, self._room_to_receive)
             if not self._has_refused_received:
                 self._has_refused_received = True

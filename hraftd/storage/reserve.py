@@ -23,9 +23,12 @@ import os
 import shutil
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import IO, TYPE_CHECKING
 
 from attrs import frozen
+
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,11 +42,18 @@ _BYTES = 64 << 20
 #: The size to which the write-ahead log grows in normal operation.
 _WAL_BYTES = 5 << 20
 
+#: A follower leaves less space unused than a leader, whose last deletes it has to
+#: store, but enough for a small snapshot.
+_LEAST_FOLLOWER_MARGIN = _WAL_BYTES + (896 << 10)
+
 #: SQLite's page headers and indexes enlarge data by less than one part in this many.
 _OVERHEAD = 64
 
 #: The same for a snapshot, each of whose chunks may also leave a page partly empty.
 _SNAPSHOT_OVERHEAD = 16
+
+#: Advice on how much data may stay leaves some room for logging the deletes.
+_ADVISED_SHARE = 7 / 8
 
 
 @frozen
@@ -72,16 +82,31 @@ class DatabaseSpace:
         return max(0, transaction - max(self.wal, _WAL_BYTES))
 
 
+@frozen
+class Room:
+    """What fits on the disk, in bytes; infinite if the free space is unknown."""
+
+    #: The largest snapshot; see :meth:`Reserve.room`.
+    snapshot: float = inf
+    #: The entries that a follower can still store, if the disk is full.
+    log: float = inf
+    #: The size to which the data must shrink, if the disk is full. Zero if deleting
+    #: all keys would not be enough.
+    data: float = inf
+
+
 class Reserve:
     """
     A file that reserves disk space for use when the disk fills up.
 
     :ivar problem: the reason why the last :meth:`poll` could not reserve space, or
         ``None`` if there was no problem.
+    :ivar measured: the room that the last :meth:`poll` found.
     """
 
-    def __init__(self, file: Path) -> None:
-        self._file = file
+    def __init__(self, file: Path, tuning: Tuning = DEFAULT_TUNING) -> None:
+        self._file, self._tuning = file, tuning
+        self.measured = Room()
         self.problem: str | None = None
         self._can_allocate = True
 
@@ -119,8 +144,10 @@ class Reserve:
             free, target_size = self._measure()
         except OSError as error:
             self.problem = f"the free space is unknown ({error})"
+            self.measured = Room()
             return None
         size, database = self.size, database_space()
+        self.measured = Room(self.room(database))
         # The next checkpoint takes all of its space at once.
         spare = free - database.pending
         if size != 0 and spare < self._least_free(target_size):
@@ -138,7 +165,19 @@ class Reserve:
             available = _available_if_full(free, target_size, database)
         if not size and available is None and self._can_allocate:
             self.problem = "not enough free disk space"
+        if available is not None:
+            self.measured = self._room_if_full(free, target_size, database)
         return available
+
+    def _room_if_full(self, free: int, target_size: int, space: DatabaseSpace) -> Room:
+        snapshot, margin = self.room(space), _full_margin(target_size)
+        log = space.available(free, max(margin // 2, _LEAST_FOLLOWER_MARGIN))
+        # The data's snapshot has to fit now, and leave room for the next one.
+        spare = space.available(free, margin) + space.used - _least_spare(target_size)
+        data = min(max(snapshot, self._tuning.small_snapshot_bytes), spare // 2)
+        if data < 0 or not _has_headroom(free, target_size, space):
+            data = 0
+        return Room(snapshot, log, data * _ADVISED_SHARE)
 
     def room(self, database: DatabaseSpace) -> int:
         """
@@ -198,16 +237,24 @@ def _full_margin(target_size: int) -> int:
     return max(target_size // 4, _WAL_BYTES + (1 << 20))
 
 
+def _least_spare(target_size: int) -> int:
+    """Return the space that is needed to reclaim the reserve."""
+    return target_size + target_size // 4
+
+
+def _has_headroom(free: int, target_size: int, database: DatabaseSpace) -> bool:
+    # On a tiny disk, the write-ahead log may never reach its usual size.
+    return database.headroom(free) >= min(_WAL_BYTES, target_size)
+
+
 def _available_if_full(
     free: int, target_size: int, database: DatabaseSpace
 ) -> int | None:
     """Return the number of usable bytes, or ``None`` if the disk is no longer full."""
-    headroom = database.headroom(free)
     available = database.available(free, _full_margin(target_size))
     # Without a reserve, a node that runs out of space cannot start again. So it needs
     # space for an automatic snapshot, plus enough to reclaim the reserve.
-    needed = database.used + target_size + target_size // 4
-    # On a tiny disk, the write-ahead log may never reach its usual size.
-    if headroom >= min(_WAL_BYTES, target_size) and available >= needed:
+    needed = database.used + _least_spare(target_size)
+    if _has_headroom(free, target_size, database) and available >= needed:
         return None
     return available - available // _OVERHEAD

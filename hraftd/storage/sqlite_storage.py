@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorFromThreads
 
     from hraftd.raft.messages import Entry, HardState, Piece, Snapshot
+    from hraftd.storage.reserve import Room
 
 #: Share of time for waiting jobs that are not urgent, relative to urgent ones. Such a
 #: job may write a snapshot, and until that is done the log grows.
@@ -197,6 +198,7 @@ class SqliteStorage:
     _save = _on_thread(Database.write, is_urgent=True)
     write_piece = _on_thread(Database.write_piece)
     compact = _on_thread(Database.compact)
+    trim_log = _on_thread(Database.trim_log)
     read_piece = _on_thread(Database.read_piece)
     read_entries = _on_thread(Database.read_entries)
     note_committed = _on_thread(Database.note_committed)
@@ -215,6 +217,11 @@ class SqliteStorage:
     def reserve_problem(self) -> str | None:
         """The reason the last ``check_free_space`` could not reserve space, if any."""
         return self._database.reserve.problem
+
+    @property
+    def room(self) -> Room:
+        """The room that the last ``check_free_space`` found."""
+        return self._database.reserve.measured
 
     def close(self) -> Deferred[None]:
         """
