@@ -86,6 +86,8 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
     by_the_book.remove("fill quota")
     # A flaw is corrected at a log index, which a recovery or a new cluster would reuse.
     by_the_book.remove("damage replica")
+    # Its values would fit into any snapshot unless a limit is small.
+    by_the_book.remove("exhaust disk")
     plan = Plan(
         theme="anything",
         size=rng.choice((1, 3, 3, 3, 3, 3, 3, 5)),
@@ -360,6 +362,19 @@ def _bad_disks(plan: Plan, rng: Random) -> Plan:
     )
 
 
+def _no_room(plan: Plan, rng: Random) -> Plan:
+    """Leave a disk no room for entries or snapshots, while nodes restart."""
+    return evolve(
+        plan,
+        size=max(plan.size, 3),
+        faults=evolve(plan.faults, kinds=_some(rng, ("kill", "partition"), 0.3)),
+        actions=("exhaust disk",),
+        operator_pause=0.5,
+        small_limits=("small_snapshot_bytes",),
+        compaction_chance=1.0,
+    )
+
+
 def _full_quota(plan: Plan, rng: Random) -> Plan:
     """Fill a small quota again and again, while nodes restart and leaders change."""
     kinds = "kill", *_some(rng, KINDS, 0.15)
@@ -429,6 +444,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "split batches": (_split_batches, 1),
     "late attempts": (_late_attempts, 2),
     "bad disks": (_bad_disks, 1),
+    "no room": (_no_room, 1),
     "damaged replicas": (_damaged_replicas, 2),
     "in memory": (_in_memory, 1),
     "wrong starts": (_wrong_starts, 1),

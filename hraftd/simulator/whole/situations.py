@@ -40,6 +40,8 @@ class Situation(Enum):
     CRASH_DURING_REWRITE = "a crash during a compaction, or a save that replaces data"
     FAILED_SAVE = "a save that fails"
     ALL_DISKS_FULL = "a cluster whose disks are all full"
+    NO_ROOM_TO_TAKE = "a snapshot that a node has no room to take"
+    NO_ROOM_TO_RECEIVE = "a snapshot that a follower has no room to receive"
     HUNG_DISK = "a health check of a node with a hung disk"
     FULL_QUOTA = "a cluster whose quota is full"
 

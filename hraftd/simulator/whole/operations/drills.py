@@ -8,6 +8,7 @@ holds keeps the operator from finishing, which fails the schedule.
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -36,6 +37,13 @@ _HUNG, _MARGIN = 5.0, 1.0
 
 #: After this many status requests, a node has had time to notice a full disk.
 _DENIALS = 10
+
+#: An exhausted disk has this much space left, which is less than SQLite may need.
+_LAST_BYTES = 2 << 20
+
+#: How many values are written while a disk is exhausted, and their size. Together they
+#: are too large for a snapshot that is stored however full the disk is.
+_VALUES, _VALUE_BYTES = 8, 4000
 
 
 class Drills:
@@ -112,6 +120,37 @@ class Drills:
                 await user.client.snapshot(self._rng.choice(members).address)
             await self._enlarge(members)
             await self._until_done(lambda: user.client.set(_KEY, "after"))
+        return True
+
+    async def exhaust_disk(self) -> bool:
+        """Leave one member without room, and check that it catches up afterwards."""
+        user, cluster = self._user, self._cluster
+        if not cluster.can_spare_a_member:
+            return False
+        async with self._upkeep.working_on(None):
+            machine = self._rng.choice(cluster.members)
+            await self._fill([machine])
+            machine.volume.fill(leaving=_LAST_BYTES)
+            await user.sleep(_MARGIN)
+            keys = [f"{_KEY}/{number}" for number in range(_VALUES)]
+            for key in keys:
+                value = key.ljust(_VALUE_BYTES)
+                await self._until_done(partial(user.client.set, key, value))
+            for member in list(cluster.members):
+                for reply in await get(user, member, "POST /snapshot"):
+                    if "the disk has" in reply.content.get("error", ""):
+                        user.count(Situation.NO_ROOM_TO_TAKE)
+            await user.sleep(_MARGIN)
+            for member in list(cluster.members):
+                if "no room for the leader's snapshot" in str(
+                    await self._status(member)
+                ):
+                    user.count(Situation.NO_ROOM_TO_RECEIVE)
+            await self._enlarge([machine])
+            await self._until_done(lambda: user.client.delete_prefix(f"{_KEY}/"))
+            read = f"/key/{_KEY}?level=linearizable"
+            while not any(it.status < 500 for it in await get(user, machine, read)):
+                await user.sleep(0.3)
         return True
 
     async def hang_disk(self) -> bool:

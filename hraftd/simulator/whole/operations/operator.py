@@ -29,6 +29,7 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "transfer": lambda operator: operator.transfer(),
     "take snapshot": lambda operator: operator.take_snapshot(),
     "fill disks": lambda operator: operator.drills.fill_disks(),
+    "exhaust disk": lambda operator: operator.drills.exhaust_disk(),
     "fill quota": lambda operator: operator.quota_drill.run(),
     "hang disk": lambda operator: operator.drills.hang_disk(),
     "damage replica": lambda operator: operator.divergence.run(),
