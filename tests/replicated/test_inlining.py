@@ -37,7 +37,7 @@ def checkpointer_for(cls):
 def encoded(state):
     checkpointer = checkpointer_for(type(state))
     empty = checkpointer.empty()
-    contents = Contents(state, empty.ledger, empty.remote_calls)
+    contents = Contents(state, empty.ledger, empty.remote_calls, empty.source)
     checkpoint = run_to_completion(checkpointer.encode(contents, 1))
     assert checkpointer.error is None
     return checkpoint.chunks

@@ -60,6 +60,10 @@ class Contents(Generic[_State]):
     state: _State
     ledger: Ledger
     remote_calls: RemoteCalls
+    #: See :attr:`Report.source`. It stays the same when a snapshot copies a checkpoint.
+    source: str
+    #: The report in the checkpoint from which these contents were loaded.
+    loaded: Report | None = None
 
 
 @frozen
@@ -153,7 +157,9 @@ class Checkpointer(Generic[_State]):
             return None
         finally:
             self.is_encoding = False
-        return Report(position, checksums, version=application.stored_version)
+        return Report(
+            position, checksums, [], application.stored_version, contents.source
+        )
 
     def _encode(
         self, contents: Contents[_State], position: int
@@ -166,7 +172,7 @@ class Checkpointer(Generic[_State]):
         chunks, recipes, zoned = yield from self._encode_object(contents.state)
         checksums = yield from codec.inventory(contents.state, audit.inspect)
         version = self._application.stored_version
-        report = Report(position, checksums, [*audit.in_use], version)
+        report = Report(position, checksums, [*audit.in_use], version, contents.source)
         self._versions.forget_retired(contents.ledger)
         header = CheckpointHeader(
             ledger=contents.ledger,
@@ -231,7 +237,8 @@ class Checkpointer(Generic[_State]):
     def empty(self) -> Contents[_State]:
         """Return the contents of a cluster that has not applied any call."""
         state = self._application.checkpoints.new()
-        return Contents(state, Ledger(), RemoteCalls(self._seconds, self._store.tuning))
+        remote_calls = RemoteCalls(self._seconds, self._store.tuning)
+        return Contents(state, Ledger(), remote_calls, self._versions.member)
 
     def load(self, chunks: list[bytes]) -> Generator[None, None, Contents[_State]]:
         """
@@ -270,7 +277,8 @@ class Checkpointer(Generic[_State]):
                 "member would give the stored data other values; use a constant "
                 "default, and set the field in a command"
             )
-        return Contents(state, header.ledger, remote_calls)
+        source = (header.report and header.report.source) or self._versions.member
+        return Contents(state, header.ledger, remote_calls, source, header.report)
 
     def _check(self, header: CheckpointHeader, loaded: Report) -> None:
         if header.report is None:

@@ -9,6 +9,10 @@ Earlier releases report under other keys, so their copies are not compared.
 The reports are stored in the journal. A member that replays the journal after a restart
 therefore also compares its rebuilt copy with the checksums that it and the other
 members reported originally.
+
+As in :mod:`hraftd.server.comparisons`, only *witnesses* count towards a majority. A
+member that has loaded another's checkpoint has copied any fault in it, so it becomes a
+witness only when it agrees with a majority of witnesses, or with every member.
 """
 
 from __future__ import annotations
@@ -26,6 +30,15 @@ if TYPE_CHECKING:
     from hraftd.replicated.upgrades.edits import Report
 
 _CAUSE = "a command is not deterministic, or its code was changed"
+
+
+def _is_witness(member: str, report: Report) -> bool:
+    return report.source in ("", member)
+
+
+def _is_majority(count: int, voters: Collection[str]) -> bool:
+    # A single voter is a majority, but its word is no better than this member's.
+    return count > max(len(voters) / 2, 1)
 
 
 @define(eq=False)
@@ -79,22 +92,41 @@ class Comparisons:
     def _field(self, name: str) -> str:
         return f"{self._application}.{name}"
 
+    def confirms(
+        self, loaded: Report | None, others: Collection[str], voters: Collection[str]
+    ) -> bool:
+        """
+        Return whether enough copies equal this member's to make it a witness.
+
+        :param loaded: the checksums of the checkpoint that it loaded, which count until
+            it takes another.
+        :param others: all other members.
+        """
+        own = self._latest or loaded
+        equal = {
+            member: report
+            for member, report in self._reports.items()
+            if own and report.position == own.position and not differences(own, report)
+        }
+        witnesses = [it for it in equal if it in voters and _is_witness(it, equal[it])]
+        return equal.keys() >= set(others) or _is_majority(len(witnesses), voters)
+
     def contradiction(self, voters: Collection[str]) -> str | None:
         """
         Return an error message if this member's copy differs from the majority's.
 
-        Only the copies of ``voters`` count towards the majority.
+        Only the witnesses among ``voters`` count towards the majority.
         """
         groups: defaultdict[tuple[str, int], list[str]] = defaultdict(list)
         for member, checksums in sorted(self._differing.items()):
             assert self._latest is not None
-            is_current = self._reports[member].position == self._latest.position
-            if member in voters and is_current:
+            report = self._reports[member]
+            is_current = report.position == self._latest.position
+            if member in voters and is_current and _is_witness(member, report):
                 for pair in checksums.items():
                     groups[pair].append(member)
         for (name, _), members in groups.items():
-            # A single voter is a majority, but its word is no better than this one's.
-            if len(members) > max(len(voters) / 2, 1):
+            if _is_majority(len(members), voters):
                 assert self._latest is not None
                 theirs = self._reports[members[0]].version
                 return (
@@ -131,7 +163,7 @@ class Comparisons:
 
         Only the members in ``members`` are considered.
         """
-        return [
+        found = [
             f"this member's copy of {self._field(min(checksums))} differs from "
             + (
                 "the copy it had before it restarted"
@@ -142,3 +174,10 @@ class Comparisons:
             for other, checksums in sorted(self._differing.items())
             if other in members
         ]
+        if found and self._latest and not _is_witness(self._member, self._latest):
+            found.append(
+                f"this member's copy came from {self._latest.source}, so it cannot "
+                "help to outvote a member. To end the difference, transfer leadership "
+                "to a member that you trust, and replace those that differ from it"
+            )
+        return found

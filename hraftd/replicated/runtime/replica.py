@@ -12,6 +12,8 @@ from __future__ import annotations
 from itertools import islice, zip_longest
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
+from attrs import evolve
+
 from hraftd.client.errors import OutcomeUnknown
 from hraftd.replicated.checkpoints.checkpointing import Checkpointer
 from hraftd.replicated.remote.outcomes import encode_outcome
@@ -229,6 +231,7 @@ class Replica(Generic[_State]):
             self.checkpointer.record_calls(len(entry))
         if batch.report is not None:
             self._comparisons.record(batch.member, batch.report)
+            self._confirm()
         if listener is not None and is_own:
             listener.applied(batch, outcomes)
 
@@ -237,6 +240,14 @@ class Replica(Generic[_State]):
         return command.run(self.state, arguments)
 
     # Checkpoints.
+
+    def _confirm(self) -> None:
+        """Make this member the source of its copy, if the others have confirmed it."""
+        contents, versions = self._contents, self._versions
+        if contents.source != versions.member and self._comparisons.confirms(
+            contents.loaded, versions.others, versions.voters()
+        ):
+            self._contents = evolve(contents, source=versions.member)
 
     def _has_later_checkpoint(self) -> bool:
         """

@@ -104,6 +104,9 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     #: The path of each field that has a value other than its default somewhere.
     in_use: list[str] = []
     version: ClassVersion = ClassVersion()
+    #: The member that computed the object, or has had it confirmed since. Releases up
+    #: to 0.8.0 omit this, and ignore it.
+    source: str = ""
 
 
 def accepted_changes(cls: type) -> list[str]:

@@ -39,7 +39,7 @@ class Versions:
     member: str
     #: These return the ids of all members, and of the voters.
     _members: Callable[[], Iterable[str]]
-    _voters: Callable[[], list[str]] = list
+    voters: Callable[[], list[str]] = list
 
     @property
     def others(self) -> list[str]:
@@ -87,7 +87,7 @@ class Versions:
         others = [m for m in offers if m != self.member and own.line not in offers[m]]
         if not others:
             return {}
-        voters = self._voters()
+        voters = self.voters()
         rivals = filter(None, (manifest_in(offers[m]) for m in others if m in voters))
         votes = Counter(chain(*(own.edited_from(it, self._settings) for it in rivals)))
         return {

@@ -14,7 +14,8 @@ Three members are upgraded one at a time, while calls go on.
 An edit may make a later call behave differently, which no member can foresee. Then the
 promise is weaker: the minority stops at the next checkpoint. That is the upgraded
 member while it is the only one, but the old member once it is the last. If the
-upgraded majority cannot even store its copies, it does not vote, and only warns.
+upgraded majority cannot even store its copies, it does not vote, and only warns. The
+same holds if one of them has loaded the other's checkpoint during the difference.
 """
 
 from contextlib import suppress
@@ -58,6 +59,9 @@ class RollingRestart(Deployment):
                 return
             if len(old) == 1 and self._is_majority_unstorable(upgraded, began):
                 yield "rolling: majority warns that it differs and cannot be stored"
+                return
+            if len(old) == 1 and self._has_majority_a_copy(upgraded, began):
+                yield "rolling: majority warns that it differs and includes a copy"
                 return
             for each in upgraded:
                 self.assert_unchanged(each, self.accepted)
@@ -136,6 +140,11 @@ class RollingRestart(Deployment):
             and all("does not match its annotation" in each for each in warnings)
             and self.judge.restart_changes(self.calls, began)
         )
+
+    def _has_majority_a_copy(self, upgraded, began):
+        first, second = upgraded
+        is_copy = f"copy came from {first}" in self.cluster.warnings(second)
+        return is_copy and self.judge.restart_changes(self.calls, began)
 
     def _reason_to_refuse(self):
         """Return why an upgraded member had to stop, or fail if it did not have to."""
