@@ -33,14 +33,16 @@ _DISPUTED = (
     "the replicas differ, and no majority of the voters agrees on the data, so nodes "
     "may give different answers. Back up each node now, with `hraftd backup FILE "
     "--endpoint ADDRESS`, because a node that falls behind is given the leader's data. "
-    "Then start any voter that is down. If this warning stays, pass the backup that "
-    "you trust to `hraftd restore`, which undoes all later writes"
+    "Then start any voter that is down, and replace any outvoted node. If this warning "
+    "stays, pass the backup that you trust to `hraftd restore`, which undoes all later "
+    "writes. If it still stays, etcd's leases differ: stop all nodes, and run `hraftd "
+    "recover` on the one that you trust"
 )
 
 _UNCOUNTED = (
     "this node's data may be a copy of another node's, so it cannot help to outvote a "
-    "node until a comparison confirms it. Start any member that is down, and upgrade "
-    "any that runs an earlier release"
+    "node until a comparison confirms it. Start any member that is down, or remove "
+    "it if it is lost, and upgrade any that runs an earlier release"
 )
 
 _WITHHOLDING = (
@@ -101,7 +103,8 @@ class ReplicaMonitor:
         move = f"move {self._data_dir} aside, " if self._data_dir else ""
         return (
             f"the data of {me} differs from the majority's, so it refuses requests. To "
-            f"replace it, stop it, run `hraftd remove {me} --endpoint {others}`, {move}"
+            "replace it, first start or replace any voter that is down. Then stop "
+            f"this node, run `hraftd remove {me} --endpoint {others}`, {move}"
             f"and start it with --join {others}"
         )
 

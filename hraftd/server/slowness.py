@@ -106,6 +106,8 @@ class SlowParts:
     _core: ConsensusModule
     _distances: Distances
     _is_linked: Callable[[str], bool]
+    #: Returns whether this server withholds its snapshot from a member.
+    _withholds_from: Callable[[str], bool]
     #: The result of the latest :meth:`poll`.
     found: tuple[SlowPart, ...] = field(default=(), init=False)
     #: The durations of the latest consecutive slow syncs, and when the last of them
@@ -246,6 +248,9 @@ class SlowParts:
         lag = leader.ticks_behind(server_id)
         if progress.sync_ms is not None:
             yield self._slow_disk(server_id, progress.sync_ms / 1000)
+        elif self._withholds_from(server_id):
+            # The link is not why the member is behind.
+            return
         elif lag is None or lag >= 2 * core.timing.election_timeout:
             backlog = self._backlogs[server_id] = backlog or _Backlog(
                 core.now, progress.match_index, progress.answered_bytes

@@ -11,6 +11,7 @@ from attrs import evolve
 from hraftd.kv.records import record_of
 from hraftd.node.recovery import stopped_node
 from hraftd.server.comparisons import OUTVOTED, Comparisons
+from hraftd.server.slowness import LINK_SECONDS
 
 if TYPE_CHECKING:
     from hraftd.raft.messages import AppendEntriesResponse
@@ -62,7 +63,7 @@ def test_replace_an_outvoted_node(hosts: Hosts, position: int) -> None:
     assert not odd.node.server.leads
     assert not any("differ" in warnings_of(each) for each in others)
 
-    steps = r"stop it, run `hraftd remove (\S+) --endpoint (\S+)`, move (\S+) aside, "
+    steps = r"node, run `hraftd remove (\S+) --endpoint (\S+)`, move (\S+) aside, "
     found = re.search(steps + r"and start it with --join \2$", advice)
     assert found is not None
     endpoints = ",".join(each.http for each in others)
@@ -75,6 +76,20 @@ def test_replace_an_outvoted_node(hosts: Hosts, position: int) -> None:
     hosts.until_healthy(*nodes)
     hosts.until(lambda: odd.node.server.comparisons.completed, "it is compared")
     assert "differ" not in warnings_of(odd)
+
+
+def test_lost_voter_is_replaced_before_an_outvoted_node(hosts: Hosts) -> None:
+    leader, lost, odd = nodes = hosts.cluster()
+    corrupt(hosts, odd)
+    odd.reports("first start or replace any voter that is down")
+    for node in lost, odd:
+        node.kill()
+        hosts.change(leader, "DELETE", f"/nodes/{node.id}")
+        node.join = [leader]
+        node.empty().start()
+        hosts.until_members(*nodes)
+    hosts.until_healthy(*nodes)
+    assert odd.ask("GET", "/key/kept") == {"kept": "1"}
 
 
 def test_difference_in_an_idle_cluster_is_found_within_a_minute(hosts: Hosts) -> None:
@@ -185,6 +200,8 @@ def test_outvoted_leader_sends_no_snapshot_and_accepts_no_write(hosts: Hosts) ->
     assert "error" in behind.ask("POST", "/key?forward", {"a": "1"})
     assert behind.node.server.counts.snapshots_restored == 0
     assert f"withholds its snapshot from {behind.id}" in warnings_of(odd)
+    wait(hosts, 2 * LINK_SECONDS)
+    assert not odd.status()["slow"]
     leader.start()
     hosts.until(lambda: behind.ask("GET", "/key/missed") == {"missed": "1"}, "it has")
     assert behind.ask("GET", "/key/kept") == {"kept": "1"}
