@@ -14,6 +14,7 @@ from hraftd.common.causes import Cause
 from hraftd.errors import Overloaded
 from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import NoOp
+from hraftd.server.condition import COPIES_ON_DISK
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -105,11 +106,13 @@ class Admission:
                 Cause.DISK_FULL,
             )
         # Deletes grow the log too, and a node without any space cannot even start.
-        if len(command) > max(free_bytes, _SMALL_COMMAND_BYTES):
+        is_small = len(command) <= _SMALL_COMMAND_BYTES
+        if COPIES_ON_DISK * len(command) > free_bytes and not is_small:
             raise Overloaded(
                 f"{full}, and there is not enough space to log this many deletes; "
                 "enlarge the disk, or delete keys with large values one at a time, "
                 "and then take a snapshot",
                 Cause.DISK_FULL,
             )
-        self._condition.record_disk_space(max(0, free_bytes - len(command)))
+        left = free_bytes - COPIES_ON_DISK * len(command)
+        self._condition.record_disk_space(max(0, left))

@@ -124,3 +124,14 @@ def test_follower_declines_entries_until_it_has_room(
     else:
         delete_as_advised(hosts, a, " ".join(c.status()["weaknesses"]))
     hosts.until_healthy(a, b, c)
+
+
+def test_large_deletes_are_refused_before_they_overfill_the_disk(
+    hosts: Hosts, disks: Disks
+) -> None:
+    [node] = hosts.cluster("a")
+    disks.sizes[node.data_dir] = 48 * MB
+    next(key for key in count() if put(node, key))
+    deletes = {"then": [{"delete": str(key).ljust(900, "k")} for key in range(6000)]}
+    refusal = node.ask("POST", "/txn", deletes)["error"]
+    assert "not enough space to log this many deletes" in refusal

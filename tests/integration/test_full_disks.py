@@ -104,8 +104,15 @@ def test_nodes_with_full_disks_rejoin_once_space_is_freed(
 
     if is_leader:
         until(lambda: "the disk is full" in leader.log, "it leads with a full disk")
+        declined = "has no room for the leader's entries"
+        until(
+            lambda: written() and any(declined in node.log for node in nodes),
+            "the reserve is used up",
+        )
+        leader.kill()
+        disks[leader.id].fill()
         refused = "cannot be opened because the disk is full"
-        until(lambda: written() and refused in leader.log, "the reserve is used up")
+        until(lambda: written() and refused in leader.log, "it cannot start")
     else:
         until(
             lambda: (

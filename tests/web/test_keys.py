@@ -210,7 +210,7 @@ class ReadLevelTests(SynchronousTestCase):
 class FullDiskTests(OneNodeTestCase):
     def test_large_delete_is_refused_when_the_disk_is_nearly_full(self) -> None:
         server = self.node.server
-        server.free_disk_bytes = 5000
+        server.free_disk_bytes = 10_000
         deletes = [{"delete": f"{number:0100}"} for number in range(30)]
         body = json.dumps({"then": deletes}).encode()
         assert self.ask("POST", "/txn", body).code == 200
