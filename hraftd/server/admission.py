@@ -56,6 +56,14 @@ class Admission:
             raise Overloaded(f"{forming.reason}; try again")
         if condition.free_disk_bytes is not None:
             self._charge_disk_space(command, condition.free_disk_bytes)
+        elif (full := condition.full_follower) and not self.allowed_when_full(command):
+            # Once that follower has no room at all, not even a delete is committed.
+            raise Overloaded(
+                f"the disk of a voter that the majority needs, {full[0]}, is full; "
+                "until space is freed, keys can only be deleted; `hraftd status` says "
+                "what to do",
+                Cause.DISK_FULL,
+            )
         self.check_command(command)
         return self.admit_command(command, since)
 

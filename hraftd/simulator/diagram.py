@@ -431,7 +431,7 @@ def _end_of(message: Message) -> float:
 
 
 def _details(message: Message) -> str:
-    """Return the tooltip of a message: its times and its fields."""
+    """Return the tooltip of a message: its times, and the fields that are set."""
     content = message.content
     arrived = "never" if message.arrived is None else f"at {message.arrived:.4f} s"
     lines = [
@@ -439,5 +439,6 @@ def _details(message: Message) -> str:
         f"sent at {message.sent:.4f} s, handled {arrived}",
     ]
     for one in getattr(type(content), "__attrs_attrs__", ()):
-        lines.append(f"{one.name}: {getattr(content, one.name)!s:.160}")
+        if (value := getattr(content, one.name)) is not None:
+            lines.append(f"{one.name}: {value!s:.160}")
     return "\n".join(lines)

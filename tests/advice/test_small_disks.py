@@ -126,6 +126,20 @@ def test_follower_declines_entries_until_it_has_room(
     hosts.until_healthy(a, b, c)
 
 
+@pytest.mark.parametrize("third", ["full", "down"])
+def test_leader_with_room_leaves_its_majority_room_for_deletes(
+    hosts: Hosts, disks: Disks, third: str
+) -> None:
+    a, b, c = hosts.cluster()
+    disks.sizes[b.data_dir] = disks.sizes[c.data_dir] = 32 * MB
+    if third == "down":
+        c.kill()
+    refusal = next(error for key in count() if (error := put(a, key)))
+    assert re.search("the majority needs, [bc], is full", refusal)
+    delete_as_advised(hosts, a, " ".join(b.status()["weaknesses"]))
+    hosts.write(a, new="1")
+
+
 def test_large_deletes_are_refused_before_they_overfill_the_disk(
     hosts: Hosts, disks: Disks
 ) -> None:

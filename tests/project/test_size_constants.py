@@ -52,6 +52,7 @@ NOT_TUNED = {
         kv.snapshot.ITEM_HEADER_BYTES
         kv.ttl._DEADLINE
         kv.ttl._DIGITS
+        server.condition.COPIES_ON_DISK
     """,
     "an estimate of a cost, which is compared with a limit that is set elsewhere": """
         kv.etcd.deletions._OVERHEAD
