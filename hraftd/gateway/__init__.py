@@ -4,6 +4,7 @@ The operations that a node offers its clients, independent of the protocol.
 1. :mod:`~hraftd.gateway.client_requests`: reads, writes and cluster changes.
 2. :mod:`~hraftd.gateway.reads`: how fresh a read is.
 3. :mod:`~hraftd.gateway.batching`: how writes share log entries.
+   :mod:`~hraftd.gateway.write_batches` sends them, and
    :mod:`~hraftd.gateway.version_gate` decides which kinds of batch may be used.
 4. :mod:`~hraftd.gateway.forwarding`: how other nodes forward requests to the leader,
    using the retries in :mod:`hraftd.common.retry`.

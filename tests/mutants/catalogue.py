@@ -12,6 +12,7 @@ from __future__ import annotations
 from tests.mutants.mutant import Mutant
 from tests.mutants.whole import WHOLE_MUTANTS
 
+_BATCHES = "hraftd.gateway.write_batches"
 _BATCHING = "hraftd.gateway.batching"
 _CONSENSUS = "hraftd.raft.consensus"
 _LEADER = "hraftd.raft.leader"
@@ -485,14 +486,14 @@ MUTANTS = (
     ),
     Mutant(
         "a write changes a key that an earlier one of its batch reads",
-        _BATCHING,
+        _BATCHES,
         "            and self.read.isdisjoint(changed)\n",
         "",
         "hraftd",
     ),
     Mutant(
         "a write reads a key that an earlier one of its batch changes",
-        _BATCHING,
+        _BATCHES,
         "            and self.changed.isdisjoint(read)\n",
         "",
         "hraftd",
@@ -507,7 +508,7 @@ MUTANTS = (
     ),
     Mutant(
         "a batch with an unknown outcome is sent again write by write",
-        _BATCHING,
+        _BATCHES,
         "if len(writes) > 1 and isinstance(error, Overloaded | CodecError):",
         "if len(writes) > 1:",
         "hraftd",
@@ -515,7 +516,7 @@ MUTANTS = (
     ),
     Mutant(
         "a skipped write is acknowledged",
-        _BATCHING,
+        _BATCHES,
         "            if isinstance(outcome.result, Skipped):\n",
         "            if False:\n",
         "hraftd",

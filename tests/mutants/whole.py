@@ -241,7 +241,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a write joins a batch that reads the key it changes",
-        "gateway.batching",
+        "gateway.write_batches",
         "        return (\n"
         "            self._is_allowed\n"
         "            and self.read.isdisjoint(changed)\n"
