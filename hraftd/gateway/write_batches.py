@@ -2,13 +2,15 @@
 Sends the batches of :mod:`hraftd.gateway.batching`, and gives each write its outcome.
 
 The writes of a :class:`WriteBatch` share a log entry. Each write of etcd's API needs an
-entry of its own, so :class:`SeparateWrites` proposes them one by one on the leader.
+entry of its own, so :class:`SeparateWrites` proposes them one by one on the leader, and
+:class:`ListedWrites` forwards them in one request from a follower.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast
 
+import msgspec
 from attrs import define, field
 from twisted.internet.defer import fail
 from twisted.internet.error import TimeoutError
@@ -276,5 +278,46 @@ class SeparateWrites(WriteBatch):
             self._failed([write], Failure(result))
         else:
             # The result is this node's own, so it needs no validation.
-            index = self._batcher.client_index(index)
+            index = self._batcher.store.client_index(index)
             write.resolve(Applied(index, Evaluated(**result)))
+
+
+@define(eq=False)
+class ListedWrites(WriteBatch):
+    """
+    Etcd writes on a follower, which share a request to the leader but no entry.
+
+    Nothing is retried here. As on the leader, a write that has had no effect is
+    refused, and :mod:`hraftd.etcd_api.execution` decides whether to submit it again.
+    """
+
+    #: The command of each write.
+    encoded: list[bytes] = field(factory=list)
+
+    def _submit(self, writes: list[PendingWrite]) -> None:
+        request = self._batcher.send_list(self.encoded)
+        self._commands.append(request)
+        request.addBoth(self._responded, writes)
+
+    def _responded(
+        self, outcomes: list[Applied | Exception] | Failure, writes: list[PendingWrite]
+    ) -> None:
+        self._commands.clear()
+        self._batcher.record_completion(len(writes) - self._cancellations)
+        self._finish()
+        if isinstance(outcomes, Failure):
+            outcomes = [cast("Exception", outcomes.value)] * len(writes)
+        for write, outcome in zip(writes, outcomes, strict=True):
+            if isinstance(outcome, Applied):
+                write.resolve(_evaluated(outcome))
+            else:
+                self._failed([write], Failure(outcome))
+
+
+def _evaluated(applied: Applied) -> Applied | Failure:
+    """Convert the leader's outcome of a listed write into what its client sees."""
+    try:
+        result = msgspec.convert(applied.result, Evaluated)
+    except msgspec.ValidationError:
+        return Failure(undecodable_result())
+    return Applied(applied.index + (applied.index_offset or 0), result)

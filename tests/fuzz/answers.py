@@ -18,7 +18,6 @@ from twisted.python.failure import Failure
 
 from hraftd.encoding.entries import CodecError
 from hraftd.errors import LeaderUnreachable
-from hraftd.interfaces import Applied, ClientRequest
 from hraftd.peers.client_commands import DECLINED
 from hraftd.peers.hello import Greeting, HelloRefused, Welcome
 from hraftd.peers.outbound import NotConnected, OutboundPeer
@@ -31,7 +30,7 @@ from tests.peers import (
     response_for,
     vote,
 )
-from tests.peers.test_client_commands import REQUESTS
+from tests.peers.test_client_commands import REQUESTS, outcome_for
 
 from .frames import frame_of
 from .mutation import mutated, nonsense, pieces
@@ -109,8 +108,7 @@ class Answers(Attempts):
             else:
                 request = rng.choice(_SMALL)
                 asked.append(peer.ask(request, 5.0))
-                is_write = isinstance(request, ClientRequest)
-                outcome = Applied(7, None) if is_write else 7
+                outcome = outcome_for(request)
             for question in amp.parseString(transport.value()):
                 box = response_box(request, outcome, question[b"_ask"])
                 yield self._answer(rng, box, 0.3)

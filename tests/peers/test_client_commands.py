@@ -8,7 +8,9 @@ import pytest
 from twisted.protocols import amp
 
 from hraftd import errors, interfaces
+from hraftd.common.causes import Cause
 from hraftd.encoding.entries import CodecError
+from hraftd.errors import LeadershipLost, Overloaded
 from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.peers.arguments import MAX_COUNT, MAX_PACKED
 from hraftd.peers.boxes import MAX_BOX, PAIR_COST, REQUEST_OVERHEAD
@@ -17,6 +19,7 @@ from hraftd.peers.client_commands import (
     DECLINED,
     MAX_COMMAND,
     ClientRequest,
+    CommandList,
     LeaderElsewhere,
     ReadIndex,
     decode_refusal,
@@ -47,7 +50,15 @@ REQUESTS = [
     interfaces.RemoveServer("n4", force=True),
     interfaces.TransferLeadership("n4"),
     interfaces.TransferLeadership(None),
+    interfaces.CommandList((b"set", b"")),
 ]
+
+
+def outcome_for(request: interfaces.LeaderRequest) -> object:
+    """Return an outcome of the kind that a request has."""
+    if isinstance(request, interfaces.CommandList):
+        return [Applied(7, "done", 0), NotLeader(LEADER)]
+    return Applied(7, "done") if isinstance(request, interfaces.ClientRequest) else 7
 
 
 @pytest.mark.parametrize("request_", REQUESTS)
@@ -217,3 +228,36 @@ def test_forwarding_limits_are_below_the_backlog_that_pauses_reading() -> None:
     one = MAX_COMMAND + REQUEST_OVERHEAD + 3 * pairs * (PAIR_COST + 64)
     assert many + (PAIR_COST + 64) * pairs < MAX_BOX / 2
     assert one < MAX_BOX - (4 << 20)
+
+
+def carried(outcomes: list[Applied | Exception]) -> list[Applied | Exception]:
+    request = interfaces.CommandList((b"",))
+    return CommandList.answer.read(response_box(request, outcomes))
+
+
+def test_each_outcome_in_a_list_round_trips() -> None:
+    full = Overloaded("no room", Cause.QUOTA_EXCEEDED)
+    applied, refused, elsewhere = carried([Applied(7, [1], 3), full, NotLeader(LEADER)])
+    assert (applied, applied.index_offset) == (Applied(7, [1]), 3)
+    assert (str(refused), refused.cause) == ("no room", Cause.QUOTA_EXCEEDED)
+    assert elsewhere.leader == LEADER
+
+
+def test_only_a_listed_result_that_does_not_fit_is_unknown() -> None:
+    large = "x" * (MAX_PACKED // 2)
+    sent = [Applied(1, large, 0), Applied(2, large, 0), Applied(3, "small", 0)]
+    first, second, third = carried(sent)
+    assert (first, type(second), third) == (sent[0], LeadershipLost, sent[2])
+
+
+def test_unexpected_error_in_a_list_is_not_sent_as_a_refusal() -> None:
+    with pytest.raises(KeyError):
+        carried([KeyError()])
+
+
+@pytest.mark.parametrize("data", [b"", b"\x01", b"\x91\x01", b"\x90\x90"])
+def test_malformed_list_is_rejected(data: bytes) -> None:
+    with pytest.raises(ValueError, match="invalid encoding"):
+        CommandList.question.read({b"commands": data})
+    with pytest.raises(ValueError, match="invalid encoding"):
+        CommandList.answer.read({b"outcomes": data})

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 TASKS = (
-    *("crowds", "http", "poll", "etcd", "etcd poll", "etcd past", "leases", "locks"),
+    *("crowds", "http", "poll", "leases", "locks"),
+    *("etcd", "etcd crowds", "etcd poll", "etcd past"),
     *("watch", "mirror", "etcd watch"),
 )
 

@@ -10,6 +10,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any
 
 from attrs import define, evolve, field
+from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.gateway.reads import ReadLevel
@@ -27,7 +28,7 @@ from hraftd.simulator.whole.checks.watches import Change, Watched
 from hraftd.simulator.whole.machines import Moment
 from hraftd.simulator.whole.users.actions import KEYS, Actions
 from hraftd.simulator.whole.users.connection import Connection, encode, request_once
-from hraftd.simulator.whole.users.pipelining import Exchange, pipeline, poll
+from hraftd.simulator.whole.users.pipelining import Exchange, pipeline, poll, send_to
 from hraftd.testbed.checks.linearizability import Listed, Read
 
 if TYPE_CHECKING:
@@ -95,6 +96,19 @@ async def use_etcd(user: User, who: str) -> None:
     await pipeline(user, who, Exchanges(user, Actions(user, who)).choose)
 
 
+async def use_etcd_in_crowds(user: User, who: str) -> None:
+    """Send several writes to one node at once, which a follower forwards together."""
+    exchanges, rng = Exchanges(user, Actions(user, who)), user.rng
+    while await user.continues():
+        host = rng.choice(user.cluster.members).host
+        calls = [
+            send_to(user, f"{who}.{number}", host, [exchanges.choose_write()])
+            for number in range(rng.randint(2, 5))
+        ]
+        await gatherResults(map(Deferred.fromCoroutine, calls), consumeErrors=True)
+        await user.sleep(len(calls) / 10)
+
+
 async def poll_etcd(user: User, who: str) -> None:
     """
     Keep reading etcd's keys between writes through hraftd's own API.
@@ -122,6 +136,11 @@ class Exchanges:
             self._refused,
         )
         [kind] = rng.choices(kinds, (3, 2, 1, 1, 3, 2, 1))
+        return kind(rng.choice(_KEYS))
+
+    def choose_write(self) -> Exchange:
+        rng = self._user.rng
+        [kind] = rng.choices((self.put, self._swap, self._delete), (4, 4, 1))
         return kind(rng.choice(_KEYS))
 
     def choose_read(self) -> Exchange:
