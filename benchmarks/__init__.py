@@ -8,7 +8,7 @@ depends on how fast anything is.
 - :mod:`benchmarks.loads`: the list of all measurements, with their targets;
 - :mod:`benchmarks.load`: the throughput of one kind of request;
 - :mod:`benchmarks.clients`: the cost of a call in the Python clients;
-- :mod:`benchmarks.scenario`: failover, recovery, slow disks and slow networks;
+- :mod:`benchmarks.scenario`: failover, starts, stalls, slow disks and slow networks;
 - :mod:`benchmarks.library`: the cost of a call to a replicated object;
 - :mod:`benchmarks.systems`: how each system is started, queried and stopped;
 - :mod:`benchmarks.runner`: runs the measurements and saves their raw figures;

@@ -21,6 +21,7 @@ __all__ = [
     "TlsPort",
     "Unanswered",
     "ask",
+    "ask_bytes",
     "ask_raw",
     "fill",
     "until",
@@ -73,7 +74,21 @@ def ask(
 
     :raises Unanswered: if there is no JSON response, or its status is 400 or above.
     """
-    body = None if content is None else json.dumps(content)
+    body = None if content is None else json.dumps(content).encode()
+    try:
+        return json.loads(ask_bytes(port, method, path, body, timeout))
+    except ValueError as error:
+        raise Unanswered(str(error)) from error
+
+
+def ask_bytes(
+    port: int, method: str, path: str, body: bytes | None = None, timeout: float = 5.0
+) -> bytes:
+    """
+    Make a request, and return the body of the response.
+
+    :raises Unanswered: if there is no response, or its status is 400 or above.
+    """
     headers = {}
     if isinstance(port, TlsPort) and port.authorization:
         headers["Authorization"] = port.authorization
@@ -83,11 +98,11 @@ def ask(
             connection.request(method, path, body, headers)
             answer = connection.getresponse()
             text = answer.read()
-        if answer.status >= 400:
-            raise Unanswered(f"{answer.status}: {text[:200]!r}")
-        return json.loads(text)
-    except (OSError, http.client.HTTPException, ValueError) as error:
+    except (OSError, http.client.HTTPException) as error:
         raise Unanswered(str(error)) from error
+    if answer.status >= 400:
+        raise Unanswered(f"{answer.status}: {text[:200]!r}")
+    return text
 
 
 def ask_raw(port: int, request: bytes, timeout: float) -> None:

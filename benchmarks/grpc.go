@@ -222,6 +222,8 @@ type settings struct {
 	Connections int
 	Clients     int
 	Seconds     float64
+	// Other nodes, each with connections of its own, that take turns with the one at Port.
+	OtherPorts []int
 	// The deadline of each call, in seconds.
 	Timeout float64
 	// A value of Kind in requests.py.
@@ -362,8 +364,8 @@ func (user *login) GetRequestMetadata(context.Context, ...string) (map[string]st
 
 func (*login) RequireTransportSecurity() bool { return true }
 
-// connect opens the connections, and authenticates if there is a user.
-func connect(given *settings, count int) []*grpc.ClientConn {
+// connect opens the connections to a node, and authenticates if there is a user.
+func connect(given *settings, port, count int) []*grpc.ClientConn {
 	// A client whose connection is lost waits for the next one.
 	options := []grpc.DialOption{grpc.WithReturnConnectionError(), grpc.WithDefaultCallOptions(grpc.WaitForReady(true))}
 	if given.Authority == "" {
@@ -377,7 +379,7 @@ func connect(given *settings, count int) []*grpc.ClientConn {
 	if given.User != "" {
 		options = append(options, grpc.WithPerRPCCredentials(user))
 	}
-	address := fmt.Sprintf("127.0.0.1:%d", given.Port)
+	address := fmt.Sprintf("127.0.0.1:%d", port)
 	connections := make([]*grpc.ClientConn, count)
 	for place := range connections {
 		patience, cancel := context.WithTimeout(context.Background(), 5*time.Second)
@@ -480,7 +482,11 @@ func pager(connection *grpc.ClientConn, given *settings) func(context.Context) e
 
 // closedLoop runs the clients, and returns what each has seen, and the time they took.
 func closedLoop(given *settings) ([]outcome, time.Duration) {
-	connections := connect(given, given.Connections)
+	connections := connect(given, given.Port, given.Connections)
+	nodes := [][]*grpc.ClientConn{connections}
+	for _, port := range given.OtherPorts {
+		nodes = append(nodes, connect(given, port, given.Connections))
+	}
 	stored := map[string]int64{}
 	switch given.Kind {
 	case "put with ttl":
@@ -504,9 +510,12 @@ func closedLoop(given *settings) ([]outcome, time.Duration) {
 	start := time.Now()
 	time.AfterFunc(time.Duration(given.Seconds*float64(time.Second)), cancel)
 	for place := range outcomes {
-		connection := connections[place%len(connections)]
+		own := place % len(connections)
+		connection := connections[own]
 		call := func(ctx context.Context) error {
-			return send(ctx, connection, given, []byte(given.key(atomic.AddUint64(&calls, 1)-1)))
+			number := atomic.AddUint64(&calls, 1) - 1
+			node := nodes[number%uint64(len(nodes))]
+			return send(ctx, node[own], given, []byte(given.key(number)))
 		}
 		if given.Kind == "update" {
 			call = updater(connection, given, place, stored)
@@ -556,7 +565,7 @@ func watch(connection *grpc.ClientConn, given *settings, report func(events int)
 // fanOut has each client put a key, waits until every watch has all of these events, and
 // repeats that. It counts events as requests, and measures the latency of a whole round.
 func fanOut(given *settings) ([]outcome, time.Duration) {
-	connections := connect(given, given.Connections+1)
+	connections := connect(given, given.Port, given.Connections+1)
 	writer, watchers := connections[0], connections[1:]
 	perRound := given.Watches * given.Clients
 	var events int64
@@ -624,7 +633,7 @@ func renewals(given *settings) ([]outcome, time.Duration) {
 			log.Fatal("a renewal failed: ", err)
 		}
 	}
-	connection, count := connect(given, 1)[0], int64(given.Keys.Count)
+	connection, count := connect(given, given.Port, 1)[0], int64(given.Keys.Count)
 	grantAll(connection, given)
 	description := &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}
 	stream, err := connection.NewStream(context.Background(), description, "/etcdserverpb.Lease/LeaseKeepAlive")

@@ -33,7 +33,7 @@ INSTALL = (
     "install Go with gRPC (Debian: apt-get install golang-go golang-google-grpc-dev)"
 )
 
-#: The maximum number of connections, shared by all clients.
+#: The maximum number of connections to a node, shared by all clients.
 CONNECTIONS = 4
 
 #: The watches of a fan-out, and the streams and connections that they share.
@@ -73,7 +73,7 @@ def _program() -> Path:
 
 def run_grpc(port: int, workload: Workload) -> Result:
     """
-    Run a workload against one node of etcd or hraftd.
+    Run a workload against a node of etcd or hraftd.
 
     On a port with TLS, the clients authenticate as :data:`~benchmarks.asking.USER`.
 
@@ -81,6 +81,7 @@ def run_grpc(port: int, workload: Workload) -> Result:
     """
     settings = {
         "port": port,
+        "otherPorts": workload.other_ports,
         "connections": min(workload.clients, CONNECTIONS),
         "clients": workload.clients,
         "seconds": workload.seconds,

@@ -49,6 +49,8 @@ class Load(Measurement):
     has_idempotency_key: bool = False
     headers: tuple[str, ...] = ()
     at_follower: bool = False
+    #: Whether each call goes to the next node, as with etcd's Go client. Only for gRPC.
+    is_spread: bool = False
     setting: Setting = field(factory=Setting)
     features: Features = field(factory=Features)
     #: The number of requests to send before the first round.
@@ -57,6 +59,8 @@ class Load(Measurement):
     baseline: Load | None = None
     #: The lowest acceptable throughput, as a share of the baseline's.
     target: float | None = None
+    #: The lowest acceptable throughput, as a share of etcd's.
+    etcd_target: float | None = None
     #: The lowest acceptable throughput, as a share of an earlier version's. In a full
     #: run, the other checkout is measured only on loads that have this target.
     regression_target: float | None = 0.9
@@ -162,6 +166,7 @@ class _Contender:
     def _run(self, node: Node, seconds: int) -> Result:
         load = self.load
         value = value_of(load.setting.value_bytes)
+        others = tuple(each.http for each in self.cluster.nodes if each is not node)
         workload = Workload(
             load.kind,
             load.clients,
@@ -170,6 +175,7 @@ class _Contender:
             value,
             load.has_idempotency_key,
             load.headers,
+            others if load.is_spread else (),
         )
         return self.system.run_load(node.http, workload)
 

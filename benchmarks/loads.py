@@ -13,10 +13,11 @@ from benchmarks.grpc import WATCHES
 from benchmarks.library import TUNED, LibraryCalls
 from benchmarks.load import Load
 from benchmarks.measurements import Measurement, Setting
-from benchmarks.recovery import Recovery
+from benchmarks.recovery import Recovery, Restart
 from benchmarks.relay_server import Link
 from benchmarks.requests import TOKEN, Kind
 from benchmarks.slow_disks import HungLeader, SlowFailover, SlowLeader
+from benchmarks.stalls import PrefixDelete, RangeDelete, Restore, Revocation
 from benchmarks.systems.hraftd import Features
 from hraftd.common.tuning import DEFAULT_TUNING
 
@@ -103,10 +104,14 @@ def _variant(baseline: Load, name: str, title: str, **changes: Any) -> Load:
 
 
 def _real_clients(baseline: Load, name: str) -> tuple[Load, ...]:
-    """Return the loads that show what a proxy and a new connection cost."""
+    """
+    Return a load with the headers of a proxy, and with a new connection.
+
+    The first has no baseline, because a plain read would be answered from the cache.
+    """
     ways = (
-        ("proxy", "with proxy headers", _PROXY_HEADERS),
-        ("close", "with a new connection", ("Connection: close",)),
+        ("proxy", "with proxy headers", _PROXY_HEADERS, None),
+        ("close", "with a new connection", ("Connection: close",), baseline),
     )
     return tuple(
         evolve(
@@ -115,11 +120,11 @@ def _real_clients(baseline: Load, name: str) -> tuple[Load, ...]:
             title=f"{baseline.title} {title}",
             systems=_DURABLE,
             headers=headers,
-            baseline=baseline,
+            baseline=plain,
             target=None,
             regression_target=None,
         )
-        for suffix, title, headers in ways
+        for suffix, title, headers, plain in ways
     )
 
 
@@ -157,11 +162,27 @@ LOADS: dict[str, tuple[Load, ...]] = {
         Load("gateway-txn", "/v3/kv/txn", _DURABLE, kind=Kind.GATEWAY_TRANSACTION),
     ),
     "grpc": (
-        _grpc("grpc-put", "Put", Kind.PUT),
+        _grpc("grpc-put", "Put", Kind.PUT, etcd_target=0.95),
+        _grpc(
+            "grpc-put-follower",
+            "Put at a follower",
+            Kind.PUT,
+            at_follower=True,
+            etcd_target=0.9,
+        ),
+        _grpc(
+            "grpc-put-spread",
+            "Puts spread over three nodes",
+            Kind.PUT,
+            is_spread=True,
+            etcd_target=0.85,
+        ),
         _grpc("grpc-put-lease", "Put with a lease", Kind.PUT_WITH_TTL),
         _grpc("grpc-put-secure", "Put with TLS and a user", Kind.PUT, is_secure=True),
         _grpc("grpc-txn", "Txn", Kind.TRANSACTION),
-        _grpc("grpc-update", "Txn as Kubernetes sends it", Kind.UPDATE),
+        _grpc(
+            "grpc-update", "Txn as Kubernetes sends it", Kind.UPDATE, etcd_target=0.9
+        ),
         _grpc("grpc-get", "Range, linearizable", Kind.LINEARIZABLE_READ),
         _grpc(
             "grpc-get-secure",
@@ -175,12 +196,14 @@ LOADS: dict[str, tuple[Load, ...]] = {
             Kind.PAGES,
             clients=4,
             setting=Setting(keys=5000, value_bytes=2000),
+            etcd_target=0.55,
         ),
         _grpc(
             "grpc-renew",
             "Renewals of 20,000 leases on one stream",
             Kind.RENEW,
             setting=Setting(keys=20_000),
+            etcd_target=0.45,
         ),
         _grpc(
             "grpc-watch-1",
@@ -255,11 +278,19 @@ CLIENTS = (
     ClientCalls("client-set-16", "set, 16 callers", _DURABLE, method="set", callers=16),
 )
 
-#: Groups of scenarios, in which something goes wrong or the network is slow.
+#: Groups of scenarios, with a fault, a large store or a slow network.
 SCENARIOS: dict[str, tuple[Scenario, ...]] = {
-    "crashes": (
-        Failover("failover", "leader killed", _STORES),
+    "crashes": (Failover("failover", "leader killed", _STORES),),
+    "large-stores": (
         Recovery("recovery", "start with 1,000,000 entries", ("hraftd",)),
+        Restart("restart", "start with 1,000,000 keys", _DURABLE),
+        PrefixDelete("stall-delete", "prefix delete", ("hraftd",)),
+        PrefixDelete(
+            "stall-delete-ttl", "prefix delete with TTLs", ("hraftd",), has_ttl=True
+        ),
+        RangeDelete("stall-etcd-delete", "etcd's prefix delete", _DURABLE),
+        Revocation("stall-revoke", "revoking a lease", _DURABLE),
+        Restore("stall-restore", "restore that keeps leased keys", ("hraftd",)),
     ),
     "slow-disks": (
         HungLeader("disk-hung", "leader's disk hangs", _DURABLE),

@@ -1,25 +1,27 @@
 """
-How long a node takes to start with a long log.
+How long a node takes to start with a long log, or with many keys.
 
-The log is written directly with hraftd's storage, as a node that never took a snapshot
-would have left it. Sending a million requests would take minutes and produce the same
-log. The node is the only member of its cluster, so the measurement does not include
-waiting for other nodes to vote.
+The long log is written directly with hraftd's storage, as a node that never took a
+snapshot would have left it. Sending a million requests would take minutes and produce
+the same log. The node is the only member of its cluster, so the measurements do not
+include waiting for other nodes to vote.
 """
 
 from __future__ import annotations
 
+import signal
 import time
 import uuid
 from typing import TYPE_CHECKING
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from benchmarks.asking import ask, until
-from benchmarks.measurements import MIB, Trial
+from benchmarks.measurements import MIB, Setting, Trial
 from benchmarks.requests import key_name, value_of
 from benchmarks.scenario import Scenario
-from benchmarks.systems.hraftd import HraftdCluster
+from benchmarks.systems.etcd import count_keys, find_key
+from benchmarks.systems.hraftd import Features, Hraftd, HraftdCluster
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.raft.configuration import Configuration, Server
@@ -29,9 +31,9 @@ from hraftd.storage.database import Database
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from benchmarks.systems.cluster import System
+    from benchmarks.systems.cluster import Node, System
 
-__all__ = ["Recovery", "write_log"]
+__all__ = ["Recovery", "Restart", "write_log"]
 
 _BATCH = 1000
 
@@ -99,3 +101,40 @@ class Recovery(Scenario):
                 raise ValueError(f"{keys} keys after {entries} entries")
             [rss] = cluster.rss_bytes()
         return {"recovery_s": taken, "ready_mb": rss / MIB}
+
+
+@frozen
+class Restart(Scenario):
+    """Fill a node through etcd's API, and start it after a kill and a clean stop."""
+
+    LABELS = {
+        "after_kill_s": "after a kill, s",
+        "after_stop_s": "after a clean stop, s",
+        "ready_mb": "memory, MB",
+    }
+
+    keys: int = 1_000_000
+
+    def run(self, system: System, trial: Trial) -> dict[str, float]:
+        """Return the time of each start, and the memory in use after the second."""
+        if isinstance(system, Hraftd):
+            system = evolve(system, features=Features(etcd_keys=True))
+        setting = Setting(nodes=1, keys=self.keys, value_bytes=16)
+        with setting.cluster(system, trial) as cluster:
+            [node] = cluster.nodes
+            figures = {"after_kill_s": self._restart(node, signal.SIGKILL)}
+            cluster.until_at_rest()
+            figures["after_stop_s"] = self._restart(node, signal.SIGTERM)
+            figures["ready_mb"] = node.child.rss_bytes() / MIB
+            if (keys := count_keys(node.http)) != self.keys:
+                raise ValueError(f"{keys} keys instead of {self.keys} after a restart")
+        return figures
+
+    def _restart(self, node: Node, stop_signal: int) -> float:
+        """Return the seconds from the new process's start until it has the last key."""
+        node.child.send(stop_signal)
+        node.child.ended()
+        start = time.monotonic()
+        node.child.start()
+        until(lambda: find_key(node.http, self.keys - 1), "the last key", 300, 0.02)
+        return time.monotonic() - start

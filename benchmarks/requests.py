@@ -128,6 +128,8 @@ class Workload:
     has_idempotency_key: bool = False
     #: Header lines that a real client or proxy would add. etcd then gets HTTP too.
     headers: tuple[str, ...] = ()
+    #: Other nodes that take turns with the loaded one, call by call. Only for gRPC.
+    other_ports: tuple[int, ...] = ()
 
 
 @frozen

@@ -1,4 +1,4 @@
-"""Shared code for the crash, slow-disk and slow-network measurements."""
+"""Shared code for the crash, large-store, slow-disk and slow-network measurements."""
 
 from __future__ import annotations
 

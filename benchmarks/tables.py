@@ -116,9 +116,8 @@ def _compared(
 
 
 def _beside_etcd(results: Results, group: str, title: str) -> Table:
-    rows = [
-        ["Request", "hraftd/s", "p99, ms", "etcd/s", "p99, ms", "Ratio", "Faster"],
-    ]
+    head = ["Request", "hraftd/s", "p99, ms", "etcd/s", "p99, ms", "Ratio", "Faster"]
+    rows = [[*head, _TARGET]]
     for load, ratio in _compared(results, LOADS[group], "etcd"):
         rows.append(
             [
@@ -127,14 +126,20 @@ def _beside_etcd(results: Results, group: str, title: str) -> Table:
                 *_medians(results, load.name, "etcd", "rate", "p99_ms"),
                 _range(ratio),
                 _faster(ratio),
+                _at_least(load.etcd_target, ratio),
             ]
         )
+    if not any(load.etcd_target for load in LOADS[group]):
+        rows = [row[:-1] for row in rows]
     return Table(title, rows)
 
 
 def _real_clients(results: Results) -> Table:
     rows = [["Request", "hraftd/s", "Share of plain", "etcd/s", "Ratio", "Faster"]]
-    for load, share in _compared(results, LOADS["http"], BASELINE):
+    for load in LOADS["http"]:
+        if "hraftd" not in results.contenders(load.name):
+            continue
+        share = results.ratio(load.name, "hraftd", BASELINE) if load.baseline else None
         ratio = results.ratio(load.name, "hraftd", "etcd")
         rows.append(
             [

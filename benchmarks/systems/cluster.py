@@ -147,6 +147,8 @@ class System:
     FORWARDING_OPTIONS: ClassVar[Sequence[str]] = ()
     #: Options that make a node keep little of its log after a snapshot.
     SHORT_LOG_OPTIONS: ClassVar[Sequence[str]] = ()
+    #: Options that make a node accept thousands of keys in one write.
+    LARGE_WRITE_OPTIONS: ClassVar[Sequence[str]] = ()
 
     name: str
 

@@ -30,7 +30,10 @@ if TYPE_CHECKING:
     from benchmarks.requests import Workload
     from benchmarks.wrk import Result
 
-__all__ = ["Etcd"]
+__all__ = ["FILLED_KEYS", "Etcd", "count_keys", "find_key"]
+
+#: The range from "key0" to "key1", in base64. It has the first hundred million keys.
+FILLED_KEYS = {"key": "a2V5MA==", "range_end": "a2V5MQ=="}
 
 _QUOTA = 16 << 30
 
@@ -130,6 +133,7 @@ class Etcd(System):
     """etcd, the most widely used alternative."""
 
     SHORT_LOG_OPTIONS = ("--snapshot-count", str(_SNAPSHOT_COUNT))
+    LARGE_WRITE_OPTIONS = ("--max-txn-ops", "10000")
 
     name: str = "etcd"
     #: See :attr:`EtcdCluster.is_secure`.
@@ -165,9 +169,10 @@ class Etcd(System):
             case _:
                 raise NotImplementedError(kind)
 
-    def body_of_many(self, value: str) -> Request:
-        """Return a write-only transaction. etcd allows at most 128 operations."""
-        put = f'{{"key": "{KEY}", "value": "{_encoded(value)}"}}'
+    def body_of_many(self, value: str, lease: int = 0) -> Request:
+        """Return a write-only transaction. etcd's default limit is 128 operations."""
+        leased = f', "lease": {lease}' if lease else ""
+        put = f'{{"key": "{KEY}", "value": "{_encoded(value)}"{leased}}}'
         item = f'{{"request_put": {put}}}'
         return Request("POST", "/v3/kv/txn", '{"success": [', item, "]}", True)
 
@@ -179,6 +184,18 @@ class Etcd(System):
         if workload.headers:
             return run_wrk(port, self.request(workload.kind, workload.value), workload)
         return run_grpc(port, workload)
+
+
+def find_key(port: int, number: int) -> bool:
+    """Return whether a linearizable read through etcd's API finds this key."""
+    query = {"key": _encoded(key_name(number))}
+    return "kvs" in ask(port, "POST", "/v3/kv/range", query)
+
+
+def count_keys(port: int) -> int:
+    """Count the keys in :data:`FILLED_KEYS` through etcd's API."""
+    query = {**FILLED_KEYS, "count_only": True}
+    return int(ask(port, "POST", "/v3/kv/range", query, timeout=60).get("count", 0))
 
 
 def _enable_authentication(port: int) -> str:

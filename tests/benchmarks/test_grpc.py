@@ -13,8 +13,10 @@ import pytest
 from benchmarks import grpc
 from benchmarks.asking import TlsPort, Unanswered, ask
 from benchmarks.grpc import INSTALL, WATCHES, run_grpc, why_no_grpc
+from benchmarks.measurements import Setting, Trial
 from benchmarks.requests import Keys, Kind, Workload, key_name
 from benchmarks.systems.etcd import Etcd
+from benchmarks.systems.hraftd import Hraftd
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -118,6 +120,25 @@ def test_only_requests_that_take_effect_count_as_successful(tmp_path: Path) -> N
             result = load(port, kind)
             assert result.good > 0 == result.bad
         assert load(port, Kind.LINEARIZABLE_READ).good == 0
+
+
+@pytest.mark.slow
+@needs_grpc
+def test_a_single_client_spreads_its_calls_evenly_over_the_nodes(
+    tmp_path: Path,
+) -> None:
+    """Each node is a cluster of its own, so it stores only the puts that it got."""
+    setting, trial = Setting(nodes=1, keys=1), Trial(1, tmp_path)
+    with (
+        setting.cluster(Hraftd(), trial) as first,
+        setting.cluster(Hraftd(), trial) as second,
+    ):
+        port, other = first.nodes[0].http, second.nodes[0].http
+        workload = Workload(Kind.PUT, 1, 1, Keys(10), "a", other_ports=(other,))
+        result = run_grpc(port, workload)
+        assert result.good > 2
+        for each in (port, other):
+            assert puts_so_far(each) == pytest.approx(result.good / 2, abs=1)
 
 
 @pytest.mark.slow

@@ -97,6 +97,8 @@ def test_separate_runs_are_summarized_by_the_median_of_each() -> None:
     [
         ("txn", "etcd", 1001.0, "hraftd"),
         ("txn", "etcd", 999.0, "**etcd**"),
+        ("grpc-put-spread", "etcd", 850.0, "0.85, met"),
+        ("grpc-put-spread", "etcd", 849.0, "0.85, **missed**"),
         ("txn", BASELINE, 400.0, "0.4, met"),
         ("txn", BASELINE, 399.0, "0.4, **missed**"),
         ("get", OTHER_CHECKOUT, 900.0, "0.9, met"),
@@ -110,6 +112,20 @@ def test_comparison_row_names_the_faster_system_or_says_if_the_target_is_met(
     found = results(turn(name, "hraftd", rate=rate), turn(name, other, rate=1000.0))
     [table] = tables(found)
     assert table.rows[1][-1] == verdict
+
+
+def test_rows_with_proxy_headers_are_not_compared_with_a_plain_request() -> None:
+    rates = {"hraftd": 1.0, BASELINE: 2.0}
+    [table] = tables(
+        results(
+            *(
+                turn(name, contender, rate=rate)
+                for name in ("get-proxy", "get-close")
+                for contender, rate in rates.items()
+            )
+        )
+    )
+    assert [row[2] for row in table.rows] == ["Share of plain", "-", "0.50"]
 
 
 def test_client_meets_its_target_only_if_its_cpu_time_is_within_the_limit() -> None:
