@@ -8,7 +8,7 @@ entry of its own, so :class:`SeparateWrites` proposes them one by one on the lea
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import msgspec
 from attrs import define, field
@@ -32,13 +32,33 @@ from hraftd.raft.errors import TransferInProgress
 from hraftd.server.refusals import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from twisted.internet.defer import Deferred
 
-    from hraftd.gateway.batching import WriteBatcher
+    from hraftd.common.timeouts import TimeoutQueue
+    from hraftd.gateway.version_gate import VersionGate
     from hraftd.kv.commands import Command, Write
     from hraftd.kv.etcd.commands import EtcdCommand
+    from hraftd.kv.store import KeyValueStore
+    from hraftd.server.raft_server import RaftServer
+
+
+class Batcher(Protocol):
+    """What a batch uses of :class:`hraftd.gateway.batching.WriteBatcher`."""
+
+    server: RaftServer
+    store: KeyValueStore
+    gate: VersionGate
+    deadline: TimeoutQueue
+    send: Callable[[bytes, OnFollower, int | None], Deferred[Applied]]
+    send_list: Callable[[list[bytes]], Deferred[list[Applied | Exception]]]
+    refusal: Callable[[Exception, OnFollower], Exception]
+    result_bytes: int
+
+    def stamp(self) -> bytes | None: ...
+    def close_batches(self) -> None: ...
+    def record_completion(self, answered: int) -> None: ...
 
 
 class PendingWrite(Pending[Applied]):
@@ -71,7 +91,7 @@ class PendingEntry(PendingWrite):
 class WriteBatch:
     """A batch of writes that share one log entry and one timeout."""
 
-    _batcher: WriteBatcher
+    _batcher: Batcher
     #: Whether the batch is forwarded if this server is not the leader.
     forwards: bool
     writes: list[PendingWrite] = field(factory=list)
