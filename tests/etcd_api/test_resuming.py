@@ -215,7 +215,7 @@ def test_many_deletions_stay_bounded_and_cast_no_doubt_on_other_prefixes() -> No
     rng, deletions = random.Random(0), Deletions(Tuning(deletion_bytes=10_000))
     names = [f"locks/{rng.getrandbits(64):x}" for _ in range(2000)]
     for index, name in enumerate(names, 1):
-        deletions.add(KEYS + name, index)
+        deletions.add([KEYS + name], index)
     assert len(deletions.encode()) < 20_000
     assert deletions.is_complete(span_of(b"config/", b"config0"), 0)
     for after, name in enumerate(names):

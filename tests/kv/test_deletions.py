@@ -13,7 +13,7 @@ def test_churn_under_some_prefixes_does_not_concern_their_siblings():
     prefixes = random.choices([b"/myapp/q/", b"/myapp/locks/", b"x"], k=3000)
     keys = [b"%b%x" % (prefix, random.getrandbits(64)) for prefix in prefixes]
     for index, key in enumerate(keys, 1):
-        deletions.add(name_of(key), index)
+        deletions.add([name_of(key)], index)
     assert deletions.is_complete(span_of(b"/myapp/config/", b"/myapp/config0"), 0)
     for before, key in enumerate(keys):
         span = span_of(key, b"")

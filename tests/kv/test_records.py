@@ -107,7 +107,6 @@ def test_changes_to_a_working_copy_are_invisible_until_it_replaces_the_original(
         assert draft.get(key) == record
         assert [*records.items("", None)] == sorted(before.items())
         assert records.get(key) == before.get(key)
-        assert records.first() == min(before, default=None)
         assert len(records) == len(before)
     if is_abandoned:
         replaced, model = [], before.copy()

@@ -72,7 +72,7 @@ def apply(store: KeyValueStore, index: int, command: Command) -> None:
 def leaves_of(store: KeyValueStore) -> dict[int, Leaf]:
     contents = store._contents
     ttl_table = contents.ttl_table
-    maps = contents.records, ttl_table.deadlines, ttl_table._in_order
+    maps = contents.records, ttl_table.deadlines, ttl_table._queue
     return {id(leaf): leaf for each in maps for leaf in each._leaves}
 
 

@@ -401,7 +401,7 @@ WHOLE_MUTANTS = (
     _bug(
         "a restore brings back the backup's leases",
         "kv.etcd.state",
-        "        dropped.append(name)\n",
+        "        dropped.append(names)\n",
         "",
         only="restore",
     ),

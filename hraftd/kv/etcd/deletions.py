@@ -11,8 +11,9 @@ Nodes remember different amounts, so no command in the log may depend on it.
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from itertools import groupby
+from bisect import bisect_left, bisect_right, insort
+from itertools import accumulate
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -29,6 +30,8 @@ _FORMAT = MARK + b"1\n"
 
 #: The bytes that a deletion takes besides its key, at most.
 _OVERHEAD = 16
+
+_INDEX = itemgetter(1)
 
 _Encoded = tuple[int, list[tuple[str, int]], dict[str, int]]
 
@@ -56,20 +59,33 @@ class Deletions:
     def __bool__(self) -> bool:
         return bool(self._recent or self._older)
 
-    def add(self, name: str, index: int) -> None:
-        """Record the deletion of an etcd key."""
-        insort(self._recent, (name, index))
-        self._bytes += _size(name)
-        while self._bytes > self._max_bytes:
-            self._summarise_oldest()
+    def add(self, names: list[str], index: int) -> None:
+        """Record the deletion of etcd keys, with the same effect as one at a time."""
+        while names:
+            totals = [*accumulate(map(_size, names), initial=self._bytes)]
+            # Up to the first key that does not fit.
+            count = min(bisect_right(totals, self._max_bytes, 1), len(names))
+            self._insert([(name, index) for name in sorted(names[:count])])
+            self._bytes, names = totals[count], names[count:]
+            while self._bytes > self._max_bytes:
+                self._summarise_oldest()
+
+    def _insert(self, deletions: list[tuple[str, int]]) -> None:
+        """Insert sorted deletions, all at once if no other lies between them."""
+        start = bisect_left(self._recent, deletions[0])
+        if start == bisect_left(self._recent, deletions[-1], start):
+            self._recent[start:start] = deletions
+        else:
+            for each in deletions:
+                insort(self._recent, each)
 
     def _summarise_oldest(self) -> None:
         """Reduce at least a quarter of the recent deletions to prefixes."""
-        last = sorted(index for _, index in self._recent)[len(self._recent) // 4]
-        dropped = [each for each in self._recent if each[1] <= last]
+        last = sorted(map(_INDEX, self._recent))[len(self._recent) // 4]
+        length = self._prefix_length
+        older = [(name[:length], at) for name, at in self._recent if at <= last]
         self._recent = [each for each in self._recent if each[1] > last]
-        self._bytes -= sum(_size(name) for name, _ in dropped)
-        older = [(name[: self._prefix_length], index) for name, index in dropped]
+        self._bytes = sum(_size(name) for name, _ in self._recent)
         older += self._older.items()
         self._older = _merged(sorted(older), self._max_prefixes)
 
@@ -115,9 +131,15 @@ def _merged(items: list[tuple[str, int]], most: int) -> dict[str, int]:
     first, last = items[0][0], items[-1][0]
     prefix = common_prefix(first, last)
     end = len(prefix) + 1
-    branches = [[*branch] for _, branch in groupby(items, lambda it: it[0][:end])]
+    branches: list[list[tuple[str, int]]] = []
+    start = 0
+    while start < len(items) and len(branches) <= most:
+        stem = items[start][0][:end]
+        stop = bisect_right(items, stem, start, key=lambda it: it[0][:end])
+        branches.append(items[start:stop])
+        start = stop
     if first == last or len(branches) > most:
-        return {prefix: max(index for _, index in items)}
+        return {prefix: max(map(_INDEX, items))}
     merged: dict[str, int] = {}
     for done, branch in enumerate(sorted(branches, key=len)):
         merged |= _merged(branch, (most - len(merged)) // (len(branches) - done))
