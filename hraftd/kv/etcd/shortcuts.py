@@ -1,8 +1,10 @@
 """
 Evaluates the most common writes several times as fast as :func:`.commands.evaluate`.
 
-They concern one key: a put, or a put that depends on a comparison, with or without a
-read if the comparison fails. Kubernetes makes nearly all its writes that way.
+Most concern one key: a put, or a put that depends on a comparison, with or without a
+read if the comparison fails. Kubernetes makes nearly all its writes that way. The others
+are transactions that only create keys, as in a bulk load, which a node replays when it
+starts.
 
 The result is exactly that of the general evaluation, to which every other request and
 every error is left. So nodes need not agree on when they take the shortcut.
@@ -24,6 +26,7 @@ from hraftd.kv.etcd.layout import (
     KeyValue,
     marker_of,
     name_of,
+    written,
 )
 from hraftd.kv.etcd.requests import Put, Range
 
@@ -42,10 +45,10 @@ if TYPE_CHECKING:
 #: The most comparisons and operations in a request that :func:`only_put` accepts.
 MAX_PARTS = 3
 
-#: The response to a transaction that has run one put.
-_SWAPPED = (
-    '{"succeeded":true,"responses":[{"response_put":{"header":{"revision":"%d"}}}]}'
-)
+#: The response to a transaction that has succeeded, and to each of its puts.
+_SUCCEEDED = '{"succeeded":true,"responses":[%s]}'
+_PUT = '{"response_put":{"header":{"revision":"%d"}}}'
+_SWAPPED = _SUCCEEDED % _PUT
 
 
 def only_put(request: Put | Txn) -> Put | None:
@@ -103,6 +106,24 @@ def plan_put(
         changes[marker_of(lease, name)] = ""
     changes[CREATED] = TRACKS_ALL
     return result, changes
+
+
+def plan_load(get: _Get, index: int, txn: Txn | None, max_keys: int) -> _Plan | None:
+    """Evaluate a transaction that only creates keys, without conditions or leases."""
+    if txn is None or txn.compare or not 0 < len(txn.success) <= max_keys:
+        return None
+    changes: dict[str, str | None] = {}
+    for operation in txn.success:
+        put = operation.request_put
+        if put is None or put.lease or put.ignore_value or put.ignore_lease:
+            return None
+        name = name_of(put.key)
+        if name in changes or get(name) is not None:
+            return None
+        changes[name] = written(put.value, 0, 1, 0)
+    text = _SUCCEEDED % ",".join([_PUT % index] * len(changes))
+    changes[CREATED] = TRACKS_ALL
+    return Evaluated(200, index, text, ran_else=False), changes
 
 
 def _plan_else(stored: Stored | None, name: str, revision: int) -> _Plan:
