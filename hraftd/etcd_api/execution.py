@@ -165,7 +165,7 @@ class EtcdRequests:
         limit = inf if isinstance(request, Range) else MAX_EXAMINED_BY_READ
         return await self._evaluate(
             lambda view: KeyEvaluation(view, None).run(request),
-            partial(ReadView, room),
+            partial(ReadView, room, self._gateway.tuning.etcd_step_bytes),
             limit,
         )
 

@@ -38,7 +38,7 @@ _MAX_BLOCK_BYTES = 2 * MAX_HEADER_BYTES
 _MAX_BLOCK_FRAMES = 64
 
 #: The protocol's default limit for a frame's payload, which both directions keep.
-_FRAME_BYTES = 1 << 14
+FRAME_BYTES = 1 << 14
 _DEFAULT_WINDOW = (1 << 16) - 1
 
 #: The largest window. It also masks the reserved bit of an id or of an increment.
@@ -64,8 +64,8 @@ _ENABLE_PUSH, _MAX_STREAMS, _INITIAL_WINDOW, _MAX_FRAME, _MAX_HEADER_LIST = rang
 _SIZES = {
     _PRIORITY: [5],
     _RST_STREAM: [4],
-    _SETTINGS: range(0, _FRAME_BYTES, _SETTING.size),
-    _GOAWAY: range(8, _FRAME_BYTES + 1),
+    _SETTINGS: range(0, FRAME_BYTES, _SETTING.size),
+    _GOAWAY: range(8, FRAME_BYTES + 1),
 }
 
 
@@ -115,7 +115,7 @@ class Http2:
         """:param max_streams: the limit to announce. The caller enforces it."""
         self.is_ending = False
         self._decoder = Decoder(MAX_HEADER_BYTES)
-        self._output: list[bytes] = []
+        self._output: list[bytes | bytearray] = []
         self._has_preface = False
         #: The start of a frame.
         self._rest = b""
@@ -149,7 +149,7 @@ class Http2:
         available = len(data)
         while (start := at + _HEAD_BYTES) <= available:
             head, flags, stream_id = _HEAD.unpack_from(data, at)
-            if (size := head >> 8) > _FRAME_BYTES:
+            if (size := head >> 8) > FRAME_BYTES:
                 raise Http2Error(Reason.FRAME_SIZE_ERROR)
             if (end := start + size) > available:
                 break
@@ -247,7 +247,7 @@ class Http2:
             raise Http2Error
         if not stream_id:
             # The caller visits every waiting stream, so tell it only if that can help.
-            if self._window < _FRAME_BYTES:
+            if self._window < FRAME_BYTES:
                 into.widened.add(0)
             self._window += size
             if self._window > _MAX_WINDOW:
@@ -292,7 +292,7 @@ class Http2:
             if setting == _INITIAL_WINDOW:
                 self._initial_window, widest = value, max(widest, value)
             elif (setting == _ENABLE_PUSH and value > 1) or (
-                setting == _MAX_FRAME and not _FRAME_BYTES <= value < 1 << 24
+                setting == _MAX_FRAME and not FRAME_BYTES <= value < 1 << 24
             ):
                 raise Http2Error
         # Only a wider window is worth the work that grows with the number of streams.
@@ -323,9 +323,9 @@ class Http2:
     def room(self, stream_id: int = 0) -> int:
         """Return how much data an open stream's next frame may have; 0 is for any."""
         if not stream_id:
-            return min(self._window, _FRAME_BYTES)
+            return min(self._window, FRAME_BYTES)
         own = self._initial_window + self._credit[stream_id]
-        return min(own, self._window, _FRAME_BYTES)
+        return min(own, self._window, FRAME_BYTES)
 
     def own_window(self, stream_id: int = 0) -> int:
         """Return a stream's window, not the connection's; 0 is for a new stream."""
@@ -334,16 +334,16 @@ class Http2:
     def send_headers(self, stream_id: int, block: bytes, is_last: bool = False) -> None:
         """Send encoded headers. The last ones also tell the client to stop sending."""
         kind, flags = _HEADERS, _END_STREAM if is_last else 0
-        while len(block) > _FRAME_BYTES:
-            self._send(kind, flags, stream_id, block[:_FRAME_BYTES])
-            kind, flags, block = _CONTINUATION, 0, block[_FRAME_BYTES:]
+        while len(block) > FRAME_BYTES:
+            self._send(kind, flags, stream_id, block[:FRAME_BYTES])
+            kind, flags, block = _CONTINUATION, 0, block[FRAME_BYTES:]
         self._send(kind, flags | _END_HEADERS, stream_id, block)
         if is_last and stream_id in self._unacknowledged:
             self.reset(stream_id, Reason.NO_ERROR)
         elif is_last:
             del self._credit[stream_id]
 
-    def send_data(self, stream_id: int, data: bytes) -> None:
+    def send_data(self, stream_id: int, data: bytes | bytearray) -> None:
         """Send data, which must fit into the stream's :meth:`room`."""
         self._window -= len(data)
         self._credit[stream_id] -= len(data)
@@ -385,7 +385,9 @@ class Http2:
         """Announce the end, and the last stream that the client must not retry."""
         self._send(_GOAWAY, 0, 0, self._last_opened.to_bytes(4) + reason.to_bytes(4))
 
-    def _send(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
+    def _send(
+        self, kind: int, flags: int, stream_id: int, payload: bytes | bytearray
+    ) -> None:
         self._output += _HEAD.pack(len(payload) << 8 | kind, flags, stream_id), payload
 
     def take_output(self) -> bytes:
