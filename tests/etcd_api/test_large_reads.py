@@ -26,7 +26,9 @@ KVS, VALUE = 2, 5
 class LargeReadTests(WithNode):
     def setUp(self):
         self.clock = Clock()
-        tuning = Tuning(output_bytes=BUDGET, small_response_bytes=2000)
+        tuning = Tuning(
+            output_bytes=BUDGET, small_response_bytes=2000, etcd_step_bytes=8000
+        )
         self.node = OneNode(self.clock, tuning)
         self.browser = Browser(self.node.site, self.clock)
         self.budget = self.node.site.output_budget
@@ -63,6 +65,34 @@ class LargeReadTests(WithNode):
             assert [each["value"] for each in page["kvs"]] == expected
             assert ("more" in page) == (len(expected) < len(passing))
             assert self.budget.used == 0
+
+    def test_page_is_the_same_however_it_is_divided_into_runs(self):
+        random = Random(2)
+        for step_keys, step_bytes in (1, 10**6), (4, 10**6), (300, 1), (300, 20_000):
+            tuning = Tuning(etcd_step_keys=step_keys, etcd_step_bytes=step_bytes)
+            self.node = OneNode(self.clock, tuning)
+            self.browser = Browser(self.node.site, self.clock)
+            for number, value in enumerate(self.values):
+                revision = self.put(f"{number:02}", value)
+            self.put("05", "later")
+            for _ in range(5):
+                first, end = sorted(random.sample(range(22), 2))
+                limit = random.randrange(12)
+                expected = self.values[first:end][: limit or None]
+                span = b"%02d" % first, b"%02d" % end
+                fields = (1, span[0]), (2, span[1]), (3, limit), (4, revision)
+                found = Client(self.node).call("KV/Range", message(*fields)).response
+                assert [parse(each)[VALUE][0] for each in found[KVS]] == expected
+                page = self.response_to(
+                    "kv/range",
+                    key=b64(span[0]),
+                    range_end=b64(span[1]),
+                    limit=limit,
+                    revision=revision,
+                )
+                assert [each["value"] for each in page["kvs"]] == [*map(b64, expected)]
+                assert page["count"] == str(end - first)
+                assert ("more" in page) == (len(expected) < end - first)
 
     def test_filter_in_a_logged_command_keeps_the_limit_of_earlier_releases(self):
         self.patch(keys, "MAX_SORTED", 2)

@@ -14,6 +14,7 @@ from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set, Timestamped
 from hraftd.kv.etcd import shortcuts
 from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.layout import KEYS
 from hraftd.kv.etcd.requests import (
     Compare,
     DeleteRange,
@@ -24,6 +25,7 @@ from hraftd.kv.etcd.requests import (
     Revoke,
     Txn,
 )
+from hraftd.kv.etcd.undo import Forgotten
 from hraftd.kv.store import KeyValueStore
 
 
@@ -107,7 +109,16 @@ def observe(store: KeyValueStore, index: int):
     changes, _ = store.history.read(
         store.history.position_after(index - 1), "", 0, 99, 9999
     )
-    return [*store.snapshot()], changes, [*store.undo._records.items()][-3:]
+    earlier = [replaced(store, index, change[1]) for change, _ in changes]
+    return [*store.snapshot()], changes, earlier
+
+
+def replaced(store: KeyValueStore, index: int, name: str):
+    """Return what a watcher would receive as an etcd key's previous value."""
+    try:
+        return store.undo.before(index, name) if name.startswith(KEYS) else None
+    except Forgotten:
+        return Forgotten
 
 
 @pytest.mark.medium
@@ -133,3 +144,41 @@ def test_shortcuts_agree_with_the_general_evaluation(seed, monkeypatch) -> None:
     # Failed comparisons, and puts that have no lease, keep one or change it.
     kinds = {(True, 0), *product([False, True], [2, 3, 4])}
     assert {kind for kind, count in taken.items() if count >= 2} == kinds
+
+
+class LoadGenerator(Generator):
+    """Makes transactions that are mostly like a bulk load's."""
+
+    def key(self) -> bytes:
+        return self.rarely(b"a", b"\xff", usually=b"%d" % self.randrange(500))
+
+    def put(self) -> Put:
+        lease = self.rarely(7, 8, -1)
+        return Put(self.key(), self.value(), lease, *(self.flag() for _ in range(3)))
+
+    def txn(self) -> Txn:
+        return Txn(
+            [self.compare() for _ in range(self.rarely(1))],
+            [self.operation("put") for _ in range(self.randrange(6))],
+            [self.operation("put") for _ in range(self.rarely(1))],
+        )
+
+
+@pytest.mark.medium
+def test_bulk_loads_agree_with_the_general_evaluation(monkeypatch) -> None:
+    rng, sizes = LoadGenerator(0), set()
+    quick = KeyValueStore(Tuning(etcd_step_keys=4))
+    general = KeyValueStore(Tuning(shortcuts=False))
+
+    def plan_load(get, index, txn, max_keys):
+        if plan := shortcuts.plan_load(get, index, txn, max_keys):
+            sizes.add(len(txn.success))
+        return plan
+
+    monkeypatch.setattr(store_module, "plan_load", plan_load)
+    for rng.index in range(1, 1500):
+        index = rng.index
+        encoded = encode_command(Timestamped(index, rng.command()))
+        assert quick.apply(index, encoded) == general.apply(index, encoded)
+        assert observe(quick, index) == observe(general, index)
+    assert sizes == {1, 2, 3, 4}

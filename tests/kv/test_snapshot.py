@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from hashlib import blake2b
+from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
@@ -404,3 +405,81 @@ def test_optional_chunk_of_a_later_release_is_skipped() -> None:
         restoration.add(chunk)
     restoration.finish()
     assert len(store) == 1
+
+
+def first_fault(items: list[tuple[bytes, bytes]]) -> str | None:
+    """Return the message for the first bad item. A restore's result contains it."""
+    seen = set()
+    try:
+        for key, stored in items:
+            name = key.decode()
+            if name in seen:
+                return f"the key {name!r} appears twice in the snapshot"
+            if len(stored) < 8:
+                return f"the record for key {name!r} is truncated"
+            stored[8:].decode()
+            seen.add(name)
+    except UnicodeDecodeError:
+        return "a key or value in the snapshot is not valid UTF-8"
+    return None
+
+
+def random_items(rng: Random) -> list[tuple[bytes, bytes]]:
+    """Return sorted items, of which a few are then moved, repeated or damaged."""
+    keys = sorted(rng.sample([b"", "é".encode(), *(b"%d" % n for n in range(30))], 16))
+    items = [(key, b"\xff" * 8 + b"v" * rng.randrange(30)) for key in keys]
+    for _ in range(rng.randrange(3)):
+        at = rng.randrange(len(items) - 1)
+        (key, stored), (next_key, _) = items[at : at + 2]
+        items[at : at + 2] = rng.choice(
+            [
+                [(next_key, stored), (key, stored)],
+                [(key, stored), (key, stored)],
+                [(key, stored), rng.choice(items)],
+                [(key, stored[:7])],
+                [(key + b"\xc3", stored)],
+                [(key, stored + b"\xc3"), (next_key, bytes(8) + b"\xa9")],
+            ]
+        )
+    return items
+
+
+@pytest.mark.parametrize("leaf_keys", [1, 5, 100])
+def test_keys_are_loaded_or_refused_alike_however_they_are_chunked(leaf_keys) -> None:
+    rng = Random(leaf_keys)
+    for _ in range(300):
+        items = random_items(rng)
+        encoded = [struct.pack(">II", len(k), len(v)) + k + v for k, v in items]
+        cuts = sorted(rng.choices(range(len(items)), k=rng.randrange(6)))
+        ends = zip([0, *cuts], [*cuts, None], strict=True)
+        chunks = [part(*encoded[start:end]) for start, end in ends]
+        chunks[0] = header(len(items)) + chunks[0]
+        store = KeyValueStore(Tuning(leaf_keys=leaf_keys, leaf_bytes=200))
+        restoration, message = store.restore(), None
+        try:
+            for chunk in chunks:
+                restoration.add(chunk)
+            restoration.finish()
+        except CodecError as error:
+            message = str(error)
+        assert message == first_fault(items)
+        if message is None:
+            expected = sorted((key.decode(), stored) for key, stored in items)
+            assert store.page("", None, 99).records == expected
+            assert all(store.record(key) == stored for key, stored in expected)
+            assert store.least_snapshot_size() == sum(
+                8 + len(key) + len(stored) for key, stored in expected
+            )
+
+
+def test_own_snapshot_is_loaded_without_a_lookup_for_each_key(monkeypatch) -> None:
+    tuning = Tuning(chunk_keys=7, leaf_keys=20)
+    chunks = [*filled({f"{n}": "v" for n in range(100)}, tuning=tuning).snapshot()]
+    monkeypatch.delattr("hraftd.kv.records.OrderedRecords.put_all")
+    store = KeyValueStore(tuning)
+    restoration = store.restore()
+    for chunk in chunks:
+        restoration.add(chunk)
+    restoration.finish()
+    assert [*store.snapshot()] == chunks
+    assert max(map(len, store._contents.records._leaves)) <= tuning.leaf_keys

@@ -2,9 +2,9 @@
 Evaluates the most common writes several times as fast as :func:`.commands.evaluate`.
 
 Most concern one key: a put, or a put that depends on a comparison, with or without a
-read if the comparison fails. Kubernetes makes nearly all its writes that way. The others
-are transactions that only create keys, as in a bulk load, which a node replays when it
-starts.
+read if the comparison fails. Kubernetes makes nearly all its writes that way. The
+others are transactions that only create keys, as in a bulk load. A node that starts may
+have to replay many of those.
 
 The result is exactly that of the general evaluation, to which every other request and
 every error is left. So nodes need not agree on when they take the shortcut.
@@ -108,7 +108,9 @@ def plan_put(
     return result, changes
 
 
-def plan_load(get: _Get, index: int, txn: Txn | None, max_keys: int) -> _Plan | None:
+def plan_load(
+    get: Callable[[str], bytes | None], index: int, txn: Txn | None, max_keys: int
+) -> _Plan | None:
     """Evaluate a transaction that only creates keys, without conditions or leases."""
     if txn is None or txn.compare or not 0 < len(txn.success) <= max_keys:
         return None
