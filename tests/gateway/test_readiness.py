@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -9,11 +10,14 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.readiness import READY_SECONDS, Readiness
 from hraftd.interfaces import ReadIndex, StorageError
+from hraftd.server import applying
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
 from tests.servers import Group, member, set_command
 
 if TYPE_CHECKING:
+    from collections.abc import Generator
+
     from twisted.internet.defer import Deferred
 
     from hraftd.server.raft_server import RaftServer
@@ -125,6 +129,36 @@ class ReadinessTests(SynchronousTestCase):
         self.group.deliver()
         self.group.ticks(8)
         assert self.ask(follower) is None
+
+    def begin_long_command(self) -> tuple[RaftServer, set[str]]:
+        """Return a follower, and the ids of the nodes whose long command goes on."""
+        follower = self.group.join("node1")
+        self.group.join("node2")
+        busy = set(self.group.servers)
+
+        def steps(server_id: str, *_: object) -> Generator[None, None, None]:
+            while server_id in busy:
+                yield
+
+        for server_id, server in self.group.servers.items():
+            server._driver.committed._apply_in_steps = partial(steps, server_id)
+        self.patch(applying, "PAUSE_SECONDS", 0.05)
+        self.leader.propose(set_command("a", "1")).addErrback(lambda _: None)
+        self.group.until(lambda: follower.condition.is_in_long_command)
+        return follower, busy
+
+    def test_long_command_leaves_nodes_ready_until_the_leader_finishes(self) -> None:
+        follower, busy = self.begin_long_command()
+        assert self.ask(self.leader) is None
+        assert self.ask(follower) is None
+        busy.remove("node0")
+        self.group.ticks(2)
+        assert "not caught up" in self.ask(follower)
+
+    def test_partitioned_leader_is_not_ready_during_a_long_command(self) -> None:
+        self.begin_long_command()
+        self.group.cut("node0")
+        assert self.ask(self.leader) is not None
 
     def test_node_is_not_ready_while_its_disk_is_hung(self) -> None:
         """It recovers when the sync finishes."""

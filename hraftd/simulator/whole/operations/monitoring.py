@@ -24,8 +24,9 @@ _PATHS = "/readyz", "/status", "/healthz", "/leader", "/nodes"
 class Monitoring:
     def __init__(self, user: User) -> None:
         self._user, self._cluster = user, user.cluster
-        #: By cluster id: the highest commit index reported, and each term's leader.
-        self._committed: dict[str, int] = {}
+        #: By cluster id: the highest index that a leader has applied, and each term's
+        #: leader.
+        self._applied: dict[str, int] = {}
         self._leaders: dict[tuple[str, int], str] = {}
         #: Whether the operator is changing nothing.
         self.is_idle = False
@@ -36,13 +37,13 @@ class Monitoring:
             await user.sleep(user.rng.uniform(0, 3.0))
             if not cluster.members:
                 continue
-            machine, committed = user.rng.choice(cluster.members), dict(self._committed)
+            machine, applied = user.rng.choice(cluster.members), dict(self._applied)
             period = cluster.availability.current
             was_calm = self.is_idle and cluster.availability.has_been_calm(_QUIET)
             if not (replies := await get(user, machine, *_PATHS)):
                 continue
             by_path = dict(zip(_PATHS, replies, strict=True))
-            errors = list(self._errors(by_path, committed))
+            errors = list(self._errors(by_path, applied))
             is_calm = was_calm and cluster.availability.current is period
             if is_calm and machine.host not in period.impaired:
                 user.count(Situation.MONITORED_IN_CALM)
@@ -52,19 +53,21 @@ class Monitoring:
                 user.verdict.fail(Promise.STATUS, details)
 
     def _errors(
-        self, replies: Mapping[str, Reply], committed: Mapping[str, int]
+        self, replies: Mapping[str, Reply], applied: Mapping[str, int]
     ) -> Iterator[str]:
         """Yield what is wrong whatever the faults."""
         status = replies["/status"].content
         name, commit_index = status["cluster"], status["commit_index"]
-        self._committed[name] = max(self._committed.get(name, 0), commit_index)
+        if status["role"] == "leader":
+            highest = self._applied.get(name, 0)
+            self._applied[name] = max(highest, status["last_applied"])
         if not status["last_applied"] <= commit_index <= status["last_log_index"]:
             yield "reports impossible indexes"
         if status["first_log_index"] > status["snapshot_index"] + 1:
             yield "reports a gap before its log"
         is_ready = replies["/readyz"].status == 200
-        if is_ready and status["last_applied"] < committed.get(name, 0):
-            yield f"is ready without entry {committed[name]}"
+        if is_ready and status["last_applied"] < applied.get(name, 0):
+            yield f"is ready without entry {applied[name]}"
         # A leader that removes itself leads until the change is committed.
         may_lead = status["role"] in ("leader", "removed")
         if status["failures_tolerated"] is not None and not may_lead:
