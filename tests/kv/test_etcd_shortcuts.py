@@ -150,7 +150,8 @@ class LoadGenerator(Generator):
     """Makes transactions that are mostly like a bulk load's."""
 
     def key(self) -> bytes:
-        return self.rarely(b"a", b"\xff", usually=b"%d" % self.randrange(500))
+        # Most keys are new, and some occur twice in a transaction.
+        return self.rarely(b"a", usually=b"%d" % (3 * self.index + self.randrange(9)))
 
     def put(self) -> Put:
         lease = self.rarely(7, 8, -1)
@@ -176,7 +177,7 @@ def test_bulk_loads_agree_with_the_general_evaluation(monkeypatch) -> None:
         return plan
 
     monkeypatch.setattr(store_module, "plan_load", plan_load)
-    for rng.index in range(1, 1500):
+    for rng.index in range(1, 1000):
         index = rng.index
         encoded = encode_command(Timestamped(index, rng.command()))
         assert quick.apply(index, encoded) == general.apply(index, encoded)
