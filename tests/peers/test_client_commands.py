@@ -10,7 +10,7 @@ from twisted.protocols import amp
 from hraftd import errors, interfaces
 from hraftd.common.causes import Cause
 from hraftd.encoding.entries import CodecError
-from hraftd.errors import LeadershipLost, Overloaded
+from hraftd.errors import Overloaded
 from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.peers.arguments import MAX_COUNT, MAX_PACKED
 from hraftd.peers.boxes import MAX_BOX, PAIR_COST, REQUEST_OVERHEAD
@@ -243,11 +243,13 @@ def test_each_outcome_in_a_list_round_trips() -> None:
     assert elsewhere.leader == LEADER
 
 
-def test_only_a_listed_result_that_does_not_fit_is_unknown() -> None:
-    large = "x" * (MAX_PACKED // 2)
-    sent = [Applied(1, large, 0), Applied(2, large, 0), Applied(3, "small", 0)]
-    first, second, third = carried(sent)
-    assert (first, type(second), third) == (sent[0], LeadershipLost, sent[2])
+def test_only_large_listed_results_are_refused_when_room_runs_out() -> None:
+    # Halving the size leaves hardly any room, however much there was.
+    large = [Applied(1, "x" * (MAX_PACKED >> shift), 0) for shift in range(12)]
+    small = [Applied(2, "x" * 200, 0)] * 1000
+    found = carried([*large, *small])
+    assert {type(each) for each in found[: len(large)]} == {Applied, Overloaded}
+    assert found[len(large) :] == small
 
 
 def test_unexpected_error_in_a_list_is_not_sent_as_a_refusal() -> None:
