@@ -95,9 +95,9 @@ def plan_put(
     text = "{}" if txn is None else _SWAPPED % index
     result = Evaluated(200, index, text, ran_else=False)
     old, lease = before or MISSING, put.lease
-    created = old.create_revision or index
-    after = KeyValue(put.key, put.value, created, index, old.version + 1, lease)
-    changes: dict[str, str | None] = {name: after.written()}
+    created = 0 if old.create_revision == index else old.create_revision
+    value = written(put.value, created, old.version + 1, lease)
+    changes: dict[str, str | None] = {name: value}
     if old.lease and old.lease != lease:
         changes[marker_of(old.lease, name)] = None
     if lease:
