@@ -118,6 +118,12 @@ class EtcdWatches:
         ]
         return sorted(events, key=_position)
 
+    def _has_hit_small_limit(self, stream: Stream) -> bool:
+        """Whether a watch was refused because this schedule leaves room for few."""
+        is_small = "stream_bytes" in self._round.user.cluster.options.limits.names
+        reasons = (each.get("cancel_reason", "") for each in stream.messages)
+        return is_small and any("too many watchers" in reason for reason in reasons)
+
     async def _check(self, watch: _Watch) -> None:
         round_, request = self._round, watch.request
         expected, is_cancelled = self._expected(request), watch in self._cancelled
@@ -127,6 +133,8 @@ class EtcdWatches:
             return watch.has_ended or bool(has_all and not is_cancelled)
 
         await round_.until("catch up", watch.stream.host, is_complete)
+        if self._has_hit_small_limit(watch.stream):
+            raise Inconclusive
         received: list[Message] = []
         for number, message in enumerate(watch.messages()):
             round_.expect(message, bool(message.get("created")), number == 0)
