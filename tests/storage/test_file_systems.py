@@ -65,6 +65,9 @@ class Machine:
         files = sum(file.stat().st_size for file in self.directory.iterdir())
         return TOTAL - self.others - files
 
+    def record_disk_room(self, snapshot: float, log: float, advice: str) -> None:
+        """Ignore the room, since no snapshot is taken here."""
+
     def record_disk_space(self, free_bytes: int | None) -> None:
         self.is_full = free_bytes is not None
 
