@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from hraftd.cli.etcd import flags, translation
+from hraftd.cli.etcd import flags, tuning
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.etcd.translation import EtcdOptions
@@ -235,7 +235,7 @@ def test_advertised_client_url_is_reachable(urls: str, address: str) -> None:
 
 
 def test_quota_can_only_be_lowered(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(translation, "memory_limit", lambda: MemoryLimit(1 << 30, ""))
+    monkeypatch.setattr(tuning, "memory_limit", lambda: MemoryLimit(1 << 30, ""))
     ours = default_quota(1 << 30)
     assert settings_for(f"--quota-backend-bytes {ours}").quota == ours
     for size in (ours + 1, 0, -1):

@@ -11,20 +11,18 @@ from attrs import evolve
 from twisted.logger import Logger
 
 from hraftd.cli.etcd.flags import FlagError, reword
+from hraftd.cli.etcd.tls import certificates_of
+from hraftd.cli.etcd.tuning import limits_of, options_of
 from hraftd.cli.node_options import Exit, Options
 from hraftd.common.addresses import advertised_address, is_loopback, listening_endpoint
 from hraftd.common.environment import SECURE
-from hraftd.common.parsing import parse_duration
 from hraftd.node.data_directory import has_database
-from hraftd.node.memory import memory_limit
-from hraftd.node.quota_monitor import default_quota
 from hraftd.node.settings import EtcdSettings, Port
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
     from hraftd.gateway.limits import Limits
-    from hraftd.security.own_certificates import CertificateFiles
 
 _log = Logger()
 
@@ -37,9 +35,6 @@ _DEFAULTS = {
     "election-timeout": "1000",
     "max-request-bytes": "1572864",
 }
-
-#: In seconds. As in etcd, shorter intervals are raised to this one.
-_LEAST_PROGRESS_INTERVAL = 0.1
 
 
 class _Url(NamedTuple):
@@ -112,7 +107,7 @@ class EtcdOptions(Options):
             # Two majorities of the same members overlap, so only one cluster can form.
             line.append(f"--expect={len(members) // 2 + 1}")
         data_dir = self._flags.get("data-dir", f"{name}.etcd")
-        self._parse([*line, *self._tuning()])
+        self._parse([*line, *options_of(self._flags)])
         assert self.settings is not None
         if self.settings.secure is not None:
             raise FlagError(f"{SECURE} cannot be used with etcd's flags; unset it")
@@ -122,8 +117,8 @@ class EtcdOptions(Options):
             clients,
             peers,
             metrics,
-            client_files=self._certificates("", clients + metrics),
-            peer_files=self._certificates("peer-", peers),
+            client_files=certificates_of(self._flags, "", clients + metrics),
+            peer_files=certificates_of(self._flags, "peer-", peers),
             client_scheme=client.scheme,
             peer_scheme=peer.scheme,
             has_peer_url=bool(own),
@@ -139,41 +134,8 @@ class EtcdOptions(Options):
             text = re.sub(r"^hraftd: | \(see hraftd --help\)$", "", str(error))
             raise FlagError(reword(text)) from error
 
-    def _amount(self, flag: str, parse: Callable[[str], float] = int) -> float:
-        """Return a flag's numeric value, or 0, which etcd takes to mean its default."""
-        try:
-            return parse(self._flags.get(flag, "0"))
-        except ValueError as error:
-            raise FlagError(f"--{flag}: invalid value {self._flags[flag]!r}") from error
-
     def _limits(self) -> Limits:
-        usual = super()._limits()
-        # etcd limits each of a transaction's three lists, and hraftd their sum.
-        most = max(usual.max_operations, 3 * int(self._amount("max-txn-ops")))
-        flag = "experimental-watch-progress-notify-interval"
-        seconds = self._amount(flag, lambda text: float(parse_duration(text)))
-        interval = max(seconds or usual.max_idle_seconds, _LEAST_PROGRESS_INTERVAL)
-        return evolve(usual, max_operations=most, max_idle_seconds=interval)
-
-    def _tuning(self) -> list[str]:
-        """Return the options that do not concern addresses."""
-        flags = self._flags
-        level = "debug" if flags.get("debug") == "true" else flags.get("log-level")
-        quota = self._amount("quota-backend-bytes")
-        lowers_quota = 0 < quota <= default_quota(memory_limit().size)
-        if quota and not lowers_quota:
-            _log.info("--quota-backend-bytes is ignored: it can only lower the quota")
-        options = {
-            # Clients may be unable to reach the other members.
-            "on-follower": "forward",
-            "election-timeout": f"{flags['election-timeout']}ms",
-            "max-value-bytes": flags["max-request-bytes"],
-            "snapshot-threshold": self._amount("snapshot-count"),
-            "quota": quota if lowers_quota else None,
-            "allow-origin": flags.get("cors"),
-            "log-level": "critical" if level in ("panic", "fatal") else level,
-        }
-        return [f"--{name}={value}" for name, value in options.items() if value]
+        return limits_of(self._flags, super()._limits())
 
     def _urls(self, flag: str) -> list[_Url]:
         texts = self._flags[flag].split(",") if flag in self._flags else []
@@ -217,20 +179,3 @@ class EtcdOptions(Options):
         urls = sorted(url.address for urls in members.values() for url in urls)
         text = ascii([self._flags["initial-cluster-token"], *urls])
         return sha256(text.encode()).hexdigest()
-
-    def _certificates(
-        self, prefix: str, ports: Sequence[Port]
-    ) -> CertificateFiles | None:
-        names = ("cert-file", "key-file", "trusted-ca-file", "client-cert-auth")
-        flags = [f"--{prefix}{name}" for name in names]
-        cert, key, ca, auth = values = [self._flags.get(flag[2:]) for flag in flags]
-        if not any(port.has_tls for port in ports):
-            for flag, value in zip(flags, values, strict=True):
-                if value not in (None, "false"):
-                    raise FlagError(f"{flag} needs an https URL in --{ports[0].flag}")
-            return None
-        if cert is None or key is None:
-            raise FlagError(f"an https URL needs {flags[0]} and {flags[1]}")
-        if auth == "true" and ca is None:
-            raise FlagError(f"{flags[3]} needs {flags[2]}")
-        return cert, key, ca
