@@ -11,10 +11,24 @@ from hraftd.storage.database_file import DatabaseFile
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from hraftd.node.settings import Settings
+    from hraftd.node.system import System
+
 
 def has_database(data_dir: Path) -> bool:
     """Return whether a node has already been started in a directory."""
     return os.path.exists(DatabaseFile(data_dir, None).path)
+
+
+def has_data(data_dir: Path) -> bool:
+    """Return whether a directory holds a node's data, or etcd's."""
+    return has_database(data_dir) or os.path.isdir(data_dir / "member")
+
+
+def prepare_data_directory(settings: Settings, system: System) -> None:
+    """Raise :exc:`CannotStart` unless the node can use its data directory."""
+    if settings.data_dir is not None:
+        refuse_data_of_etcd(settings.data_dir)
 
 
 def refuse_data_of_etcd(data_dir: Path) -> None:
