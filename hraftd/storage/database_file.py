@@ -469,6 +469,21 @@ class DatabaseFile:
         return StorageInUse(f"{self.path} is in use by another process")
 
 
+def stored_node_id(data_dir: Path) -> str | None:
+    """
+    Return the id of the node that owns a data directory, without changing its files.
+
+    The result is ``None`` if there is no usable database. Opening it will say why.
+    """
+    unusable = sqlite3.Error, OSError, UnicodeError, StorageError, MixedFiles
+    with (
+        closing(DatabaseFile(data_dir, None)) as file,
+        suppress(*unusable, CorruptionError, UnknownFormat),
+    ):
+        return read_meta(file.open(make_room=lambda: None)).node_id
+    return None
+
+
 def _remedy(version: object) -> str:
     """Return advice for a database that has an unsupported format version."""
     if isinstance(version, int) and 0 < version < FORMAT:

@@ -16,11 +16,13 @@ from hraftd.cli.etcd.tuning import limits_of, options_of
 from hraftd.cli.node_options import Exit, Options
 from hraftd.common.addresses import advertised_address, is_loopback, listening_endpoint
 from hraftd.common.environment import SECURE
-from hraftd.node.data_directory import has_database
+from hraftd.node.data_directory import has_data
 from hraftd.node.settings import EtcdSettings, Port
+from hraftd.storage.database_file import stored_node_id
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+    from pathlib import Path
 
     from hraftd.gateway.limits import Limits
 
@@ -72,6 +74,19 @@ def _advertised(urls: Sequence[_Url], host: str, port: int) -> _Url:
     return chosen
 
 
+def _name_in(data_dir: Path, given: str) -> str:
+    """Return the member's name: the one in its database, or else the given one."""
+    stored = stored_node_id(data_dir)
+    if stored not in (None, given):
+        _log.warn(
+            "{data_dir} belongs to the member {stored}, so --name {given} is ignored",
+            data_dir=data_dir,
+            stored=stored,
+            given=given,
+        )
+    return stored or given
+
+
 class EtcdOptions(Options):
     """The options of a node, taken from etcd's flags instead of a command line."""
 
@@ -85,12 +100,17 @@ class EtcdOptions(Options):
 
     def parseOptions(self, options: list[str] | None = None) -> None:
         """Set :attr:`settings` and :attr:`log_level`, or raise :exc:`FlagError`."""
-        name, members = self._flags["name"], self._members()
-        own = self._urls("initial-advertise-peer-urls") or members.get(name)
+        given, members = self._flags["name"], self._members()
+        data_dir = self._flags.get("data-dir", f"{given}.etcd")
+        directory = self._path("--data-dir", data_dir)
+        name = _name_in(directory, given)
+        # A member may have been renamed in the list too.
+        entry = name if name in members else given
+        own = self._urls("initial-advertise-peer-urls") or members.get(entry)
         peer = _advertised(own or self._urls("listen-peer-urls"), "localhost", 2380)
         urls = self._urls("advertise-client-urls") or self._urls("listen-client-urls")
         client = _advertised(urls, peer.address.rpartition(":")[0], 2379)
-        others = [urls[0] for member, urls in members.items() if member != name]
+        others = [urls[0] for member, urls in members.items() if member != entry]
         if any(url.scheme != peer.scheme for url in others):
             raise FlagError("--initial-cluster: peers must all use http, or all https")
         # A proxy may add TLS for clients.
@@ -106,13 +126,11 @@ class EtcdOptions(Options):
         if others and is_new:
             # Two majorities of the same members overlap, so only one cluster can form.
             line.append(f"--expect={len(members) // 2 + 1}")
-        data_dir = self._flags.get("data-dir", f"{name}.etcd")
         self._parse([*line, *options_of(self._flags)])
         assert self.settings is not None
         if self.settings.secure is not None:
             raise FlagError(f"{SECURE} cannot be used with etcd's flags; unset it")
-        directory = self._path("--data-dir", data_dir)
-        self._check_state(members, has_data=has_database(directory))
+        self._check_state(members, has_data=has_data(directory))
         etcd = EtcdSettings(
             clients,
             peers,
