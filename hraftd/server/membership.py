@@ -100,6 +100,8 @@ class MembershipChanges:
     _applied: Callable[[], int]
     #: Schedules a turn.
     _wake: Callable[[], object]
+    #: See :meth:`hraftd.server.raft_server.RaftServer.screen_joins`.
+    screen: Callable[[Server], Server] = field(default=lambda it: it, init=False)
     _changes: Waiters[int, Change] = field(factory=Waiters, init=False)
     _stopped: bool = field(default=False, init=False)
 
@@ -115,6 +117,7 @@ class MembershipChanges:
         if core.leader_id != core.server_id:
             await self._probe_moved(server, applicant)
         leader = core.check_leader()
+        server = self.screen(server)
         before = core.configuration
         known, rivals = before.get(server.id), before.rivals_of(server)
         if applicant is not None and known is not None:
@@ -135,6 +138,9 @@ class MembershipChanges:
                     f"the membership of {server.id} was changed by another request; "
                     "try again"
                 )
+            if known is None:
+                # The verdict may have changed during the probes.
+                server = self.screen(server)
             core.add_server(server, core.configuration.rivals_of(server) == rivals)
             self._wake()
         return await self._until_committed(server.id, server)
