@@ -28,9 +28,7 @@ if TYPE_CHECKING:
 
 
 def run_node(
-    arguments: Sequence[str],
-    new_options: Callable[[], Options] | None = None,
-    for_twistd: Sequence[str] = (),
+    arguments: Sequence[str], new_options: Callable[[], Options] | None = None
 ) -> None:
     """
     Run a node until it is stopped, given the arguments that follow ``hraftd``.
@@ -39,7 +37,7 @@ def run_node(
     """
     # On Windows twistd has no option for a pid file.
     pid_file = [] if platformType == "win32" else ["--pidfile="]
-    sys.argv[1:] = ["--nodaemon", *pid_file, *for_twistd, "hraftd", *arguments]
+    sys.argv[1:] = ["--nodaemon", *pid_file, "hraftd", *arguments]
     cast("Any", twistd).ServerOptions.subCommands = property(
         lambda options: _register_plugin(options, new_options)
     )

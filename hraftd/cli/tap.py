@@ -25,7 +25,7 @@ from hraftd.clock import use_monotonic_time
 from hraftd.common.log_escaping import escape_for_other_observers
 from hraftd.common.reactor_patches import install_epoll_loop
 from hraftd.common.timeouts import with_timeout
-from hraftd.node.log_lines import LogLines, output_for
+from hraftd.node.log_lines import LogLines, output_for, output_named
 from hraftd.node.log_writer import LogWriter
 from hraftd.node.node import CannotStart, Node
 from hraftd.node.signals import exit_on_signal, install_log_signals, stop_once
@@ -97,9 +97,8 @@ class _NodeService(Node):
         gc.set_threshold(*GC_THRESHOLDS)
         reactor = self._reactor
         reactor.getThreadPool().threadFactory = _LookupThread
-        writer = None if self._log_lines is None else self._log_lines.writer
-        if writer is not None:
-            self.log_writers.append(writer)
+        writers = () if self._log_lines is None else self._log_lines.writers
+        self.log_writers.extend(writers)
         install_log_signals(self.log_writers)
         with exit_on_signal():
             try:
@@ -111,7 +110,7 @@ class _NodeService(Node):
         # Wait for the reactor, because Twisted installs its signal handlers when it
         # starts.
         reactor.callWhenRunning(stop_once)
-        if writer is not None:
+        for writer in writers:
             reactor.callWhenRunning(writer.set_nonblocking)
             reactor.addSystemEventTrigger("after", "shutdown", writer.finish)
 
@@ -169,8 +168,9 @@ def _log_lines(options: Options) -> LogLines | None:
         escape_for_other_observers()
         return None
     try:
-        writer = LogWriter(output_for(twistd))
-        return LogLines(writer, options.log_level.name, options.reword)
+        outputs = list(map(output_named, options.log_targets)) or [output_for(twistd)]
+        writers = [LogWriter(output) for output in outputs]
+        return LogLines(writers, options.log_level.name, options.reword)
     except (OSError, ValueError) as error:
         raise Exit(f"hraftd: cannot open the log: {error}") from error
 

@@ -24,9 +24,9 @@ from hraftd.common.periodic import Periodic
 from hraftd.gateway.readiness import Readiness
 from hraftd.node.listening import CannotStart, Listener
 from hraftd.node.secure_setup import wrap_in_tls
+from hraftd.security.diagnosis import explain, try_handshake
 from hraftd.security.errors import SecurityError
 from hraftd.security.own_certificates import CertificateFiles, OwnCertificates
-from hraftd.security.tls import reason_of
 from hraftd.server.refusals import Refusal
 from hraftd.web.context import Urls
 from hraftd.web.restricted import FOR_PEERS, FOR_PROBES, TOKEN_HEADER, RestrictedSite
@@ -54,8 +54,8 @@ class EtcdPorts:
         """Read the certificates, or raise :exc:`CannotStart`."""
         self._settings = settings
         self._reactor = reactor
-        self._for_clients = _load(settings.client_files, "")
-        self._for_peers = _load(settings.peer_files, "peer-")
+        self._for_clients = _load(settings.client_files, "", _try_as_server)
+        self._for_peers = _load(settings.peer_files, "peer-", _try_as_peer)
         self._for_links = self._for_peers if settings.peer_scheme == "https" else None
         access = None if self._for_links is None else self._for_links.access
         self.urls = Urls(settings.client_scheme, settings.peer_scheme, access)
@@ -93,7 +93,9 @@ class EtcdPorts:
     ) -> Listener:
         if port.has_tls:
             assert tls is not None
-            factory = wrap_in_tls(factory, tls.server_context, self._reactor)
+            factory = wrap_in_tls(
+                factory, tls.server_context, self._reactor, describe=explain
+            )
         option = f"--{port.flag}"
         return Listener(self._reactor, port.endpoint, factory, option=option, **hooks)
 
@@ -108,6 +110,10 @@ class EtcdPorts:
             service.stopService()
 
         def poll() -> object:
+            me = server.configuration.get(server.server_id)
+            if me is None or not me.http:
+                # As in etcd, a member is not ready until its client URL is on record.
+                return None
             ready = readiness.until_ready()
             return ready.addCallbacks(announce, lambda failure: failure.trap(Refusal))
 
@@ -137,7 +143,7 @@ class _PeerAgent:
         """Replace a TLS error, whose usual advice is about ``--secure``."""
         if isinstance(failure.value, ssl.SSLError):
             advice = "check the --peer-* flags of both nodes"
-            raise ConnectError(string=f"{reason_of(failure.value)}; {advice}")
+            raise ConnectError(string=f"{explain(failure.value)}; {advice}")
         return failure
 
 
@@ -151,9 +157,45 @@ def _notify_systemd(address: str) -> None:
         _log.warn("cannot notify systemd: {error}", error=error)
 
 
-def _load(files: CertificateFiles | None, prefix: str) -> OwnCertificates | None:
+def _try_as_peer(server: ssl.SSLContext, client: ssl.SSLContext) -> None:
+    """
+    Warn if two nodes with these files could not connect to each other.
+
+    This is no reason to refuse the start: the node may be alone, or have peers that
+    trust other authorities.
+    """
+    # A wrong host has a clear error of its own, once a peer connects.
+    client.check_hostname = False
     try:
-        return None if files is None else OwnCertificates(files)
+        try_handshake(server, client)
+    except ssl.SSLError as error:
+        _log.warn(
+            "other members with the same settings will reject --peer-cert-file: {why}",
+            why=explain(error),
+        )
+
+
+def _try_as_server(server: ssl.SSLContext, client: ssl.SSLContext) -> None:
+    """Warn if a client that trusts the same authorities would reject the server."""
+    client.check_hostname = False
+    if server.verify_mode == ssl.CERT_NONE:
+        # Nothing says which authority the clients trust.
+        client.verify_mode = ssl.CERT_NONE
+    # Clients have certificates of their own.
+    server.verify_mode = ssl.CERT_NONE
+    try:
+        try_handshake(server, client)
+    except ssl.SSLError as error:
+        _log.warn("clients may reject --cert-file: {why}", why=explain(error))
+
+
+def _load(
+    files: CertificateFiles | None,
+    prefix: str,
+    check: Callable[[ssl.SSLContext, ssl.SSLContext], None],
+) -> OwnCertificates | None:
+    try:
+        return None if files is None else OwnCertificates(files, check)
     except SecurityError as error:
         raise CannotStart(
             f"{error}; check --{prefix}cert-file, --{prefix}key-file and "

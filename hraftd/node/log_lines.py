@@ -28,19 +28,23 @@ from hraftd.node.log_files import (
 from hraftd.node.log_writer import LogLine, LogOutput, LogWriter
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from twisted.logger import LogEvent
 
 
 @implementer(ILogObserver)
 class LogLines:
-    """A Twisted log observer that formats events and passes them to a writer."""
+    """A Twisted log observer that formats events and passes them to writers."""
 
     def __init__(
-        self, writer: LogWriter, level: str, reword: Callable[[str], str] = str
+        self,
+        writers: Sequence[LogWriter],
+        level: str,
+        reword: Callable[[str], str] = str,
     ) -> None:
-        self.writer = writer
+        #: One for each destination, so that a blocked one cannot hold up the others.
+        self.writers = writers
         self._reword = reword
         self._level = LogLevel.levelWithName(level)
 
@@ -55,7 +59,8 @@ class LogLines:
         text = eventAsText(event, includeTimestamp=False, includeSystem=False).rstrip()
         if text:
             text = self._reword(redact(text))
-            self.writer.add(LogLine(event["log_time"], level.name, text))
+            for writer in self.writers:
+                writer.add(LogLine(event["log_time"], level.name, text))
 
 
 def output_for(twistd: Mapping[str, Any]) -> LogOutput:
@@ -80,6 +85,14 @@ def output_for(twistd: Mapping[str, Any]) -> LogOutput:
     return FileOutput(Path(name or "twistd.log").absolute())
 
 
+def output_named(target: str) -> LogOutput:
+    """Return ``stdout``, ``stderr`` or a file as a destination, or raise OSError."""
+    streams = {"stdout": sys.stdout, "stderr": sys.stderr}
+    if target in streams:
+        return StreamOutput(streams[target])
+    return FileOutput(Path(target).absolute())
+
+
 def _as_text(line: LogLine) -> str:
     level = "" if line.level == "info" else f"{line.level}: "
     text = line.text.replace("\n", "\n\t")
@@ -87,7 +100,7 @@ def _as_text(line: LogLine) -> str:
 
 
 class StreamOutput(LogOutput):
-    """Writes the log to standard output."""
+    """Writes the log to a standard stream."""
 
     def __init__(self, stream: IO[str] | None) -> None:
         """
@@ -96,7 +109,7 @@ class StreamOutput(LogOutput):
         The stream's buffer is bypassed because a blocked write would hold the buffer's
         lock. Python acquires that lock at exit, so the process would hang.
 
-        :param stream: the standard output, or ``None`` if it is closed.
+        :param stream: the stream, or ``None`` if it is closed.
         """
         # Files and pipes get UTF-8, on Windows too.
         is_terminal = stream is not None and stream.isatty()

@@ -121,7 +121,7 @@ def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
             for ports, files in kinds
             for port in ports
             if _is_reachable(port.endpoint)
-            and not (port.has_tls and files and files[2])
+            and not (port.has_tls and files and files.authorities)
         ]
     reachable = [
         what
@@ -163,10 +163,13 @@ def wrap_in_tls(
     above: object,
     context: Callable[[], SSLContext],
     clock: Any,
-    *,
-    accepts_plain: bool = False,
+    **options: Any,
 ) -> TlsFactory:
-    """Wrap a port's factory in TLS, with throttled logging of failed handshakes."""
+    """
+    Wrap a port's factory in TLS, with throttled logging of failed handshakes.
+
+    :param options: for :class:`~hraftd.security.tls.TlsLayer`.
+    """
     from hraftd.security.fairness import TimeSlicer
     from hraftd.security.tls import TlsFactory
 
@@ -187,10 +190,10 @@ def wrap_in_tls(
     return TlsFactory(
         above,
         context,
-        accepts_plain=accepts_plain,
         answer_to_plain=HttpSite.answer_to_plain,
         failed=failed,
         # Separate from the site's, so that established clients do not wait for
         # handshakes.
         time_slicer=TimeSlicer(clock),
+        **options,
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import ssl
 from pathlib import Path
-from typing import TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.logger import Logger
 
@@ -18,21 +18,50 @@ from hraftd.security.contexts import for_clients, for_http, load_certificate, tr
 from hraftd.security.errors import SecurityError
 from hraftd.security.private_files import check_path, read_as_utf8
 
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 _log = Logger()
 
-#: The paths of a certificate, its key, and the trusted authorities. Without the last,
-#: a server admits every client, and a client trusts the system's authorities.
-CertificateFiles: TypeAlias = tuple[str, str, str | None]
+
+class CertificateFiles(NamedTuple):
+    """The paths of some PEM files, and the limits on connections that use them."""
+
+    certificate: str
+    key: str
+    #: The trusted authorities. Without them, a server admits every client, and a client
+    #: trusts the system's authorities.
+    authorities: str | None
+    min_version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_2
+    max_version: ssl.TLSVersion = ssl.TLSVersion.MAXIMUM_SUPPORTED
+    #: OpenSSL's names of the cipher suites for TLS 1.2, if not the default ones.
+    ciphers: tuple[str, ...] = ()
 
 
 class OwnCertificates:
     """The TLS contexts for some files. Changed files apply to new connections."""
 
-    def __init__(self, files: CertificateFiles) -> None:
-        """Read the files, or raise :exc:`SecurityError`."""
-        paths = [Path(name).absolute() for name in files if name]
+    def __init__(
+        self,
+        files: CertificateFiles,
+        check: Callable[[ssl.SSLContext, ssl.SSLContext], None] | None = None,
+    ) -> None:
+        """
+        Read the files, or raise :exc:`SecurityError`.
+
+        :param check: gets a server's and a client's context whenever the files have
+            been read. They are its own, so it may change them.
+        """
+        names = files.certificate, files.key, files.authorities
+        paths = [Path(name).absolute() for name in names if name]
         self._problem = ""
-        self._latest = reloading(paths, lambda: _read(paths), self._warn)
+
+        def read() -> tuple[ssl.SSLContext, ssl.SSLContext]:
+            if check is not None:
+                check(*_read(paths, files))
+            return _read(paths, files)
+
+        self._latest = reloading(paths, read, self._warn)
 
     def _warn(self, error: SecurityError) -> None:
         if str(error) != self._problem:
@@ -50,7 +79,9 @@ class OwnCertificates:
         return Access(((self.client_context(), None),))
 
 
-def _read(paths: list[Path]) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+def _read(
+    paths: list[Path], limits: CertificateFiles
+) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     for path in paths:
         check_path(path)
     try:
@@ -67,4 +98,9 @@ def _read(paths: list[Path]) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     if ca_pem is not None:
         inbound.verify_mode = ssl.CERT_REQUIRED
         trust(inbound, ca_pem)
+    for context in (inbound, client):
+        context.minimum_version = limits.min_version
+        context.maximum_version = limits.max_version
+        if limits.ciphers:
+            context.set_ciphers(":".join(limits.ciphers))
     return inbound, client

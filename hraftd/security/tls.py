@@ -70,7 +70,7 @@ _REASONS = {
     "SSLV3_ALERT_BAD_CERTIFICATE": "the peer rejected our certificate",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "our certificate has expired",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the peer did not present a certificate",
-    "UNSUPPORTED_PROTOCOL": "the peer does not support TLS 1.2 or later",
+    "UNSUPPORTED_PROTOCOL": "the peer supports none of the allowed TLS versions",
 }
 
 
@@ -122,6 +122,7 @@ class TlsLayer(protocol.Protocol):
         accepts_plain: bool = False,
         answer_to_plain: bytes = b"",
         failed: Callable[[str, str], object] | None = None,
+        describe: Callable[[ssl.SSLError], str] = reason_of,
         time_slicer: TimeSlicer | None = None,
     ) -> None:
         """
@@ -136,6 +137,7 @@ class TlsLayer(protocol.Protocol):
             TLS, if such clients are not accepted.
         :param failed: a callback for failed handshakes, called with the client's host
             and the reason.
+        :param describe: turns an error into that reason.
         :param time_slicer: schedules the steps of the handshake; ``None`` to run them
             immediately.
         """
@@ -162,6 +164,7 @@ class TlsLayer(protocol.Protocol):
         self._accepts_plain = accepts_plain
         self._answer_to_plain = answer_to_plain
         self._failed = failed
+        self._describe = describe
         self._time_slicer = time_slicer
         self._received, self._to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
         #: ``None`` once the connection has closed.
@@ -373,7 +376,7 @@ class TlsLayer(protocol.Protocol):
         """Send any pending TLS alert after an error, and close the connection."""
         self._error = error
         if not self._is_ready:
-            self._report(reason_of(error))
+            self._report(self._describe(error))
         self._flush()
         self.disconnecting = self._is_shut_down = True
         self.transport.loseConnection()

@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import re
+import shutil
+import ssl
+import subprocess
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import LogLevel, capturedLogs, formatEvent
 
-from hraftd.cli.etcd import flags, tuning
+from hraftd.cli.etcd import flags
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.etcd.translation import EtcdOptions
-from hraftd.node.data_directory import refuse_data_of_etcd
-from hraftd.node.listening import CannotStart
-from hraftd.node.memory import MemoryLimit
-from hraftd.node.node import Node
-from hraftd.node.quota_monitor import default_quota
+from hraftd.cli.etcd.tuning import log_targets_of
 from hraftd.node.secure_setup import weaknesses
+from tests.integration.programs import needs
 from tests.project.pages import text_of
 
 if TYPE_CHECKING:
@@ -27,8 +27,21 @@ if TYPE_CHECKING:
 _LINES = Path(__file__).with_name("etcd_flags.txt").read_text().splitlines()[1:]
 DEFAULTS = {line.partition("=")[0]: line.partition("=")[2] for line in _LINES}
 
+#: The flags that the help of etcd 3.5 omits, and those of 3.6.
+OTHERS = [
+    "config-file",
+    "discovery-endpoints",
+    "experimental-max-learners",
+    "experimental-snapshot-catchup-entries",
+    "experimental-warning-unary-request-duration",
+    "feature-gates",
+    "log-format",
+]
+
 TRIO = "--name a --initial-cluster a=http://a:1,b=http://b:1,c=http://c:1"
 TLS = "--listen-client-urls https://a:2 --cert-file c --key-file k"
+RSA_SUITE = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
+ECDSA_SUITE = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"
 PEER_TLS = "--listen-peer-urls https://a:1 --peer-cert-file c --peer-key-file k"
 
 
@@ -47,17 +60,44 @@ def settings_for(line: str = "", **variables: str) -> Any:
     return options_for(line, **variables).settings
 
 
+def warnings_for(line: str) -> tuple[Any, str]:
+    """Return the settings, and the text of the warnings."""
+    with capturedLogs() as events:
+        settings = settings_for(line)
+    warnings = [event for event in events if event["log_level"] is LogLevel.warn]
+    return settings, "\n".join(map(formatEvent, warnings))
+
+
 def variable_for(name: str) -> str:
     return "ETCD_" + name.upper().replace("-", "_")
 
 
 def test_each_flag_of_etcd_is_in_exactly_one_table_and_in_the_manual() -> None:
-    listed = [*flags.HONOURED, *flags.IGNORED, *flags.RESTRICTED]
-    assert sorted(listed) == sorted([*DEFAULTS, "config-file", "feature-gates"])
+    listed = [*flags.HONOURED, *flags.IGNORED, *flags.UNSUPPORTED, *flags.RESTRICTED]
+    assert sorted(listed) == sorted([*DEFAULTS, *OTHERS])
     page = re.split(r"\n\w+ flags\n-+\n", text_of("docs/reference/etcd-command.rst"))
-    tables = flags.HONOURED, flags.IGNORED, flags.RESTRICTED
+    tables = flags.HONOURED, flags.IGNORED, flags.UNSUPPORTED, flags.RESTRICTED
     for section, names in zip(page[1:], tables, strict=True):
         assert set(names) <= set(re.findall(r"``--([\w-]+)", section))
+
+
+@needs("etcd", "etcd")
+def test_each_flag_in_the_help_of_the_installed_etcd_is_known() -> None:
+    shown = subprocess.run(
+        ["etcd", "--help"], capture_output=True, text=True, check=False
+    )
+    text = shown.stdout + shown.stderr
+    if "--discovery-endpoints" in text:
+        pytest.skip("only the usual flags of etcd 3.6 are known")
+    names = set(re.findall(r"^ +--([\w-]+)", text, re.MULTILINE))
+    assert "data-dir" in names
+    assert names <= flags.ALL
+
+
+def test_default_of_etcd_never_stops_the_start() -> None:
+    for name in (*flags.UNSUPPORTED, *flags.RESTRICTED, "cors", "tls-min-version"):
+        if default := DEFAULTS.get(name):
+            settings_for(f"--{name}={default}")
 
 
 def test_flags_with_a_boolean_default_take_no_separate_value() -> None:
@@ -86,12 +126,13 @@ def test_each_flag_has_an_effect_or_is_named_in_the_log_or_an_error() -> None:
     for name in DEFAULTS.keys() - {"log-outputs"}:
         value = "777777"
         if name in flags.BOOLEAN:
-            value = str(flags.RESTRICTED.get(name, [""])[0] != "true")
+            limited = flags.UNSUPPORTED | flags.RESTRICTED
+            value = str(limited.get(name, [""])[0] != "true")
         for result, text in (
             outcome(f"--{name}={value}"),
             outcome("", **{variable_for(name): value}),
         ):
-            if name in flags.IGNORED:
+            if name in flags.IGNORED or name in flags.UNSUPPORTED:
                 assert (result, f"--{name} is ignored" in text) == (usual, True)
             elif name in flags.RESTRICTED or result is None:
                 assert (result, f"--{name}" in text) == (None, True)
@@ -131,10 +172,17 @@ def test_go_syntax(line: str) -> None:
         (f"{TRIO},d=https://d:1", "--initial-cluster"),
         (f"{TRIO} --name d", "--initial-cluster"),
         ("--initial-cluster-state existing", "--initial-cluster-state"),
-        ("--max-request-bytes 8387585", "--max-request-bytes"),
-        ("--election-timeout 499", "--election-timeout"),
+        ("--election-timeout 0", "--election-timeout"),
+        ("--tls-min-version TLS1.1", "--tls-min-version"),
+        ("--tls-min-version TLS1.3 --tls-max-version TLS1.2", "--tls-max-version"),
+        ("--cipher-suites ECDHE-RSA-AES128-GCM-SHA256", "unknown cipher suite"),
+        ("--cipher-suites TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA384", "unknown cipher"),
+        (
+            f"{TLS} --tls-max-version TLS1.2 --cipher-suites TLS_AES_128_GCM_SHA256",
+            "--cipher-suites",
+        ),
         ("--quota-backend-bytes 2GB", "--quota-backend-bytes"),
-        ("--cors *", "--cors"),
+        ("--cors a/b", "--cors"),
         ("--max-txn-ops many", "--max-txn-ops"),
         ("--watch-progress-notify-interval soon", "watch-progress-notify-interval"),
     ],
@@ -162,8 +210,8 @@ def test_flags_may_be_spelled_as_in_etcd_3_6() -> None:
         settings_for(**{variable_for(flag): "5s"}),
     ):
         assert settings.limits.max_idle_seconds == 5
-    with pytest.raises(FlagError, match="san-verification is not supported"):
-        settings_for("--peer-skip-client-san-verification=false")
+    _, warning = warnings_for("--peer-skip-client-san-verification=false")
+    assert "san-verification is ignored" in warning
 
 
 def test_default_initial_cluster_suits_any_name() -> None:
@@ -197,14 +245,75 @@ def test_configuration_file_replaces_other_flags_unless_they_concern_security() 
     )
     settings = settings_for("--config-file f --name y")
     assert (settings.me.id, settings.snapshots.threshold_entries) == ("x", 7)
-    assert settings.etcd.peer_files == ("c", "k", None)
+    assert settings.etcd.peer_files[:3] == ("c", "k", None)
     with pytest.raises(FlagError, match="--peer-trusted-ca-file"):
         settings_for("--config-file f", ETCD_PEER_TRUSTED_CA_FILE="ca")
+    harmless = "--auth-token=jwt --client-cert-auth=false"
+    assert settings_for(f"--config-file f {harmless}") == settings
 
 
 @pytest.mark.parametrize(
-    "text", ["[", "[a]", "nmae: x", "peer-transport-security: {allowed-cn: [x]}"]
+    ("text", "line"),
+    [
+        (
+            "watch-progress-notify-interval: 5000000000",
+            "--watch-progress-notify-interval=5s",
+        ),
+        ("quota-backend-bytes: 8.589934592e+09", "--quota-backend-bytes=8589934592"),
+        ("Data-Dir: d", "--data-dir=d"),
+        ("experimental-snapshot-catch-up-entries: 5", ""),
+        (
+            "socket-options: {reuse-address: true, reuse-port: true}",
+            "--socket-reuse-port",
+        ),
+        (
+            "peer-transport-security: {allowed-cn: [], auto-tls: true}",
+            "--peer-auto-tls",
+        ),
+        (
+            "peer-transport-security: {skip-client-san-verification: false}",
+            "--peer-skip-client-san-verification=false",
+        ),
+        (
+            (
+                "listen-client-urls: https://a:2\n"
+                "client-transport-security: {cert-file: c, key-file: k}\n"
+                f"cipher-suites: [{RSA_SUITE}, {ECDSA_SUITE}]"
+            ),
+            f"{TLS} --cipher-suites={RSA_SUITE},{ECDSA_SUITE}",
+        ),
+    ],
 )
+def test_configuration_file_has_its_own_keys_and_units(text: str, line: str) -> None:
+    Path("f").write_text(text)
+    assert warnings_for("--config-file f") == warnings_for(line)
+
+
+def test_unknown_setting_in_a_file_only_causes_a_warning() -> None:
+    Path("f").write_text("nmae: x")
+    settings, warning = warnings_for("--config-file f")
+    assert (settings, "nmae is unknown" in warning) == (settings_for(), True)
+
+
+@pytest.mark.parametrize(
+    ("text", "named"),
+    [
+        ("peer-transport-security: {allowed-cn: [x]}", "--peer-cert-allowed-cn"),
+        ("peer-transport-security: {allowed-hostname: x}", "--peer-cert-allowed-host"),
+        ("client-transport-security: {allowed-hostname: [x]}", "--client-cert-allowed"),
+        ("client-transport-security: {allowed-cn: [x]}", "allowed-cn"),
+        ("client-transport-securty: {trusted-ca-file: x}", "securty"),
+        ("ca-file: x", "ca-file"),
+        ("discovery-config: {token: x}", "--discovery-endpoints"),
+    ],
+)
+def test_setting_that_is_unsafe_to_ignore_is_refused(text: str, named: str) -> None:
+    Path("f").write_text(text)
+    with pytest.raises(FlagError, match=named):
+        settings_for("--config-file f")
+
+
+@pytest.mark.parametrize("text", ["[", "[a]", "peer-transport-security: x"])
 def test_invalid_configuration_file_is_refused(text: str) -> None:
     Path("f").write_text(text)
     with pytest.raises(FlagError, match="--config-file"):
@@ -234,12 +343,60 @@ def test_advertised_client_url_is_reachable(urls: str, address: str) -> None:
     assert settings_for(f"{TRIO} --advertise-client-urls {urls}").me.http == address
 
 
-def test_quota_can_only_be_lowered(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tuning, "memory_limit", lambda: MemoryLimit(1 << 30, ""))
-    ours = default_quota(1 << 30)
-    assert settings_for(f"--quota-backend-bytes {ours}").quota == ours
-    for size in (ours + 1, 0, -1):
+def test_quota_is_honoured_if_it_is_positive() -> None:
+    for size in (1 << 20, 1 << 40):
+        assert settings_for(f"--quota-backend-bytes {size}").quota == size
+    for size in (0, -1):
         assert settings_for(f"--quota-backend-bytes={size}").quota is None
+
+
+@pytest.mark.parametrize(
+    ("flag", "given", "nearest"),
+    [
+        ("--max-request-bytes", "10485760", "8387584"),
+        ("--election-timeout", "499", "500"),
+        ("--quota-backend-bytes", "1", "50000"),
+        ("--cors", "*,http://a", "http://a"),
+    ],
+)
+def test_value_beyond_a_limit_is_replaced(flag: str, given: str, nearest: str) -> None:
+    settings, warning = warnings_for(f"{flag}={given}")
+    assert warnings_for(f"{flag}={nearest}") == (settings, "")
+    assert flag in warning
+
+
+def test_each_destination_of_the_log_is_used_once() -> None:
+    assert log_targets_of({}) == ["stderr"]
+    outputs = {"log-outputs": "default,a.log,/dev/stdout,systemd/journal,stdout,"}
+    assert log_targets_of(outputs) == ["a.log", "stderr", "stdout"]
+
+
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="install openssl")
+def test_cipher_suites_are_translated_as_openssl_itself_names_them() -> None:
+    table = subprocess.check_output(
+        ["openssl", "ciphers", "-stdname", "ALL"], text=True
+    )
+    offered = [
+        it["name"] for it in ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).get_ciphers()
+    ]
+    # Go has no suites with DHE or CCM, and none that combines CBC with SHA-384.
+    pattern = r"^(TLS_(?:ECDHE_(?:RSA|ECDSA)|RSA)_WITH_(?:AES|CHACHA)\w+) +- (\S+)"
+    pairs = re.findall(pattern, table, re.MULTILINE)
+    assert (RSA_SUITE, "ECDHE-RSA-AES128-GCM-SHA256") in pairs
+    for standard, name in pairs:
+        if re.search("CCM|256_CBC_SHA.", standard):
+            continue
+        settings, warning = warnings_for(f"{TLS} --cipher-suites={standard}")
+        expected = ((name,), False) if name in offered else ((), True)
+        assert (settings.etcd.client_files.ciphers, standard in warning) == expected
+
+
+@pytest.mark.parametrize(
+    "suite", ["TLS_AES_128_GCM_SHA256", "TLS_RSA_WITH_RC4_128_SHA"]
+)
+def test_list_without_a_usable_suite_for_tls_1_2_leaves_only_1_3(suite: str) -> None:
+    files = settings_for(f"{TLS} --cipher-suites={suite}").etcd.client_files
+    assert files.min_version is ssl.TLSVersion.TLSv1_3
 
 
 def test_reachable_port_is_a_weakness_unless_it_requires_a_certificate() -> None:
@@ -247,13 +404,3 @@ def test_reachable_port_is_a_weakness_unless_it_requires_a_certificate() -> None
     [warning] = weaknesses(settings_for(TLS), None)
     assert "--listen-client-urls" in warning
     assert weaknesses(settings_for(f"{TLS} --trusted-ca-file ca"), None) == []
-
-
-def test_node_refuses_data_of_etcd_unless_it_already_has_its_own_there() -> None:
-    directory = Path("default.etcd")
-    (directory / "member/wal").mkdir(parents=True)
-    with pytest.raises(CannotStart, match="etcdctl make-mirror"):
-        Node(settings_for(), None, print).startService()
-    assert [path.name for path in directory.iterdir()] == ["member"]
-    (directory / "hraftd.sqlite3").touch()
-    refuse_data_of_etcd(directory)

@@ -43,7 +43,7 @@ def emit(log: Logger, text: str) -> None:
 def to_daemon(text: str) -> str:
     stream = io.TextIOWrapper(io.BytesIO())
     writer = SimpleNamespace(add=StreamOutput(stream).write)
-    emit(Logger(observer=LogLines(writer, "info")), text)
+    emit(Logger(observer=LogLines([writer], "info")), text)
     return stream.buffer.getvalue().decode().replace("\r\n", "\n")
 
 

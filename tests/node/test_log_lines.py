@@ -37,7 +37,7 @@ TWISTD = {"nodaemon": 1, "debug": False, "syslog": 0, "logfile": None, "prefix":
 def logged(tmp_path: Path, level: str, log: Callable[[Logger], object]) -> str:
     """Call ``log`` with a logger, and return the contents of the log file."""
     file = tmp_path / "log"
-    observer = LogLines(LogWriter(FileOutput(file)), level)
+    observer = LogLines([LogWriter(FileOutput(file))], level)
     verifyObject(ILogObserver, observer)
     log(Logger(observer=observer))
     return file.read_text("utf-8")

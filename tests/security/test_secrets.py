@@ -34,7 +34,7 @@ from hraftd.security.directory import (
     make_directory,
     read_directory,
 )
-from hraftd.security.own_certificates import OwnCertificates
+from hraftd.security.own_certificates import CertificateFiles, OwnCertificates
 from hraftd.security.users import Users, basic_authorization, user_line
 from tests.client.served import ServedNode
 
@@ -145,7 +145,9 @@ def test_files_work_in_the_encodings_of_windows(
     assert contents.lines("admin.password") == [CHOSEN]
     users = Credentials.of(contents, []).users
     assert users.find(basic_authorization(f"app:{GENERATED}")) is not None
-    certificate = OwnCertificates(("app.crt", "app.key", "ca.pem")).access
+    certificate = OwnCertificates(
+        CertificateFiles("app.crt", "app.key", "ca.pem")
+    ).access
     for options in (
         {"secure": tmp_path},
         {"secure": certificate},
@@ -316,7 +318,7 @@ def test_log_does_not_show_a_secret() -> None:
         add = lines.append
 
     event = {"log_format": f"using {GENERATED}", "log_level": LogLevel.info}
-    LogLines(Writer(), "info")({**event, "log_time": 0})
+    LogLines([Writer()], "info")({**event, "log_time": 0})
     assert [line.text for line in lines] == ["using ***"]
 
 

@@ -16,8 +16,6 @@ from hraftd.cli.unix import die_on_ctrl_c
 from hraftd.common.printable import printable
 from hraftd.common.redaction import redact_setting
 
-_STANDARD_ERROR = ("default", "stderr", "/dev/stderr", "systemd/journal")
-
 
 def main() -> None:
     """Run a node until it is stopped, or print the help, the version or an error."""
@@ -44,7 +42,8 @@ def _help() -> str:
         "variables. The flags that are not listed here are refused."
     )
     lines = ["Usage: hraftd-etcd [flags]", "", fill(summary)]
-    for title, names in (("Honoured", flags.HONOURED), ("Ignored", flags.IGNORED)):
+    ignored = *flags.IGNORED, *flags.UNSUPPORTED
+    for title, names in (("Honoured", flags.HONOURED), ("Ignored", ignored)):
         lines += ["", f"{title}:", *(f"  --{name}" for name in names)]
     return "\n".join([*lines, ""])
 
@@ -57,13 +56,9 @@ def _version() -> str:
 
 def _run(given: dict[str, str]) -> None:
     from hraftd.cli.etcd.translation import EtcdOptions
+    from hraftd.cli.etcd.tuning import log_targets_of
     from hraftd.cli.run_node import run_node
 
-    output = given.get("log-outputs", "default")
-    if "," in output:
-        raise FlagError("--log-outputs supports only one target")
-    if output in _STANDARD_ERROR:
-        # A node in the foreground logs to its standard output.
-        sys.stdout = sys.stderr
-    log_file = "-" if output in (*_STANDARD_ERROR, "stdout") else output
-    run_node([], lambda: EtcdOptions(given), [f"--logfile={log_file}"])
+    options = EtcdOptions(given)
+    options.log_targets = log_targets_of(given)
+    run_node([], lambda: options)

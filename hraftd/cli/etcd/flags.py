@@ -1,4 +1,9 @@
-"""The flags of etcd 3.4 to 3.6. Each one is honoured, ignored or restricted."""
+"""
+The flags of etcd 3.4 to 3.6. Each one is honoured, ignored, unsupported or restricted.
+
+A flag stops the start only if ignoring it would be unsafe: if the node could then admit
+somebody whom etcd would refuse, or form a cluster other than the intended one.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +26,7 @@ HONOURED = _names("""
     max-request-bytes cors log-level log-outputs debug cert-file key-file
     trusted-ca-file client-cert-auth peer-cert-file peer-key-file peer-trusted-ca-file
     peer-client-cert-auth max-txn-ops experimental-watch-progress-notify-interval
+    cipher-suites tls-min-version tls-max-version
 """)
 
 _IGNORED_BECAUSE = {
@@ -30,6 +36,7 @@ _IGNORED_BECAUSE = {
         experimental-bootstrap-defrag-threshold-megabytes experimental-memory-mlock
         experimental-stop-grpc-service-on-defrag unsafe-no-fsync
         experimental-txn-mode-write-with-shared-buffer
+        experimental-snapshot-catchup-entries
     """,
     "hraftd limits its history by itself": """
         auto-compaction-mode auto-compaction-retention
@@ -46,14 +53,17 @@ _IGNORED_BECAUSE = {
         socket-reuse-address experimental-downgrade-check-time
         experimental-enable-lease-checkpoint
         experimental-enable-lease-checkpoint-persist feature-gates
+        experimental-max-learners
     """,
     "hraftd has its own log and metrics": """
         logger log-package-levels enable-log-rotation log-rotation-config-json metrics
-        enable-pprof experimental-warning-apply-duration
+        enable-pprof experimental-warning-apply-duration log-format
+        experimental-warning-unary-request-duration
     """,
     "it tunes a feature that is off": """
         discovery-fallback v2-deprecation proxy-dial-timeout proxy-failure-wait
         proxy-read-timeout proxy-refresh-interval proxy-write-timeout
+        discovery-proxy discovery-srv-name
         experimental-distributed-tracing-address
         experimental-distributed-tracing-instance-id
         experimental-distributed-tracing-sampling-rate
@@ -66,44 +76,66 @@ IGNORED = {
     name: reason for reason, text in _IGNORED_BECAUSE.items() for name in _names(text)
 }
 
-_RESTRICTED_BECAUSE = {
-    "list the members in --initial-cluster": """
-        discovery discovery-proxy discovery-srv discovery-srv-name
-    """,
-    "see hraftd recover --help": "force-new-cluster=false",
+
+def _with_values(table: dict[str, str]) -> dict[str, tuple[str, str]]:
+    """
+    Map each flag to the value that describes what hraftd does, and to its explanation.
+
+    The value follows an equals sign, and is otherwise empty.
+    """
+    return {
+        word.partition("=")[0]: (word.partition("=")[2], explanation)
+        for explanation, text in table.items()
+        for word in _names(text)
+    }
+
+
+_UNSUPPORTED_BECAUSE = {
     "the log is kept in --data-dir": "wal-dir",
     "hraftd serves only version 3 of the API": """
-        enable-v2=false experimental-enable-v2v3 proxy=off
+        enable-v2=false experimental-enable-v2v3
     """,
-    "give the node a certificate and its key": """
+    "an https URL needs a certificate and its key": """
         auto-tls=false peer-auto-tls=false self-signed-cert-validity=1
     """,
+    "a node presents only --peer-cert-file to other nodes": """
+        client-cert-file client-key-file peer-client-cert-file peer-client-key-file
+    """,
     "a node admits every certificate from a trusted authority": """
-        client-crl-file peer-crl-file client-cert-allowed-hostname peer-cert-allowed-cn
-        peer-cert-allowed-hostname experimental-peer-skip-client-san-verification=true
+        experimental-peer-skip-client-san-verification=true
     """,
-    "a node uses TLS 1.2 and 1.3, with Python's default ciphers": """
-        cipher-suites tls-min-version=TLS1.2 tls-max-version=TLS1.3
-    """,
-    "for users and passwords, see hraftd secure --help": """
+    "there are no users or passwords; restrict access with --trusted-ca-file": """
         auth-token=simple auth-token-ttl=300 bcrypt-cost=10
     """,
     "hraftd has no such setting": """
-        client-cert-file client-key-file peer-client-cert-file peer-client-key-file
-        host-whitelist=* enable-grpc-gateway=true socket-reuse-port=false
+        enable-grpc-gateway=true socket-reuse-port=false
         experimental-enable-distributed-tracing=false
     """,
 }
 
-#: For each restricted flag, the one value that describes what hraftd does (which may
-#: be the empty one), and the advice with which any other value is refused.
-RESTRICTED = {
-    word.partition("=")[0]: (word.partition("=")[2], advice)
-    for advice, text in _RESTRICTED_BECAUSE.items()
-    for word in _names(text)
+#: The flags for features that hraftd lacks. Any other value causes a warning.
+UNSUPPORTED = _with_values(_UNSUPPORTED_BECAUSE)
+
+_RESTRICTED_BECAUSE = {
+    "list the members in --initial-cluster instead": """
+        discovery discovery-srv discovery-endpoints
+    """,
+    "see hraftd recover --help": "force-new-cluster=false",
+    "connect clients to the members instead": "proxy=off",
+    "a node admits every certificate from a trusted authority, so remove the flag "
+    "once that authority has issued only certificates that may connect": """
+        client-crl-file peer-crl-file client-cert-allowed-hostname peer-cert-allowed-cn
+        peer-cert-allowed-hostname
+    """,
+    "remove it, and restrict access with https and --trusted-ca-file": """
+        host-whitelist=*
+    """,
 }
 
-ALL = frozenset((*HONOURED, *IGNORED, *RESTRICTED))
+#: The flags that are unsafe to ignore. Any other value is refused.
+RESTRICTED = _with_values(_RESTRICTED_BECAUSE)
+
+ALL = frozenset((*HONOURED, *IGNORED, *UNSUPPORTED, *RESTRICTED))
 
 #: In Go's syntax, these flags take a value only after an equals sign.
 BOOLEAN = _names("""
@@ -120,7 +152,7 @@ BOOLEAN = _names("""
 """)
 
 _SECURITY = re.compile(
-    r"(^|-)(ca|key-?file|crl|tls|ssl|auth|authentication|password|bcrypt|san|cors"
+    r"(^|-)(ca|cn|key-?file|crl|tls|ssl|auth|authentication|password|bcrypt|san|cors"
     r"|whitelist)(-|$)|cert|cipher"
 )
 
@@ -157,5 +189,5 @@ def canonical(name: str) -> str:
 
 
 def is_about_security(name: str) -> bool:
-    """Return whether a flag, which may be unknown, must never be ignored."""
+    """Return whether it may be unsafe to ignore an unknown or overridden flag."""
     return _SECURITY.search(name) is not None

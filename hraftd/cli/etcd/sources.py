@@ -22,7 +22,23 @@ _log = Logger()
 _SERVICE_LINK = re.compile(r"_SERVICE_|_PORT(_|$)")
 
 #: The sections of a configuration file, and the prefixes of the flags in them.
-_SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-"}
+_SECTIONS = {
+    "client-transport-security": "",
+    "peer-transport-security": "peer-",
+    "socket-options": "socket-",
+}
+
+#: The settings of a file that, even with that prefix, are not named after their flags.
+_RENAMED = {
+    "allowed-hostname": "client-cert-allowed-hostname",
+    "peer-allowed-hostname": "peer-cert-allowed-hostname",
+    "discovery-config": "discovery-endpoints",
+    "peer-allowed-cn": "peer-cert-allowed-cn",
+    "experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries",
+}
+
+#: The only duration that is honoured. A file gives it as a number of nanoseconds.
+_DURATION = "experimental-watch-progress-notify-interval"
 
 
 def _normalize(name: str, value: str) -> str:
@@ -70,6 +86,10 @@ def complete(given: dict[str, str], environment: Mapping[str, str]) -> dict[str,
     for name, value in given.items():
         if name in flags.IGNORED:
             _log.info("{note}", note=f"--{name} is ignored: {flags.IGNORED[name]}")
+        elif name in flags.UNSUPPORTED:
+            usual, reason = flags.UNSUPPORTED[name]
+            if value != usual:
+                _log.warn("{note}", note=f"--{name} is ignored: {reason}")
         elif name in flags.RESTRICTED:
             allowed, advice = flags.RESTRICTED[name]
             if value != allowed:
@@ -102,29 +122,58 @@ def _replace_with_file(others: dict[str, str]) -> dict[str, str]:
     except (OSError, ValueError, RecursionError, yaml.YAMLError) as error:
         raise FlagError(f"--config-file: {' '.join(str(error).split())}") from error
     given = {}
-    for name, value in _flatten(document, ""):
-        if value and name in flags.ALL:
-            given[name] = _normalize(name, value)
+    for section, key, value in _flatten(document):
+        name = _SECTIONS.get(section, "") + key
+        name = flags.canonical(_RENAMED.get(name, name))
+        text, setting = _as_text(name, value), f"{section} {key}".strip()
+        if text and name in flags.ALL:
+            given[name] = _normalize(name, text)
+        elif value and _may_concern_security(setting, value):
+            raise FlagError(
+                f"--config-file: unknown or unsupported setting {setting}, which "
+                "may concern security"
+            )
         elif value:
-            raise FlagError(f"--config-file: unknown or unsupported setting {name}")
+            _log.warn("{note}", note=f"--config-file: {setting} is unknown and ignored")
     for name, value in others.items():
         if given.get(name) != value:
-            if flags.is_about_security(name):
+            is_harmless = name in flags.UNSUPPORTED or value == "false"
+            if flags.is_about_security(name) and not is_harmless:
                 raise FlagError(f"--config-file overrides --{name}; set it in the file")
             _log.info("{note}", note=f"--{name} is ignored: --config-file overrides it")
     return given
 
 
-def _flatten(section: object, prefix: str) -> Iterator[tuple[str, str]]:
-    """Yield a file's settings as the names and values of flags."""
-    if not isinstance(section, dict | None):
-        raise FlagError("--config-file: expected a mapping of settings")
-    for key, value in (section or {}).items():
-        if key in _SECTIONS and not prefix:
-            yield from _flatten(value, _SECTIONS[key])
-            continue
+def _may_concern_security(setting: str, value: object) -> bool:
+    """Return whether to refuse an unknown setting, which may be a mistyped section."""
+    return (
+        "security" in setting
+        or isinstance(value, dict)
+        or flags.is_about_security(setting)
+    )
+
+
+def _flatten(settings: object, section: str = "") -> Iterator[tuple[str, str, object]]:
+    """Yield the section, key and value of each setting. etcd ignores the keys' case."""
+    if not isinstance(settings, dict | None):
+        raise FlagError(f"--config-file: {section or 'the file'} must be a mapping")
+    for written, value in (settings or {}).items():
+        key = str(written).lower()
+        if key in _SECTIONS and not section:
+            yield from _flatten(value, key)
+        else:
+            yield section, key, value
+
+
+def _as_text(name: str, value: object) -> str:
+    """Spell a file's value as the flag of that name takes it."""
+    if isinstance(value, float) and value.is_integer():
+        # Helm writes large numbers with an exponent.
+        value = int(value)
+    if name == _DURATION and isinstance(value, int):
+        return f"{value // 1_000_000}ms"
+    if name == "proxy" and value is False:
         # YAML reads an unquoted "off" as false.
-        items = ["off"] if (key, value) == ("proxy", False) else value
-        items = items if isinstance(items, list) else [items]
-        text = ",".join(str(it) for it in items if it is not None)
-        yield flags.canonical(f"{prefix}{key}"), text
+        return "off"
+    items = value if isinstance(value, list) else [value]
+    return ",".join(str(it) for it in items if it is not None)

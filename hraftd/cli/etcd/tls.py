@@ -2,15 +2,30 @@
 
 from __future__ import annotations
 
+import re
+import ssl
 from typing import TYPE_CHECKING
 
+from twisted.logger import Logger
+
 from hraftd.cli.etcd.flags import FlagError
+from hraftd.security.own_certificates import CertificateFiles
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from hraftd.node.settings import Port
-    from hraftd.security.own_certificates import CertificateFiles
+
+_log = Logger()
+
+_VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
+
+#: IANA's names of the cipher suites that Go has. Those of TLS 1.3 have no key exchange.
+_SUITE = re.compile(
+    r"TLS_(?:(?P<exchange>RSA|ECDHE_RSA|ECDHE_ECDSA)_WITH_)?"
+    r"(?P<cipher>AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305(_SHA256)?"
+    r"|AES_128_CBC_SHA256|(AES_128_CBC|AES_256_CBC|3DES_EDE_CBC|RC4_128)_SHA)"
+)
 
 
 def certificates_of(
@@ -20,6 +35,12 @@ def certificates_of(
     names = ("cert-file", "key-file", "trusted-ca-file", "client-cert-auth")
     flags = [f"--{prefix}{name}" for name in names]
     cert, key, ca, auth = values = [given.get(flag[2:]) for flag in flags]
+    least = _version(given, "tls-min-version", "TLS1.2")
+    most = _version(given, "tls-max-version", "TLS1.3")
+    if least > most:
+        raise FlagError("--tls-min-version must not exceed --tls-max-version")
+    listed = given.get("cipher-suites", "").replace(",", " ").split()
+    suites = {name: _openssl_name(name) for name in listed}
     if not any(port.has_tls for port in ports):
         for flag, value in zip(flags, values, strict=True):
             if value not in (None, "false"):
@@ -29,4 +50,38 @@ def certificates_of(
         raise FlagError(f"an https URL needs {flags[0]} and {flags[1]}")
     if auth == "true" and ca is None:
         raise FlagError(f"{flags[3]} needs {flags[2]}")
-    return cert, key, ca
+    ciphers = _offered(suites, ports[0].flag)
+    if listed and not ciphers:
+        least = ssl.TLSVersion.TLSv1_3
+        if least > most:
+            raise FlagError("--cipher-suites has no usable suite for TLS 1.2; add one")
+    return CertificateFiles(cert, key, ca, least, most, ciphers)
+
+
+def _version(given: Mapping[str, str], flag: str, default: str) -> ssl.TLSVersion:
+    if (name := given.get(flag, default)) not in _VERSIONS:
+        raise FlagError(f"--{flag}: expected TLS1.2 or TLS1.3, not {name!r}")
+    return _VERSIONS[name]
+
+
+def _openssl_name(name: str) -> str | None:
+    """Translate a suite's name; ``None`` for TLS 1.3, whose suites are always on."""
+    if (suite := _SUITE.fullmatch(name)) is None:
+        raise FlagError(f"--cipher-suites: unknown cipher suite {name!r}")
+    if suite["exchange"] is None:
+        return None
+    # OpenSSL's names omit the parts that go without saying.
+    implied = r"^RSA_|_CBC|(?<=AES)_|(?<=POLY1305)_SHA256"
+    return re.sub(implied, "", f"{suite['exchange']}_{suite['cipher']}").replace(
+        "_", "-"
+    )
+
+
+def _offered(suites: Mapping[str, str | None], flag: str) -> tuple[str, ...]:
+    """Keep the suites that Python offers by default, so that none is a weak one."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    defaults = {cipher["name"] for cipher in context.get_ciphers()}
+    if weak := [name for name, ours in suites.items() if ours and ours not in defaults]:
+        note = f"--{flag} will not offer these weak --cipher-suites: {', '.join(weak)}"
+        _log.warn("{note}", note=note)
+    return tuple(ours for ours in suites.values() if ours and ours in defaults)

@@ -2,25 +2,34 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING
 
 from attrs import evolve
 from twisted.logger import Logger
 
 from hraftd.cli.etcd.flags import FlagError
+from hraftd.cli.node_options import LEAST_QUOTA_BYTES
 from hraftd.common.parsing import parse_duration
-from hraftd.node.memory import memory_limit
-from hraftd.node.quota_monitor import default_quota
+from hraftd.gateway.limits import Limits
+from hraftd.server.leases import LEASE_TICKS
+from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-
-    from hraftd.gateway.limits import Limits
 
 _log = Logger()
 
 #: In seconds. As in etcd, shorter intervals are raised to this one.
 _LEAST_PROGRESS_INTERVAL = 0.1
+
+#: Other names for the standard streams. Under systemd, those lead to the journal.
+_STREAMS = {
+    "default": "stderr",
+    "systemd/journal": "stderr",
+    "/dev/stderr": "stderr",
+    "/dev/stdout": "stdout",
+}
 
 
 def _amount(
@@ -31,6 +40,33 @@ def _amount(
         return parse(flags.get(flag, "0"))
     except ValueError as error:
         raise FlagError(f"--{flag}: invalid value {flags[flag]!r}") from error
+
+
+def _clamped(
+    flags: Mapping[str, str], flag: str, least: int = 1, most: float = inf
+) -> float | None:
+    """Return the supported value that is nearest to a flag's, if that is positive."""
+    if (given := _amount(flags, flag)) <= 0:
+        return None
+    nearest = min(max(given, least), most)
+    if nearest != given:
+        note = f"--{flag}={given} is beyond what hraftd supports; using {nearest}"
+        _log.warn("{note}", note=note)
+    return nearest
+
+
+def _origins(flags: Mapping[str, str]) -> str:
+    """Return the origins in ``--cors``, without the wildcard."""
+    origins = [origin.strip() for origin in flags.get("cors", "").split(",")]
+    if "*" in origins:
+        _log.warn("--cors=* is ignored: list the origins that may use the API")
+    return ",".join(origin for origin in origins if origin != "*")
+
+
+def log_targets_of(flags: Mapping[str, str]) -> list[str]:
+    """Return each destination of the log once."""
+    names = map(str.strip, flags.get("log-outputs", "").split(","))
+    return sorted({_STREAMS.get(name, name) for name in names if name}) or ["stderr"]
 
 
 def limits_of(flags: Mapping[str, str], usual: Limits) -> Limits:
@@ -46,18 +82,16 @@ def limits_of(flags: Mapping[str, str], usual: Limits) -> Limits:
 def options_of(flags: Mapping[str, str]) -> list[str]:
     """Return the options that do not concern addresses."""
     level = "debug" if flags.get("debug") == "true" else flags.get("log-level")
-    quota = _amount(flags, "quota-backend-bytes")
-    lowers_quota = 0 < quota <= default_quota(memory_limit().size)
-    if quota and not lowers_quota:
-        _log.info("--quota-backend-bytes is ignored: it can only lower the quota")
+    timeout = _clamped(flags, "election-timeout", round(LEASE_TICKS * TICK * 1000))
+    largest_value = Limits().max_body_bytes - Limits().max_key_bytes
     options = {
         # Clients may be unable to reach the other members.
         "on-follower": "forward",
-        "election-timeout": f"{flags['election-timeout']}ms",
-        "max-value-bytes": flags["max-request-bytes"],
+        "election-timeout": f"{timeout or 0}ms",
+        "max-value-bytes": _clamped(flags, "max-request-bytes", most=largest_value),
         "snapshot-threshold": _amount(flags, "snapshot-count"),
-        "quota": quota if lowers_quota else None,
-        "allow-origin": flags.get("cors"),
+        "quota": _clamped(flags, "quota-backend-bytes", LEAST_QUOTA_BYTES),
+        "allow-origin": _origins(flags),
         "log-level": "critical" if level in ("panic", "fatal") else level,
     }
     return [f"--{name}={value}" for name, value in options.items() if value]

@@ -70,12 +70,13 @@ def certificate_options(environment: Mapping[str, str]) -> dict[str, Any]:
     environment = client_variables(environment)
     if not (certificate := environment.get(CLIENT_CERT)):
         return {}
-    from hraftd.security.own_certificates import OwnCertificates
+    from hraftd.security.own_certificates import CertificateFiles, OwnCertificates
 
     if environment.get(SECURE) or environment.get(USER):
         raise ValueError(f"{CLIENT_CERT} cannot be combined with {SECURE} or {USER}")
     key, ca = environment.get(CLIENT_KEY) or certificate, environment.get(CA) or None
-    return {"secure": OwnCertificates((certificate, key, ca)).access, "ca": None}
+    files = CertificateFiles(certificate, key, ca)
+    return {"secure": OwnCertificates(files).access, "ca": None}
 
 
 def is_disconnect(error: ssl.SSLError) -> bool:
