@@ -11,6 +11,7 @@ everything else:
    renews many leases with few entries. :mod:`.grants` lets those renewals go first.
 3. :mod:`.wire` reads and writes the JSON, and :mod:`.watching` streams changes.
 4. :mod:`.grpc` translates gRPC calls into the same requests.
+5. :mod:`.snapshots` writes and reads the files of etcd's backup tools.
 
 A node imports most of this when it receives its first etcd request (:mod:`.loading`).
 """

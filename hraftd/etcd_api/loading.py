@@ -17,7 +17,7 @@ def load_etcd_api(context: SiteContext) -> EtcdAPI:
         # JSON clients do not need protobuf, which is the slowest part.
         from hraftd.etcd_api.grpc.service import GrpcService
 
-        return GrpcService(api, context.server, context.clock)
+        return GrpcService(api, context)
 
     api = EtcdAPI(context, load_grpc)
     return api

@@ -37,7 +37,7 @@ CONDITIONS = {
     "cut off": ("b", Node.isolate, "_unsettled"),
     "restarted": ("b", Node.restart_isolated, "_behind"),
     "new": ("b", Node.replace_with_new_node, "_no_cluster"),
-    "founding": ("a", Node.replace_with_founder, "_unsettled"),
+    "founding": ("a", Node.replace_with_founder, "_unsettled _forming"),
     "removed": ("b", Node.remove, "_outsider _frozen_data"),
     "left behind": ("b", Node.remove_unnoticed, "_outsider leaderless"),
     "hung disk": ("b", Node.hang_disk, "_broken"),
@@ -177,6 +177,8 @@ TABLE = """
     POST /v3/maintenance/alarm {}
     POST /v3/maintenance/defragment {}
     POST /v3/auth/status {}
+.. oo .bm f rr h.s
+    GRPC /v3/maintenance/snapshot {}
 .. .. ..m . r. ...
     POST /v3/auth/authenticate {}
 """
@@ -272,9 +274,9 @@ def test_table_has_every_route_and_method() -> None:
     assert listed >= {
         *(("GET", path.decode()) for path in _ETCD_PATHS),
         *(("POST", f"/v3/{name}") for name in etcd.methods),
-        *(("POST", path) for path in GRPC_NAMES),
         *(("GRPC", path.decode()) for path in (HEALTH_CHECK, HEALTH_WATCH)),
     }
+    assert {path for _, path in listed} >= GRPC_NAMES.keys()
 
 
 def test_every_obstacle_has_a_condition() -> None:

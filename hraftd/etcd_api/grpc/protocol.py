@@ -148,6 +148,12 @@ MESSAGES = {
     "AuthStatusResponse": _fields(_HEADER, "2 enabled bool"),
     "Authenticate": _fields("1 name string, 2 password string"),
     "AuthenticateResponse": _fields(_HEADER, "2 token string"),
+    # Snapshots, and what etcd's files hold besides keys.
+    "SnapshotResponse": _fields(_HEADER, "2 remaining_bytes uint64, 3 blob bytes"),
+    "StoredLease": _fields("1 ID int64, 2 TTL int64, 3 RemainingTTL int64"),
+    "WalRecord": _fields("1 type int64, 3 data bytes"),
+    "WalEntry": _fields("4 change WalMemberChange"),
+    "WalMemberChange": _fields("4 member bytes"),
 }
 
 #: What the paths of etcd's main services begin with. :data:`METHODS` leaves it out.
@@ -175,6 +181,9 @@ METHODS = {
     "Maintenance/Alarm": _method("maintenance/alarm", "Alarm", "AlarmResponse"),
     "Maintenance/Defragment": _method(
         "maintenance/defragment", "Empty", "HeaderResponse"
+    ),
+    "Maintenance/Snapshot": _method(
+        "maintenance/snapshot", "Empty", "SnapshotResponse"
     ),
     "Auth/AuthStatus": _method("auth/status", "Empty", "AuthStatusResponse"),
     "Auth/Authenticate": _method(

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
+
+from twisted.internet.defer import DeferredLock
 
 from hraftd.etcd_api.grpc.calls import Call
 from hraftd.etcd_api.grpc.connection import GrpcConnection
@@ -16,6 +19,7 @@ from hraftd.etcd_api.grpc.leaders import LeaderRequirement
 from hraftd.etcd_api.grpc.observing import ObserveCall
 from hraftd.etcd_api.grpc.protocol import METHODS, PACKAGE
 from hraftd.etcd_api.grpc.renewals import RenewalCall
+from hraftd.etcd_api.grpc.saving import SnapshotCall
 from hraftd.etcd_api.grpc.shortcuts import Shortcuts
 from hraftd.etcd_api.grpc.status import Code, Status
 from hraftd.etcd_api.grpc.streams import Stream
@@ -23,11 +27,11 @@ from hraftd.etcd_api.grpc.watching import WatchCall
 from hraftd.etcd_api.unsupported import unsupported
 
 if TYPE_CHECKING:
-    from twisted.internet.interfaces import IReactorTime
+    from collections.abc import Callable
 
     from hraftd.etcd_api.api import EtcdAPI
-    from hraftd.server.raft_server import RaftServer
     from hraftd.web.connections.channel import Channel
+    from hraftd.web.context import SiteContext
 
 _METHODS = {
     (name if name.startswith("/") else PACKAGE + name).encode(): method
@@ -37,17 +41,19 @@ _STREAMS: dict[str, type[Call]] = {
     "watch": WatchCall,
     "lease/keepalive": RenewalCall,
     "election/observe": ObserveCall,
+    "maintenance/snapshot": SnapshotCall,
 }
 
 
 class GrpcService:
     """The gRPC side of one node's HTTP port."""
 
-    def __init__(self, api: EtcdAPI, server: RaftServer, clock: IReactorTime) -> None:
+    def __init__(self, api: EtcdAPI, context: SiteContext) -> None:
         self._api = api
-        self._leader = LeaderRequirement(server, clock)
+        self._leader = LeaderRequirement(context.server, context.clock)
         self._health_watches: dict[HealthWatch, None] = {}
-        server.on_change(self._report_health)
+        self._new_save = partial(SnapshotCall, context=context, turn=DeferredLock())
+        context.server.on_change(self._report_health)
 
     def _report_health(self) -> None:
         for watch in list(self._health_watches):
@@ -75,7 +81,8 @@ class GrpcService:
         if method is None or not _is_grpc(headers):
             return _Unsupported(connection, site, stream_id, headers, None)
         kind = _STREAMS.get(method.name, Call)
-        return kind(
+        create: Callable[..., Call] = self._new_save if kind is SnapshotCall else kind
+        return create(
             connection,
             site,
             stream_id,

@@ -107,11 +107,8 @@ class CallTests(WithClient):
         )
 
     def test_other_methods_are_unimplemented_and_name_an_alternative(self):
-        code, text = self.client.call("Maintenance/Snapshot").status
-        assert (code, text.endswith("; use hraftd backup")) == (
-            Code.UNIMPLEMENTED,
-            True,
-        )
+        code, text = self.client.call("Auth/UserAdd").status
+        assert (code, text.endswith("; use hraftd user")) == (Code.UNIMPLEMENTED, True)
         assert self.client.call("Maintenance/Hash").status[0] == Code.UNIMPLEMENTED
 
     def test_request_that_is_not_grpc_does_not_look_successful(self):

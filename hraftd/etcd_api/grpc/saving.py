@@ -1,0 +1,86 @@
+"""The stream of ``etcdctl snapshot save``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred, DeferredLock
+
+from hraftd.common.steps import pause, run_in_steps
+from hraftd.etcd_api.grpc import messages
+from hraftd.etcd_api.grpc.calls import Call, GrpcRequest
+from hraftd.etcd_api.rights import require
+from hraftd.etcd_api.snapshots.saving import SnapshotFile, cannot_hold
+from hraftd.gateway import availability
+from hraftd.gateway.availability import Need
+from hraftd.gateway.reads import Consistency
+from hraftd.web.routes.backups import STALLED_SECONDS
+
+if TYPE_CHECKING:
+    from hraftd.web.context import SiteContext
+
+
+class SnapshotCall(Call, kw_only=True):
+    """A call that has one request, and a response for each piece of the file."""
+
+    context: SiteContext
+    #: Saves take turns, because each keeps the old values of the keys that change.
+    turn: DeferredLock
+    _drained: Deferred[None] | None = None
+
+    async def answer(self, request: GrpcRequest) -> None:
+        # As for a backup, the user must be able to read all keys.
+        request.only_reads = True
+        self.admit(request)
+        require(request.as_user, "", is_write=False)
+        await self.turn.acquire()
+        try:
+            await self._save()
+        finally:
+            # Releasing it at once would nest all the waiting calls that are refused.
+            self.site.reactor.callLater(0, self.turn.release)
+        request.is_written = True
+
+    async def _save(self) -> None:
+        gateway, backend = self.context.gateway, self.api.backend
+        availability.require(self.context.server, Need.ETCD_SNAPSHOT)
+        # Like a backup, this works on the last member of a cluster without a majority.
+        await gateway.until_fresh(Consistency(gateway.read_level))
+        if backend.store.journal.application is not None:
+            raise cannot_hold("a replicated class")
+        state, revision = backend.store.etcd_state.freeze(), backend.revision
+        try:
+            await self._send_file(SnapshotFile(state, revision), revision)
+        finally:
+            state.records.release()
+            state.deadlines.release()
+
+    async def _send_file(self, file: SnapshotFile, revision: int) -> None:
+        call_later = self.site.reactor.callLater
+        header = messages.encode_header(self.api.backend.header(revision))
+        response = messages.class_of(self.method.response)
+        remaining = await run_in_steps(file.prepare(), call_later)
+        for piece in file.pieces():
+            remaining -= len(piece)
+            message = response(remaining_bytes=remaining, blob=piece)
+            self.send(header + message.SerializeToString())
+            if self.is_over:
+                # A full output budget has reset the stream.
+                return
+            if self.is_blocked:
+                await self._until_drained()
+            await pause(call_later)
+
+    async def _until_drained(self) -> None:
+        timeout = self.site.reactor.callLater(STALLED_SECONDS, self.abortConnection)
+        self._drained = Deferred()
+        try:
+            await self._drained
+        finally:
+            if timeout.active():
+                timeout.cancel()
+
+    def drained(self) -> None:
+        waiting, self._drained = self._drained, None
+        if waiting is not None:
+            waiting.callback(None)
