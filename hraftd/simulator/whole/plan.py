@@ -198,6 +198,11 @@ def _outages(plan: Plan, rng: Random) -> Plan:
     return evolve(_crowded(plan, faults), impatience=0.7)
 
 
+def _forwarded_lists(plan: Plan, rng: Random) -> Plan:
+    """Strike leaders while followers forward several of etcd's writes at once."""
+    return evolve(_failovers(plan, rng), tasks=("etcd crowds",), class_chance=0)
+
+
 def _failovers(plan: Plan, rng: Random) -> Plan:
     """Strike leaders in the middle of a write, a transfer or their first moments."""
     moments = Moment.PROPOSAL, Moment.WRITE, Moment.HAND_OVER, Moment.ELECTION
@@ -432,6 +437,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "one bad node": (_one_bad_node, 3),
     "disasters": (_disasters, 4),
     "failovers": (_failovers, 4),
+    "forwarded lists": (_forwarded_lists, 1),
     "lagging nodes": (_lagging_nodes, 2),
     "power cuts": (_power_cuts, 2),
     "interrupted saves": (_interrupted_saves, 1),
