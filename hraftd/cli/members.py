@@ -103,6 +103,10 @@ async def _query_all(
         if own["cluster"] == cluster_id
     }
     found = [_member(survey, one, cluster_id) for one in named]
+    addresses = [one["http"] for one in named if one["http"]]
+    for one in found:
+        if one["error"] and addresses.count(one["http"]) > 1:
+            one["error"] = "it shares its address; add one of its own to --endpoint"
     return [one if one["status"] else one | given.get(one["id"], {}) for one in found]
 
 

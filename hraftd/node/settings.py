@@ -54,6 +54,8 @@ class EtcdSettings:
     token: str | None
     #: Where systemd waits to hear that the node is ready.
     notify_socket: str | None
+    #: The other members of a new cluster; empty for a later member.
+    founders: tuple[Server, ...] = ()
 
 
 @frozen

@@ -120,6 +120,18 @@ class Configuration:
         """Return the member with that id, or ``None``."""
         return self.by_id.get(server_id)
 
+    def for_clients(self, server_id: str | None) -> Server | None:
+        """
+        Return a member as clients should see it, or ``None`` if there is none.
+
+        An HTTP address that several members share is left out, because a client that
+        dials it may reach any of them.
+        """
+        member = self.get(server_id or "")
+        if member and sum(other.http == member.http for other in self.servers) > 1:
+            return evolve(member, http="")
+        return member
+
     @property
     def learners(self) -> tuple[Server, ...]:
         """All non-voting members: not only learners, but also permanent nonvoters."""
@@ -137,7 +149,9 @@ class Configuration:
         """
         return len(self.voter_ids & server_ids) >= self.majority
 
-    def with_server(self, newcomer: Server) -> Configuration:
+    def with_server(
+        self, newcomer: Server, *, may_share_http: bool = False
+    ) -> Configuration:
         """
         Return a new configuration in which a server has been added or updated.
 
@@ -145,6 +159,7 @@ class Configuration:
         A member whose address changes keeps its vote. If no new HTTP address is given,
         it keeps the old one.
 
+        :param may_share_http: whether another member may have the same HTTP address.
         :return: this configuration if there is nothing to change.
         :raises MembershipConflict: if one of the addresses belongs to another member,
             or if the only voter would lose its vote.
@@ -156,7 +171,7 @@ class Configuration:
                 raise MembershipConflict(
                     f"the Raft address {newcomer.raft} already belongs to {member.id}"
                 )
-            if newcomer.http and member.http == newcomer.http:
+            if newcomer.http and member.http == newcomer.http and not may_share_http:
                 raise MembershipConflict(
                     f"the HTTP address {newcomer.http} already belongs to {member.id}"
                 )

@@ -119,16 +119,19 @@ class MembershipChanges:
         leader = core.check_leader()
         server = self.screen(server)
         before = core.configuration
-        known, rivals = before.get(server.id), before.rivals_of(server)
+        claim = core.exclusive_part(server)
+        known, rivals = before.get(server.id), before.rivals_of(claim)
         if applicant is not None and known is not None:
             server = evolve(server, suffrage=known.suffrage)
-        after = before.vacated_for(server).with_server(server)
+        after = before.vacated_for(claim).with_server(
+            server, may_share_http=core.has_client_urls
+        )
         if after is not before:
             leader.check_change()
             self._check_majority(server.id, after)
-            if rivals and not await self._may_displace(server, rivals):
+            if rivals and not await self._may_displace(claim, rivals):
                 # This raises the error that names the address and its owner.
-                before.with_server(server)
+                before.with_server(claim)
             if server.id != core.server_id:
                 await self._check_addresses(server, known, applicant)
             if self._stopped:
@@ -141,7 +144,7 @@ class MembershipChanges:
             if known is None:
                 # The verdict may have changed during the probes.
                 server = self.screen(server)
-            core.add_server(server, core.configuration.rivals_of(server) == rivals)
+            core.add_server(server, core.configuration.rivals_of(claim) == rivals)
             self._wake()
         return await self._until_committed(server.id, server)
 

@@ -369,6 +369,18 @@ def test_status_detects_a_different_node_running_at_a_members_address() -> None:
     assert "2 of 3 members reachable" in ran.out
 
 
+def test_status_attributes_a_shared_address_to_the_node_that_answers() -> None:
+    shell = Shell()
+    status = json.loads(shell.run("status --json").out)["members"][0]["status"]
+    for member in status["members"]:
+        member["http"] = "localhost:11000"
+    shell.network.sites["localhost:11000"] = site = Site(_Stale(status))
+    site.timeOut = None
+    out = shell.run("status --endpoint localhost:11000,localhost:11001").out
+    assert "2 of 3 members reachable" in out
+    assert "node2: it shares its address; add one of its own to --endpoint" in out
+
+
 def test_status_from_a_removed_node_lists_the_remaining_members() -> None:
     """The removed node is not listed among the members."""
     shell = Shell()

@@ -77,7 +77,8 @@ class Cluster:
     def members(self, name: str, tls: ssl.SSLContext | None) -> dict[str, Any]:
         status, body = ask(self.client[name], tls, "/v3/cluster/member/list", "{}")
         listed = json.loads(body)["members"] if status == 200 else []
-        return {it["name"]: it for it in listed if not it.get("isLearner")}
+        started = [it for it in listed if it.get("clientURLs")]
+        return {it["name"]: it for it in started if not it.get("isLearner")}
 
     def hraftd(self, *words: str) -> str:
         variables = {
@@ -190,7 +191,7 @@ def test_majority_forms_a_cluster_without_a_node_that_has_another_token(
     b, c = (cluster.start(name, scheme="http") for name in "bc")
     until_logged("differ in --initial-cluster-token", odd, b)
     until_logged(READY, b, c)
-    assert sorted(cluster.members("b", None)) == ["b", "c"]
+    until(lambda: sorted(cluster.members("b", None)) == ["b", "c"], "two members")
     odd.kill()
     until_logged(READY, cluster.start("a", scheme="http"))
 

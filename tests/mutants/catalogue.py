@@ -161,8 +161,8 @@ MUTANTS = (
     Mutant(
         "a leader counts its own entries before they are saved",
         _LEADER,
-        "                else server.stable_index\n",
-        "                else server.log.last_index\n",
+        "            else server.stable_index\n",
+        "            else server.log.last_index\n",
         "etcd 14370",
     ),
     Mutant(

@@ -281,7 +281,7 @@ WHOLE_MUTANTS = (
     _bug(
         "a member cannot take an address that another member has left",
         "server.membership",
-        "if rivals and not await self._may_displace(server, rivals):",
+        "if rivals and not await self._may_displace(claim, rivals):",
         "if rivals:",
         only="move all",
     ),

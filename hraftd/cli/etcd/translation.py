@@ -18,6 +18,12 @@ from hraftd.common.addresses import advertised_address, is_loopback, listening_e
 from hraftd.common.environment import SECURE
 from hraftd.node.data_directory import has_data
 from hraftd.node.settings import EtcdSettings, Port
+from hraftd.raft.configuration import (
+    Configuration,
+    MembershipConflict,
+    Server,
+    check_server_id,
+)
 from hraftd.storage.database_file import stored_node_id
 
 if TYPE_CHECKING:
@@ -87,6 +93,17 @@ def _name_in(data_dir: Path, given: str) -> str:
     return stored or given
 
 
+def _check_founders(members: Mapping[str, list[_Url]]) -> None:
+    """Raise :exc:`FlagError` unless the list can be a cluster's first configuration."""
+    configuration = Configuration()
+    try:
+        for name, urls in members.items():
+            check_server_id(name)
+            configuration = configuration.with_server(Server(name, urls[0].address))
+    except (ValueError, MembershipConflict) as error:
+        raise FlagError(f"--initial-cluster: {error}") from error
+
+
 class EtcdOptions(Options):
     """The options of a node, taken from etcd's flags instead of a command line."""
 
@@ -110,8 +127,8 @@ class EtcdOptions(Options):
         peer = _advertised(own or self._urls("listen-peer-urls"), "localhost", 2380)
         urls = self._urls("advertise-client-urls") or self._urls("listen-client-urls")
         client = _advertised(urls, peer.address.rpartition(":")[0], 2379)
-        others = [urls[0] for member, urls in members.items() if member != entry]
-        if any(url.scheme != peer.scheme for url in others):
+        others = {it: urls[0] for it, urls in members.items() if it != entry}
+        if any(url.scheme != peer.scheme for url in others.values()):
             raise FlagError("--initial-cluster: peers must all use http, or all https")
         # A proxy may add TLS for clients.
         direct = client if client.scheme == "http" else None
@@ -122,7 +139,7 @@ class EtcdOptions(Options):
 
         line = [f"--id={name}", f"--haddr={client.address}", f"--raddr={peer.address}"]
         if others:
-            line.append(f"--join={','.join(url.address for url in others)}")
+            line.append(f"--join={','.join(url.address for url in others.values())}")
         if others and is_new:
             # Two majorities of the same members overlap, so only one cluster can form.
             line.append(f"--expect={len(members) // 2 + 1}")
@@ -131,6 +148,7 @@ class EtcdOptions(Options):
         if self.settings.secure is not None:
             raise FlagError(f"{SECURE} cannot be used with etcd's flags; unset it")
         self._check_state(members, has_data=has_data(directory))
+        founders = tuple(Server(it, url.address) for it, url in others.items())
         etcd = EtcdSettings(
             clients,
             peers,
@@ -142,6 +160,7 @@ class EtcdOptions(Options):
             has_peer_url=bool(own),
             token=self._token(members) if is_new else None,
             notify_socket=os.environ.get("NOTIFY_SOCKET"),
+            founders=founders if is_new else (),
         )
         self.settings = evolve(self.settings, data_dir=directory, etcd=etcd)
 
@@ -180,13 +199,19 @@ class EtcdOptions(Options):
             members.setdefault(name, []).append(url)
         return members
 
-    def _check_state(self, members: Mapping[str, object], *, has_data: bool) -> None:
+    def _check_state(
+        self, members: Mapping[str, list[_Url]], *, has_data: bool
+    ) -> None:
         name, state = self._flags["name"], self._flags["initial-cluster-state"]
         if state not in ("new", "existing"):
             raise FlagError("--initial-cluster-state must be new or existing")
-        if not has_data and members and name not in members:
+        if has_data:
+            return
+        if members and name not in members:
             raise FlagError(f"--initial-cluster does not list the --name {name}")
-        if not has_data and state == "existing" and len(members) < 2:
+        if state == "new":
+            _check_founders(members)
+        elif len(members) < 2:
             raise FlagError(
                 "--initial-cluster-state is existing, but the node has no data, and "
                 "--initial-cluster lists no other member"

@@ -3,7 +3,8 @@ How a node joins its cluster, and notices that it has been separated from it.
 
 Three services act on what :mod:`.joining.survey` learns from other nodes:
 
-- :mod:`.joining.joiner` repeats :mod:`.joining.attempts` until the node is a member.
+- :mod:`.joining.joiner` repeats :mod:`.joining.attempts` until the node is a member,
+  unless a place has been kept for it (:mod:`.joining.unstarted`).
 - :mod:`.joining.leaderless` diagnoses why the node has no leader.
 - :mod:`.joining.other_clusters` notices a second cluster.
 

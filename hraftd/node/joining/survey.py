@@ -67,6 +67,12 @@ class ListedMember:
 
     raft: str | None
     suffrage: str | None
+    http: str | None = None
+
+    @property
+    def is_unstarted(self) -> bool:
+        """Whether it is a voter that has never announced an HTTP address."""
+        return self.suffrage == "voter" and self.http == ""
 
 
 @frozen
@@ -86,11 +92,13 @@ class NodeStatus:
     members: Mapping[str, ListedMember]
     #: Whether it enforces a quota.
     has_quota: bool = False
+    term: int = 0
+    version: str | None = None
 
     @classmethod
     def parse(cls, status: Mapping[str, object]) -> NodeStatus:
         """Read the status of any release. This never fails."""
-        index, members = status.get("commit_index"), status.get("members")
+        members = status.get("members")
         return cls(
             id=_text(status.get("me"), "id"),
             raft=_text(status.get("me"), "address"),
@@ -99,14 +107,25 @@ class NodeStatus:
             founder=_text(status, "founder"),
             leader=_text(status.get("leader"), "id"),
             leaderless=_text(status, "leaderless"),
-            commit_index=index if isinstance(index, int) else 0,
+            commit_index=_number(status, "commit_index"),
             members={
-                name: ListedMember(_text(member, "raft"), _text(member, "suffrage"))
+                name: ListedMember(
+                    _text(member, "raft"),
+                    _text(member, "suffrage"),
+                    _text(member, "http"),
+                )
                 for member in (members if isinstance(members, list) else ())
                 if (name := _text(member, "id"))
             },
             has_quota=status.get("quota_bytes") is not None,
+            term=_number(status, "term"),
+            version=_text(status, "version"),
         )
+
+
+def _number(fields: Mapping[str, object], name: str) -> int:
+    value = fields.get(name)
+    return value if isinstance(value, int) else 0
 
 
 def _text(fields: object, name: str) -> str | None:

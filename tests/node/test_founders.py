@@ -1,0 +1,316 @@
+"""
+The members of ``--initial-cluster`` are the cluster, whenever each first starts.
+
+Real nodes with etcd's flags run on the simulator's network, in virtual time.
+"""
+
+from __future__ import annotations
+
+import shutil
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.logger import capturedLogs, formatEvent
+from twisted.python.failure import Failure
+
+from hraftd.cli.etcd.flags import FlagError
+from hraftd.cli.etcd.translation import EtcdOptions
+from hraftd.client import Client, HraftdError
+from hraftd.node.node import Node
+from hraftd.node.system import System
+from hraftd.simulator.whole.system.disk import SimulatedStorage
+from hraftd.simulator.whole.system.network import Network
+from hraftd.simulator.whole.system.reactor import SimulatedReactor
+from hraftd.testbed.clock import World
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
+
+pytestmark = pytest.mark.medium
+
+#: Enough seconds for two grace periods and an election.
+PATIENCE = 40
+
+
+def host_of(name: str) -> str:
+    return f"10.0.0.{ord(name)}"
+
+
+class Cluster:
+    """Starts, kills and wipes nodes, and uses them through a client."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.names = directory, "abc"
+        self.flags: dict[str, str] = {}
+        self.rng, self.world = Random(0), World()
+        self.network = Network(self.world, self.rng)
+        self.nodes: dict[str, Node] = {}
+        self._parts: dict[str, tuple[SimulatedReactor, SimulatedStorage]] = {}
+        self._user: Any = SimulatedReactor(self.network, "user", "10.0.1.1")
+
+    def start(self, names: str, **more: str) -> None:
+        for name in names:
+            self._start(name, {key.replace("_", "-"): it for key, it in more.items()})
+
+    def _start(self, name: str, more: dict[str, str]) -> None:
+        peers = (f"{it}=http://{host_of(it)}:2380" for it in self.names)
+        flags = {
+            "name": name,
+            "data-dir": str(self.directory / name),
+            "listen-client-urls": f"http://{host_of(name)}:2379",
+            "listen-peer-urls": f"http://{host_of(name)}:2380",
+            "initial-cluster": ",".join(peers),
+        }
+        options = EtcdOptions(flags | self.flags | more)
+        options.parseOptions([])
+        assert options.settings is not None
+        reactor = SimulatedReactor(self.network, name, host_of(name))
+
+        def new_storage(path: Path, node_id: str, *_: object, **__: object) -> Any:
+            self._parts[name] = reactor, SimulatedStorage(path, node_id, reactor)
+            return self._parts[name][1]
+
+        system = System(rng=self.rng, new_storage=new_storage)
+        node = self.nodes[name] = Node(options.settings, reactor, pytest.fail, system)
+        with reactor.program.running():
+            node.startService()
+
+    def kill(self, names: str) -> None:
+        for name in names:
+            reactor, storage = self._parts.pop(name)
+            reactor.program.kill()
+            storage.crash()
+            # If it were collected, its coroutines would run once more.
+            _KILLED.append(self.nodes.pop(name))
+
+    def wipe(self, name: str) -> None:
+        self.kill(name)
+        shutil.rmtree(self.directory / name)
+
+    def wait(self, seconds: float) -> None:
+        self.world.run_until(self.world.now + seconds)
+
+    def until(self, condition: Callable[[], object], step: float = 0.05) -> None:
+        deadline = self.world.now + 2 * PATIENCE
+        while not condition():
+            assert self.world.now < deadline
+            self.wait(step)
+
+    def send(
+        self, name: str, request: Callable[[Client], Any], timeout: float = PATIENCE
+    ) -> list[Any]:
+        """Send a request to a node; return a list that will receive the outcome."""
+        outcomes: list[Any] = []
+        with self._user.program.running():
+            address = f"{host_of(name)}:2379"
+            client = Client(address, reactor=self._user, timeout=timeout, rng=self.rng)
+            Deferred.fromCoroutine(_awaited(request(client))).addBoth(outcomes.append)
+        return outcomes
+
+    def ask(self, name: str, request: Callable[[Client], Any], *timeout: float) -> Any:
+        outcomes = self.send(name, request, *timeout)
+        self.until(lambda: outcomes)
+        if isinstance(outcomes[0], Failure):
+            outcomes[0].raiseException()
+        return outcomes[0]
+
+    def write(self, name: str, key: str, timeout: float = PATIENCE) -> None:
+        self.ask(name, lambda client: client.set(key, "v"), timeout)
+
+    def has(self, name: str, key: str) -> bool:
+        return bool(self.ask(name, lambda it: it.get(key, level="linearizable")))
+
+    def client_urls(self, name: str) -> dict[str, str]:
+        members = self.nodes[name].server.configuration.voters
+        return {member.id: member.http for member in members}
+
+    def until_published(self) -> None:
+        """Wait until all running nodes list each other as voters that have started."""
+        nodes = self.nodes
+        self.until(
+            lambda: all(self.client_urls(x).get(y) for x in nodes for y in nodes)
+        )
+
+
+_KILLED: list[Node] = []
+
+
+async def _awaited(call: Any) -> Any:
+    return await call
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    cluster = Cluster(tmp_path)
+    yield cluster
+    cluster.kill("".join(cluster.nodes))
+
+
+@pytest.mark.parametrize(
+    ("first", "stopped", "later"), [("ab", 1, "c"), ("bc", 0, "a")]
+)
+def test_late_member_completes_a_majority(
+    cluster: Cluster, first: str, later: str, stopped: int
+) -> None:
+    cluster.start(first)
+    cluster.write(first[0], "k")
+    assert cluster.client_urls(first[0])[later] == ""
+    cluster.kill(first[stopped])
+    cluster.start(later)
+    assert cluster.has(later, "k")
+    cluster.write(later, "more")
+
+
+@pytest.mark.parametrize(
+    "flags", [{"initial_cluster_state": "existing"}, {"initial_cluster_token": "odd"}]
+)
+def test_place_is_kept_for_a_new_node_with_the_same_token(
+    cluster: Cluster, flags: dict[str, str]
+) -> None:
+    cluster.start("ab")
+    cluster.write("a", "k")
+    cluster.kill("b")
+    cluster.start("c", **flags)
+    with pytest.raises(HraftdError):
+        cluster.write("a", "more", 20)
+    cluster.kill("c")
+    cluster.start("c")
+    cluster.write("a", "more")
+
+
+def test_wiped_member_waits_for_those_that_may_know_it(cluster: Cluster) -> None:
+    cluster.start("ab")
+    cluster.until_published()
+    cluster.kill("b")
+    cluster.start("c")
+    cluster.write("a", "k")
+    cluster.kill("a")
+    cluster.wipe("c")
+    # Only a has the write, and only a knows that c has run.
+    cluster.start("bc")
+    cluster.wait(8)
+    cluster.start("a")
+    assert cluster.has("b", "k")
+    cluster.wait(15)
+    assert cluster.nodes["c"].server.cluster_id is None
+
+
+def test_no_write_depends_on_a_member_that_seems_unstarted(cluster: Cluster) -> None:
+    cluster.start("ab")
+    cluster.until_published()
+    cluster.kill("b")
+    cluster.start("c")
+    cluster.until(lambda: cluster.nodes["c"].server.cluster_id)
+    # The leader reaches c, but c cannot open a connection to record its address.
+    link = host_of("c"), host_of("a")
+    cluster.network.refused.add(link)
+    with pytest.raises(HraftdError):
+        cluster.write("a", "k", 10)
+    assert cluster.nodes["a"].server.is_established_leader
+    cluster.network.refused.remove(link)
+    cluster.write("a", "k")
+
+
+def test_node_with_another_name_than_in_the_founders_list_joins(
+    cluster: Cluster,
+) -> None:
+    cluster.names = "ab"
+    cluster.start("a")
+    peers = f"a=http://{host_of('a')}:2380,x=http://{host_of('b')}:2380"
+    cluster.start("b", name="x", initial_cluster=peers)
+    cluster.write("a", "k")
+    assert list(cluster.client_urls("a")) == ["a", "x"]
+
+
+def test_members_join_one_by_one_if_one_cannot_take_a_place(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("hraftd.web.site.__version__", "0.8.0")
+    cluster.start("ab")
+    cluster.write("a", "k")
+    assert list(cluster.client_urls("a")) == ["a", "b"]
+
+
+@pytest.mark.parametrize("entry", ["b=http://a:1", "b/c=http://b:1"])
+def test_impossible_list_is_refused(tmp_path: Path, entry: str) -> None:
+    flags = {"name": "a", "initial-cluster": f"a=http://a:1,{entry}"}
+    with pytest.raises(FlagError, match=r"^--initial-cluster: "):
+        EtcdOptions(flags | {"data-dir": str(tmp_path)}).parseOptions([])
+
+
+@pytest.mark.parametrize("name", ["default", "b"])
+def test_stored_name_overrides_the_flag(cluster: Cluster, name: str) -> None:
+    cluster.start("abc")
+    cluster.until_published()
+    cluster.kill("ac")
+    with capturedLogs() as events:
+        cluster.start("a", name=name)
+    assert f"member a, so --name {name} is ignored" in formatEvent(events[0])
+    cluster.write("a", "k")
+
+
+def test_members_may_share_a_client_url(cluster: Cluster) -> None:
+    shared = f"{host_of('c')}:2379"
+    cluster.flags["advertise-client-urls"] = f"http://{shared}"
+    cluster.start("abc")
+    cluster.until_published()
+    assert cluster.client_urls("a") == dict.fromkeys("abc", shared)
+    cluster.ask("a", lambda client: client.transfer("a"))
+    for name in "abc":
+        cluster.write(name, name, 2)
+        leader = cluster.ask(name, lambda client: client.leader())
+        assert (leader.id, leader.http) == ("a", "")
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_any_order_of_starts_kills_and_wipes(cluster: Cluster, seed: int) -> None:
+    """
+    No write is lost, one cluster forms, and any majority with its data serves.
+
+    A member is wiped only while a witness of its run keeps running, since nobody else
+    could tell its next start from a first one.
+    """
+    rng = cluster.rng
+    rng.seed(seed)
+    names = cluster.names = rng.choice(("abc", "abc", "abcde"))
+    majority = len(names) // 2 + 1
+    first = "".join(rng.sample(names, rng.randint(majority, len(names))))
+    for name in first:
+        cluster.start(name)
+        cluster.wait(rng.choice((0, 0.3, 12)))
+    cluster.write(first[0], "first")
+    cluster_id = cluster.nodes[first[0]].server.cluster_id
+    writes: dict[str, list[Any]] = {}
+    wiped = witness = ""
+    for step in range(12):
+        name = rng.choice([it for it in names if it != witness])
+        others = [it for it in cluster.nodes if it != name]
+        servers = [cluster.nodes[it].server for it in others]
+        if name not in cluster.nodes:
+            cluster.start(name)
+        elif not wiped and rng.random() < 0.3 and any(it.leads for it in servers):
+            wiped, witness = name, next(it.server_id for it in servers if it.leads)
+            cluster.wipe(name)
+        else:
+            cluster.kill(name)
+        key = f"k{step}"
+        writes[key] = cluster.send(rng.choice(names), _setter(key), 3)
+        cluster.wait(rng.choice((0.01, 0.1, 0.5, 2, 14)))
+        clusters = {node.server.cluster_id for node in cluster.nodes.values()}
+        assert clusters <= {cluster_id, None}
+
+    cluster.wait(3)
+    intact = [it for it in names if it != wiped]
+    chosen = rng.sample(intact, majority)
+    cluster.kill("".join(it for it in cluster.nodes if it not in (*chosen, witness)))
+    cluster.start("".join(it for it in chosen if it not in cluster.nodes))
+    cluster.write(chosen[0], "last")
+    kept = [key for key, [outcome] in writes.items() if isinstance(outcome, int)]
+    assert all(cluster.has(chosen[0], key) for key in ("first", *kept))
+
+
+def _setter(key: str) -> Callable[[Client], Any]:
+    return lambda client: client.set(key, "v")
