@@ -157,7 +157,7 @@ def _notify_systemd(address: str) -> None:
         _log.warn("cannot notify systemd: {error}", error=error)
 
 
-def _try_as_peer(server: ssl.SSLContext, client: ssl.SSLContext) -> None:
+def _try_as_peer(inbound: ssl.SSLContext, outbound: ssl.SSLContext) -> None:
     """
     Warn if two nodes with these files could not connect to each other.
 
@@ -165,9 +165,9 @@ def _try_as_peer(server: ssl.SSLContext, client: ssl.SSLContext) -> None:
     trust other authorities.
     """
     # A wrong host has a clear error of its own, once a peer connects.
-    client.check_hostname = False
+    outbound.check_hostname = False
     try:
-        try_handshake(server, client)
+        try_handshake(inbound, outbound)
     except ssl.SSLError as error:
         _log.warn(
             "other members with the same settings will reject --peer-cert-file: {why}",
@@ -175,16 +175,16 @@ def _try_as_peer(server: ssl.SSLContext, client: ssl.SSLContext) -> None:
         )
 
 
-def _try_as_server(server: ssl.SSLContext, client: ssl.SSLContext) -> None:
+def _try_as_server(inbound: ssl.SSLContext, outbound: ssl.SSLContext) -> None:
     """Warn if a client that trusts the same authorities would reject the server."""
-    client.check_hostname = False
-    if server.verify_mode == ssl.CERT_NONE:
+    outbound.check_hostname = False
+    if inbound.verify_mode == ssl.CERT_NONE:
         # Nothing says which authority the clients trust.
-        client.verify_mode = ssl.CERT_NONE
+        outbound.verify_mode = ssl.CERT_NONE
     # Clients have certificates of their own.
-    server.verify_mode = ssl.CERT_NONE
+    inbound.verify_mode = ssl.CERT_NONE
     try:
-        try_handshake(server, client)
+        try_handshake(inbound, outbound)
     except ssl.SSLError as error:
         _log.warn("clients may reject --cert-file: {why}", why=explain(error))
 

@@ -39,8 +39,9 @@ _REMEDIES = {
     20: _UNKNOWN_ISSUER,
     24: _NOT_AN_AUTHORITY,
     26: (
-        "reissue the certificate with digitalSignature in its key usage, and with "
-        "clientAuth (for a node, also serverAuth) in its extended key usage"
+        "reissue the certificate with digitalSignature in its key usage; its extended "
+        "key usage needs clientAuth for a client, serverAuth for a server, or both for "
+        "a peer"
     ),
     79: _NOT_AN_AUTHORITY,
 }
@@ -50,7 +51,7 @@ def explain(error: ssl.SSLError) -> str:
     """Describe a TLS error, with its remedy if one is known."""
     remedy = _REMEDIES.get(getattr(error, "verify_code", 0))
     if getattr(error, "reason", None) == "NO_SHARED_CIPHER":
-        remedy = "allow a cipher suite for the server's type of key, RSA or ECDSA"
+        remedy = "both sides must allow a cipher suite for the server's type of key"
     return reason_of(error) if remedy is None else f"{reason_of(error)} ({remedy})"
 
 

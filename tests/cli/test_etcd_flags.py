@@ -260,6 +260,10 @@ def test_configuration_file_replaces_other_flags_unless_they_concern_security() 
             "--watch-progress-notify-interval=5s",
         ),
         ("quota-backend-bytes: 8.589934592e+09", "--quota-backend-bytes=8589934592"),
+        (
+            "watch-progress-notify-interval: '200000000'",
+            "--watch-progress-notify-interval=200ms",
+        ),
         ("Data-Dir: d", "--data-dir=d"),
         ("experimental-snapshot-catch-up-entries: 5", ""),
         (

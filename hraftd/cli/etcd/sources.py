@@ -170,8 +170,8 @@ def _as_text(name: str, value: object) -> str:
     if isinstance(value, float) and value.is_integer():
         # Helm writes large numbers with an exponent.
         value = int(value)
-    if name == _DURATION and isinstance(value, int):
-        return f"{value // 1_000_000}ms"
+    if name == _DURATION and re.fullmatch("[0-9]{1,19}", str(value)):
+        return f"{int(str(value)) // 1_000_000}ms"
     if name == "proxy" and value is False:
         # YAML reads an unquoted "off" as false.
         return "off"
