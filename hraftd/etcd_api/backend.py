@@ -11,6 +11,7 @@ from hraftd.etcd_api.execution import EtcdRequests
 from hraftd.etcd_api.fallbacks.revision_floor import raise_revision
 from hraftd.etcd_api.rights import writable_by
 from hraftd.etcd_api.waiters import Waiters
+from hraftd.gateway.roster import numeric_id
 from hraftd.kv.etcd.layout import COMPACTED, compacted_revision
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ class Backend:
         self._context = context
         self._server = context.server
         self.limits, self.store = context.gateway.limits, context.gateway.store
+        self.roster = context.gateway.roster
         self.watchers = context.watchers
         self.waiters = Waiters()
         self.permissions = context.permissions
@@ -55,12 +57,7 @@ class Backend:
         """Return the header that every response has."""
         server = self._server
         term = server.consensus.current_term
-        return (
-            wire.numeric_id(server.cluster_id or ""),
-            wire.numeric_id(server.server_id),
-            revision,
-            term,
-        )
+        return numeric_id(server.cluster_id or ""), self.roster.own_id, revision, term
 
     def respond(self, response: Response) -> Answer:
         """Respond with the given fields, at this node's revision."""

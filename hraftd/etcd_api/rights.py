@@ -10,6 +10,7 @@ from hraftd.kv.etcd.layout import KEYS
 if TYPE_CHECKING:
     from hraftd.kv.etcd.leases import Prefixes
     from hraftd.security.users import User
+    from hraftd.server.refusals import Refusal
 
 
 def narrowed(prefixes: Prefixes) -> Prefixes:
@@ -32,6 +33,15 @@ def require(user: User | None, prefix: str, *, is_write: bool) -> None:
     """Check that a user may read (or write) every hraftd key under ``prefix``."""
     if user is None or (user.may_write if is_write else user.may_read)(prefix):
         return
-    raise wire.etcd_refusal(
-        403 if user.is_known else 401, "etcdserver: permission denied"
-    )
+    raise _denied(user)
+
+
+def require_admin(user: User | None) -> None:
+    """Check that a user may change the members and the leader."""
+    if user is not None and not user.is_admin:
+        raise _denied(user)
+
+
+def _denied(user: User) -> Refusal:
+    status = 403 if user.is_known else 401
+    return wire.etcd_refusal(status, "etcdserver: permission denied")

@@ -2,29 +2,47 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from hraftd.web.parsing.target import quote_briefly
+
+if TYPE_CHECKING:
+    from hraftd.web.context import SiteContext
+
+_ENABLE = "Auth/AuthEnable", "auth/enable"
 
 #: What to do instead, by the start of the method's name in gRPC and in JSON.
 _ALTERNATIVES = {
-    ("Cluster/MemberAdd", "cluster/member/add"): (
-        "start the new node with --join, or with --initial-cluster-state existing"
-    ),
-    ("Cluster/MemberUpdate", "cluster/member/update"): (
-        "start the node with its new addresses and --join"
-    ),
-    ("Cluster/MemberPromote", "cluster/member/promote"): "use POST /join",
-    ("Cluster/MemberRemove", "cluster/member/remove"): "use hraftd remove",
-    ("Maintenance/MoveLeader", "maintenance/transfer-"): "use hraftd transfer",
-    ("Maintenance/Snapshot", "maintenance/snapshot"): "use hraftd backup",
-    ("Auth/Auth", "auth/enable", "auth/disable"): "use hraftd secure",
+    ("maintenance/snapshot",): "use etcdctl snapshot save, or hraftd backup",
+    (*_ENABLE, "Auth/AuthDisable", "auth/disable"): "use hraftd secure",
     ("Auth/User", "auth/user/", "Auth/Role", "auth/role/"): "use hraftd user",
 }
 
+#: A node with etcd's flags cannot have hraftd's users.
+_CERTIFICATES = (
+    "to restrict access, use https client URLs, and require client certificates with "
+    "--client-cert-auth and --trusted-ca-file"
+)
 
-def unsupported(name: str) -> str:
-    """Return the error message for a method, with hraftd's alternative if any."""
+
+def unsupported(name: str, context: SiteContext) -> str:
+    """
+    Return the error message for a method, with hraftd's alternative if any.
+
+    Some installers ignore a failure to enable authentication, so the node's log and
+    status then warn that it is off.
+    """
+    advice = next(
+        (text for starts, text in _ALTERNATIVES.items() if name.startswith(starts)), ""
+    )
+    if context.urls is not None and name.startswith(("Auth/", "auth/")):
+        advice = _CERTIFICATES
+    if name in _ENABLE and not context.requires_users:
+        if context.permissions is not None:
+            advice = "restart the node without --insecure-too"
+        context.warn(
+            "authentication is off, and no password is checked, although a client has "
+            f"asked to enable it through etcd's API; {advice}"
+        )
     message = f"hraftd does not support the etcd API call {quote_briefly(name)}"
-    for starts, alternative in _ALTERNATIVES.items():
-        if name.startswith(starts):
-            return f"{message}; {alternative}"
-    return message
+    return f"{message}; {advice}" if advice else message

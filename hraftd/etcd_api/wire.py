@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import re
 from functools import cache, lru_cache
-from hashlib import sha256
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, get_args
 
 import msgspec
@@ -80,6 +79,26 @@ class MemberList(Fields):
     """The fields of ``/v3/cluster/member/list``."""
 
     linearizable: bool = False
+
+
+class MemberAdd(Fields):
+    """The fields of ``/v3/cluster/member/add``."""
+
+    peerURLs: list[str] = []
+    isLearner: bool = False
+
+
+class MemberChange(Fields):
+    """The fields of ``/v3/cluster/member/promote``, ``remove`` and ``update``."""
+
+    ID: int = 0
+    peerURLs: list[str] = []
+
+
+class MoveLeader(Fields):
+    """The fields of ``/v3/maintenance/transfer-leadership``."""
+
+    targetID: int = 0
 
 
 class Alarm(Fields):
@@ -226,12 +245,6 @@ def etcd_refusal(status: int, message: str, grpc: int = 0) -> Refusal:
     :param grpc: the gRPC code, if the status does not imply it.
     """
     return Refusal(ErrorCode.INVALID_REQUEST, message, status=status, grpc=grpc)
-
-
-@lru_cache(64)
-def numeric_id(name: str) -> int:
-    """Return a numeric id derived from a name, since etcd's ids are numbers."""
-    return int.from_bytes(sha256(name.encode()).digest()[:8], "big") | 1
 
 
 def answer_of(request: AnyRequest, outcome: tuple[Evaluated, int]) -> Answer:

@@ -36,7 +36,7 @@ from hraftd.kv.commands import (
 )
 from hraftd.kv.declarations import DECLARATIONS, WhenFull
 from hraftd.kv.etcd.commands import EtcdCommand, evaluate
-from hraftd.kv.etcd.layout import COMPACTED, KEYS, LEASED, LEASES, KeyValue
+from hraftd.kv.etcd.layout import COMPACTED, KEYS, LEASED, LEASES, MEMBERS, KeyValue
 from hraftd.kv.etcd.state import stored_in
 from hraftd.kv.etcd.view import MAX_EXAMINED_BY_WRITE, View
 from hraftd.kv.records import INDEX_BYTES, record_of
@@ -69,6 +69,9 @@ _VANISHING_TTL = 1000
 
 #: The line before an etcd value ends within this many bytes of a record.
 _LINE_END = 80
+
+#: The record of etcd's members is smaller than this.
+_MEMBERS_BYTES = 1 << 16
 
 #: A key's record, and the milliseconds until it expires, if it does.
 _Item: TypeAlias = tuple[bytes, int | None]
@@ -285,6 +288,9 @@ class _Evaluation:
             return Growth(size)
         if key == COMPACTED and len(record) < _LINE_END:
             # etcd's procedure for a full quota begins with a compaction.
+            return Growth(0, Purpose.LOCK)
+        if key == MEMBERS and len(record) < _MEMBERS_BYTES:
+            # Replacing members with larger machines is a way out too.
             return Growth(0, Purpose.LOCK)
 
         length = len(key) + len(record) - INDEX_BYTES - _bookkeeping_bytes(key, record)

@@ -149,6 +149,11 @@ TABLE = """
     POST /v3/kv/lease/leases {}
     POST /v3/election/leader {"name": "ZQ=="}
     POST /v3/cluster/member/list {"linearizable": true}
+    POST /v3/cluster/member/add {"peerURLs": ["http://a:12000"]}
+    POST /v3/cluster/member/promote {"ID": "1"}
+    POST /v3/cluster/member/remove {"ID": "1"}
+    POST /v3/cluster/member/update {"ID": "1"}
+    POST /v3/maintenance/transfer-leadership {"targetID": "1"}
 .. oo --m - rr -.-
     POST /v3/election/observe {"name": "ZQ=="}
 .. oo --m - rr .--

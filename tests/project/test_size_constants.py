@@ -46,6 +46,7 @@ NOT_TUNED = {
         kv.etcd.shortcuts.MAX_PARTS
         kv.growth.MAX_EXPANSION
         kv.growth._LINE_END
+        kv.growth._MEMBERS_BYTES
         kv.idempotency._INDEX
         kv.idempotency._RESULT
         kv.records.INDEX_BYTES
@@ -89,6 +90,7 @@ NOT_TUNED = {
         server.slowness.SLOW_SYNCS
     """,
     "the length of a table that just drops its oldest item": """
+        gateway.roster.MAX_REMOVED
         gateway.timeline.KEPT
         server.address_book.MAX_REPORTS
         server.timers.MAX_PAUSES

@@ -136,6 +136,10 @@ MESSAGES = {
         "5 isLearner bool",
     ),
     "MembersResponse": _fields(_HEADER, "2 members *Member"),
+    "MemberAdd": _fields("1 peerURLs *string, 2 isLearner bool"),
+    "MemberAddResponse": _fields(_HEADER, "2 member Member, 3 members *Member"),
+    "MemberChange": _fields("1 ID uint64, 2 peerURLs *string"),
+    "MoveLeader": _fields("1 targetID uint64"),
     "StatusResponse": _fields(
         _HEADER,
         "2 version string, 3 dbSize int64, 4 leader uint64, 5 raftIndex uint64",
@@ -176,6 +180,21 @@ METHODS = {
     "Lease/LeaseLeases": _method("lease/leases", "Empty", "LeasesResponse"),
     "Cluster/MemberList": _method(
         "cluster/member/list", "MemberList", "MembersResponse"
+    ),
+    "Cluster/MemberAdd": _method(
+        "cluster/member/add", "MemberAdd", "MemberAddResponse"
+    ),
+    "Cluster/MemberPromote": _method(
+        "cluster/member/promote", "MemberChange", "MembersResponse"
+    ),
+    "Cluster/MemberRemove": _method(
+        "cluster/member/remove", "MemberChange", "MembersResponse"
+    ),
+    "Cluster/MemberUpdate": _method(
+        "cluster/member/update", "MemberChange", "MembersResponse"
+    ),
+    "Maintenance/MoveLeader": _method(
+        "maintenance/transfer-leadership", "MoveLeader", "HeaderResponse"
     ),
     "Maintenance/Status": _method("maintenance/status", "Empty", "StatusResponse"),
     "Maintenance/Alarm": _method("maintenance/alarm", "Alarm", "AlarmResponse"),

@@ -24,7 +24,6 @@ from hraftd.etcd_api.grpc.shortcuts import Shortcuts
 from hraftd.etcd_api.grpc.status import Code, Status
 from hraftd.etcd_api.grpc.streams import Stream
 from hraftd.etcd_api.grpc.watching import WatchCall
-from hraftd.etcd_api.unsupported import unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -79,7 +78,9 @@ class GrpcService:
                 connection, site, stream_id, headers, site.seconds(), watches=watches
             )
         if method is None or not _is_grpc(headers):
-            return _Unsupported(connection, site, stream_id, headers, None)
+            return _Unsupported(
+                connection, site, stream_id, headers, None, api=self._api
+            )
         kind = _STREAMS.get(method.name, Call)
         create: Callable[..., Call] = self._new_save if kind is SnapshotCall else kind
         return create(
@@ -94,8 +95,10 @@ class GrpcService:
         )
 
 
-class _Unsupported(Stream):
+class _Unsupported(Stream, kw_only=True):
     """A call of another method, or a request that is not a gRPC call at all."""
+
+    api: EtcdAPI
 
     def opened(self) -> None:
         if not _is_grpc(self.metadata):
@@ -103,7 +106,7 @@ class _Unsupported(Stream):
             self.refuse_request(b"415")
             return
         name = self.metadata.get(b":path", b"").decode("latin-1").removeprefix(PACKAGE)
-        self.finish(Status(Code.UNIMPLEMENTED, unsupported(name)))
+        self.finish(Status(Code.UNIMPLEMENTED, self.api.unsupported(name)))
 
 
 def _is_grpc(headers: dict[bytes, bytes]) -> bool:

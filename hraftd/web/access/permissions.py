@@ -24,7 +24,7 @@ from twisted.logger import Logger
 from hraftd.common.log_throttle import LogThrottle
 from hraftd.kv.commands import DeletePrefix
 from hraftd.kv.declarations import keys_of
-from hraftd.kv.etcd.layout import KEYS, LEASES
+from hraftd.kv.etcd.layout import KEYS, LEASES, MEMBERS
 from hraftd.server.error_codes import ErrorCode
 from hraftd.web.access.login_throttle import LoginThrottle
 from hraftd.web.access.origin_checks import is_browser, is_from_page
@@ -397,6 +397,9 @@ def _check_write(request: AnyRequest, user: User, keys: Iterable[str]) -> None:
 
 def _may_write(user: User, key: str) -> bool:
     """Return whether a user may write ``key``, which may also be a key prefix."""
+    if key == MEMBERS:
+        # This key decides who may join.
+        return user.is_admin
     # The right to etcd leases lets a user hold leases, but not end other users'.
     return user.may_write(key) and (not key.startswith(LEASES) or user.may_write(KEYS))
 

@@ -1,0 +1,261 @@
+"""
+etcd's calls that list and change the members, or move the leadership.
+
+An addition only reserves an id in the roster (:mod:`hraftd.gateway.roster`). The server
+enters the configuration when it starts and asks to join, so an addition can never cost
+the majority.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from hraftd.common.addresses import dialled_address
+from hraftd.etcd_api import wire
+from hraftd.etcd_api.rights import require_admin
+from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.roster import Member, Record
+from hraftd.kv.etcd.errors import EtcdError
+from hraftd.kv.etcd.layout import omit_defaults
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import Refusal
+from hraftd.web.context import Urls
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hraftd.etcd_api.backend import Backend
+    from hraftd.etcd_api.wire import Answer, Methods
+    from hraftd.kv.etcd.layout import Response
+    from hraftd.web.any_request import AnyRequest
+    from hraftd.web.context import SiteContext
+
+#: How many members may have been added without having started.
+MAX_UNSTARTED = 16
+
+#: The releases that ignore the roster when they lead.
+_OLD_RELEASE = re.compile(r"0\.[0-8]\.")
+
+#: gRPC's code for a failed precondition, which has the status 400 in etcd's JSON API.
+_PRECONDITION = 9
+
+# Programs recognise these errors by their exact code and text.
+_BAD_URLS = "given member URLs are invalid"
+_NOT_FOUND = "member not found"
+_URL_EXISTS = "Peer URLs already exists"
+_NOT_LEARNER = "can only promote a learner member"
+_NOT_IN_SYNC = "can only promote a learner member which is in sync with leader"
+_TOO_FEW_STARTED = "re-configuration failed due to not enough started members"
+_BAD_TRANSFEREE = "bad leader transferee"
+_UNHEALTHY = "unhealthy cluster"
+
+_FORWARD = OnFollower.FORWARD
+
+
+class MemberService:
+    """Serves these calls on one node, which need not be the leader."""
+
+    def __init__(self, backend: Backend, context: SiteContext) -> None:
+        self._backend, self._context = backend, context
+        self._gateway, self._roster = context.gateway, context.gateway.roster
+        self._repeat = backend.requests.repeat
+        self.methods: Methods = {
+            "cluster/member/list": (wire.MemberList, self._list),
+            "cluster/member/add": (wire.MemberAdd, self._add),
+            "cluster/member/promote": (wire.MemberChange, self._promote),
+            "cluster/member/remove": (wire.MemberChange, self._remove),
+            "cluster/member/update": (wire.MemberChange, self._update),
+            "maintenance/transfer-leadership": (wire.MoveLeader, self._move_leader),
+        }
+
+    async def _list(self, request: AnyRequest, fields: wire.MemberList) -> Answer:
+        if fields.linearizable:
+            await self._backend.until_fresh()
+        return self._respond(request)
+
+    async def _add(self, request: AnyRequest, fields: wire.MemberAdd) -> Answer:
+        require_admin(request.as_user)
+        scheme, address = _parse(fields.peerURLs)
+        # An id of 16 hexadecimal digits needs no padding in etcdctl's output.
+        number = self._gateway.rng.randrange(1 << 60, 1 << 64)
+        record = Record(number, scheme, address, is_learner=fields.isLearner)
+        request.record_target(record.url)
+
+        def check() -> Record:
+            others = [it for it in self._members(request) if it.record.id != number]
+            if any(it.record.address == address for it in others):
+                raise _refused(_URL_EXISTS)
+            if sum(it.server is None for it in others) >= MAX_UNSTARTED:
+                raise _refused(_TOO_FEW_STARTED)
+            self._check_releases(others)
+            return record
+
+        request.record_outcome(await self._store(check), ran_else=False)
+        await self._catch_up()
+        return self._respond(request, member=self._shown(request, Member(record, None)))
+
+    async def _promote(self, request: AnyRequest, fields: wire.MemberChange) -> Answer:
+        record, server = await self._target(request, fields.ID)
+        if server is None:
+            raise _refused(_NOT_IN_SYNC if record.is_learner else _NOT_LEARNER)
+        if server.is_voter:
+            raise _refused(_NOT_LEARNER)
+        try:
+            index = await self._repeat(partial(self._gateway.promote, server, _FORWARD))
+        except Refusal as refusal:
+            if refusal.code is ErrorCode.MEMBERSHIP_CONFLICT:
+                raise _refused(_NOT_IN_SYNC) from None
+            raise
+        request.record_outcome(index, ran_else=False)
+        await self._catch_up()
+        return self._respond(request)
+
+    async def _remove(self, request: AnyRequest, fields: wire.MemberChange) -> Answer:
+        record, server = await self._target(request, fields.ID)
+        others = [it for it in self._members(request) if it.record.id != record.id]
+        self._check_releases(others)
+        index = await self._store(lambda: replace(record, is_removed=True))
+        # A member that had not started may have joined before that write.
+        if member := self._find(request, record.id):
+            server = member.server
+        if server is not None:
+            try:
+                index = await self._repeat(partial(self._leave, server.id, index))
+            except Refusal as refusal:
+                if refusal.is_unknown:
+                    raise
+                with suppress(Refusal):
+                    await self._store(lambda: record)
+                if refusal.code is ErrorCode.MEMBERSHIP_CONFLICT:
+                    raise _lost_quorum(others) from None
+                raise
+        request.record_outcome(index, ran_else=False)
+        return self._respond(request, without=record.id)
+
+    async def _leave(self, name: str, recorded_at: int) -> int:
+        """Remove a server; return that index, or ``recorded_at`` if it has left."""
+        try:
+            return await self._gateway.remove(name, _FORWARD)
+        except Refusal as refusal:
+            if refusal.code is ErrorCode.MEMBER_NOT_FOUND:
+                return recorded_at
+            raise
+
+    async def _update(self, request: AnyRequest, fields: wire.MemberChange) -> Answer:
+        record, server = await self._target(request, fields.ID)
+        scheme, address = _parse(fields.peerURLs)
+        if (scheme, address) == (record.scheme, record.address):
+            return self._respond(request)
+        taken = {it.record.address for it in self._members(request)} - {record.address}
+        if address in taken:
+            raise _refused(_URL_EXISTS)
+        flags = "--raddr and --join"
+        if self._context.urls is not None:
+            flags = "--initial-advertise-peer-urls"
+        advice = f"restart the member at its new address, with {flags}"
+        if server is None:
+            advice = "remove the member and add it again"
+        raise wire.etcd_refusal(
+            501, f"hraftd does not change a peer URL on request; {advice}"
+        )
+
+    async def _move_leader(
+        self, request: AnyRequest, fields: wire.MoveLeader
+    ) -> Answer:
+        unfit = _refused(_BAD_TRANSFEREE)
+        _, server = await self._target(request, fields.targetID, unfit)
+        if server is None or not server.is_voter:
+            raise unfit
+        await self._repeat(partial(self._gateway.transfer, server.id, _FORWARD))
+        return self._backend.respond({})
+
+    async def _target(
+        self, request: AnyRequest, number: int, missing: EtcdError | None = None
+    ) -> Member:
+        """Authorise a change, and return the member that it concerns."""
+        require_admin(request.as_user)
+        await self._backend.until_fresh()
+        if (member := self._find(request, number)) is None:
+            raise missing or EtcdError(404, _NOT_FOUND)
+        request.record_target(member.record.name or member.record.url)
+        return member
+
+    async def _store(self, make: Callable[[], Record]) -> int:
+        """Store the record that ``make`` returns for the current state."""
+
+        async def attempt() -> int | None:
+            await self._backend.until_fresh()
+            record = make()
+            roster = self._roster.read().with_record(record)
+            return await self._roster.replace(roster, _FORWARD)
+
+        while (index := await self._repeat(attempt)) is None:
+            pass
+        return index
+
+    async def _catch_up(self) -> None:
+        """Try to apply a change that has succeeded, so that the response shows it."""
+        with suppress(Refusal):
+            await self._backend.until_fresh()
+
+    def _check_releases(self, members: list[Member]) -> None:
+        """Refuse a change that one of these members would ignore as the leader."""
+        for record, _ in members:
+            if _OLD_RELEASE.match(self._context.version_of(record.name) or ""):
+                raise _refused(f"hraftd 0.9.0 is required; upgrade {record.name}")
+
+    def _urls(self, request: AnyRequest) -> Urls:
+        scheme = "https" if request.isSecure() else "http"
+        return self._context.urls or Urls(scheme, scheme, None)
+
+    def _members(self, request: AnyRequest) -> list[Member]:
+        configuration = self._context.server.configuration
+        scheme = self._urls(request).peer_scheme
+        return self._roster.read().members(configuration, scheme)
+
+    def _find(self, request: AnyRequest, number: int) -> Member | None:
+        return next(
+            (it for it in self._members(request) if it.record.id == number), None
+        )
+
+    def _shown(self, request: AnyRequest, member: Member) -> Response:
+        record, server = member
+        scheme = self._urls(request).client_scheme
+        return omit_defaults(
+            ID=record.id,
+            name=record.name,
+            peerURLs=[record.url] if record.address else [],
+            clientURLs=[f"{scheme}://{server.http}"] if server and server.http else [],
+            isLearner=record.is_learner if server is None else not server.is_voter,
+        )
+
+    def _respond(self, request: AnyRequest, without: int = 0, **more: object) -> Answer:
+        members = [it for it in self._members(request) if it.record.id != without]
+        shown = [self._shown(request, member) for member in members]
+        return self._backend.respond({**more, "members": shown})
+
+
+def _parse(urls: list[str]) -> tuple[str, str]:
+    """Return the scheme and the address of a request's peer URL."""
+    if len(urls) > 1:
+        raise wire.etcd_refusal(400, "a member of hraftd has only one peer URL")
+    if parts := re.fullmatch(r"(https?)://([^/\s]+:[0-9]+)", "".join(urls).strip()):
+        with suppress(ValueError):
+            return parts[1], dialled_address(parts[2])
+    raise EtcdError(400, _BAD_URLS)
+
+
+def _refused(reason: str) -> EtcdError:
+    return EtcdError(400, reason, _PRECONDITION)
+
+
+def _lost_quorum(remaining: list[Member]) -> EtcdError:
+    """Return etcd's error for a removal after which too few voters would respond."""
+    if any(it.server and it.server.is_voter for it in remaining):
+        return EtcdError(503, _UNHEALTHY)
+    return _refused(_TOO_FEW_STARTED)

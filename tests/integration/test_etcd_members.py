@@ -1,0 +1,165 @@
+"""A cluster of ``hraftd-etcd`` whose members are managed with etcdctl alone."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import count
+from threading import Event
+from typing import TYPE_CHECKING
+
+from tests.etcd_api import b64, kv
+from tests.processes import until
+
+from .programs import attempt, eventually, needs
+from .releases import RELEASED, unpack
+from .test_etcd_command import READY, Cluster, ask, cluster, until_logged
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    import pytest
+
+    from tests.processes import Program
+
+__all__ = ["cluster"]
+
+
+@contextmanager
+def writing(cluster: Cluster) -> Iterator[list[str]]:
+    """Write to all nodes in turn during the context; yield the acknowledged keys."""
+    keys, stop, ports = [], Event(), [*cluster.client.values()]
+
+    def write() -> None:
+        for number in count():
+            if stop.wait(0.002):
+                return
+            key, port = f"key{number}", ports[number % len(ports)]
+            if ask(port, None, "/v3/kv/put", json.dumps(kv(key)))[0] == 200:
+                keys.append(b64(key))
+
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        try:
+            yield keys
+        finally:
+            stop.set()
+        writer.result()
+
+
+class Operator:
+    """Follows etcd's procedures."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.nodes = {"a": cluster.start("a", members="a", scheme="http")}
+
+    def line(self, node: str, *words: str) -> list[str]:
+        endpoint = f"--endpoints=127.0.0.1:{self.cluster.client[node]}"
+        return ["etcdctl", endpoint, "--command-timeout=30s", *words]
+
+    def run(self, node: str, *words: str) -> str:
+        done = attempt(self.line(node, *words))
+        assert done.returncode == 0
+        return done.stdout
+
+    def ids(self, node: str) -> dict[str, str]:
+        """Return the ids of the voters that have started, by name."""
+        listed = eventually(self.line(node, "member", "list"))
+        rows = re.findall(r"(\w+), started, (\w+),.*, false", listed)
+        return {name: number for number, name in rows}
+
+    def add(self, node: str, name: str, *options: str) -> tuple[str, list[str]]:
+        """Add a member; return its id, and the flags that etcdctl prints for it."""
+        url = f"--peer-urls=http://localhost:{self.cluster.peer[name]}"
+        printed = self.run(node, "member", "add", name, url, *options)
+        flags = [
+            f"--{flag.lower().replace('_', '-')}={value}"
+            for flag, value in re.findall(r'ETCD_(\w+)="(.*)"', printed)
+        ]
+        return printed.split()[1], flags
+
+    def start(self, name: str, flags: list[str]) -> Program:
+        node = self.cluster.start(name, *flags, members=name, scheme="http")
+        self.nodes[name] = node
+        return node
+
+
+@needs("etcdctl", "etcd")
+def test_cluster_grows_replaces_a_member_and_is_rolled_back(
+    cluster: Cluster, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    operator = Operator(cluster)
+    nodes = operator.nodes
+    until_logged(READY, nodes["a"])
+    with writing(cluster) as keys:
+        ids = operator.ids("a")
+        ids["b"], flags = operator.add("a", "b", "--learner")
+        promote = operator.line("a", "member", "promote", ids["b"])
+        assert "in sync with leader" in attempt(promote).stderr
+        until_logged(READY, operator.start("b", flags))
+        assert "b" not in operator.ids("a")
+        eventually(promote)
+        ids["c"], flags = operator.add("b", "c")
+        operator.start("c", flags)
+        until(lambda: operator.ids("b") == ids, "three voters")
+
+        # The leader dies, and returns after its removal, with and without its data.
+        operator.run("a", "move-leader", ids["c"])
+        dead = nodes["c"]
+        dead.kill()
+        eventually(operator.line("a", "put", "elected", ""))
+        operator.run("a", "member", "remove", ids.pop("c"))
+        advice = "`etcdctl member add c --peer-urls=http://localhost:"
+        for _ in range(2):
+            dead.log_file.unlink()
+            dead.launch()
+            until_logged(advice, dead)
+            dead.kill()
+            shutil.rmtree(dead.directory / "c.etcd")
+        assert operator.ids("a") == ids
+
+        ids["c"], flags = operator.add("a", "c")
+        operator.start("c", flags)
+        until(lambda: operator.ids("b") == ids, "three voters again")
+        written = len(keys)
+        until(lambda: len(keys) > written + 10, "more writes")
+
+        previous = unpack("0.8.0", RELEASED["0.8.0"], tmp_path_factory).parent
+        for node in nodes.values():
+            node.process.terminate()
+            node.ended()
+            node.log_file.unlink()
+            node.environment = {"PYTHONPATH": str(previous)}
+            node.launch()
+            until_logged(READY, node)
+
+    everything = json.dumps({"key": b64("key"), "range_end": b64("kez")})
+    for name in nodes:
+        port = cluster.client[name]
+        assert json.loads(ask(port, None, "/status")[1])["version"] == "0.8.0"
+        assert operator.ids(name).keys() == ids.keys()
+        stored = json.loads(ask(port, None, "/v3/kv/range", everything)[1])["kvs"]
+        assert set(keys) <= {it["key"] for it in stored}
+
+
+@needs("etcdctl", "etcd")
+def test_running_member_that_removes_itself_logs_the_way_back(cluster: Cluster) -> None:
+    operator = Operator(cluster)
+    until_logged(READY, operator.nodes["a"])
+    number, flags = operator.add("a", "b")
+    b = operator.start("b", flags)
+    until(lambda: "b" in operator.ids("a"), "b votes")
+    operator.run("a", "move-leader", number)
+    operator.run("b", "member", "remove", number)
+    until_logged("and restart it", b)
+
+    [advice] = re.findall(r"`etcdctl (.*)`", b.log)
+    eventually(operator.line("a", "put", "elected", ""))
+    number = operator.run("a", *advice.split()).split()[1]
+    b.kill()
+    b.launch()
+    until(lambda: operator.ids("a").get("b") == number, "b is back")
