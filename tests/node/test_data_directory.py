@@ -214,7 +214,8 @@ def test_import_is_finished_after_a_crash_at_any_step() -> None:
     for copy in copies:
         shutil.rmtree(DATA)
         copy.rename(DATA)
-        start("--initial-cluster-state=existing")
+        # Nothing of an incomplete database is used, not even the name.
+        start("--initial-cluster-state=existing --name=renamed")
         assert len(served()) == 300_000
         assert files_in(DATA / "imported") == original
 

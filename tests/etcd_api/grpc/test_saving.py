@@ -81,15 +81,17 @@ class SavingTests(WithClient):
         self.assert_saving_works()
 
     def test_writes_during_a_save_are_not_in_the_file(self):
-        self.client.put(b"a")
+        for key in (b"a", b"b", b"c"):
+            self.client.put(key, LARGE)
         client, call = self.stalled_save()
         self.client.call("KV/DeleteRange", EVERYTHING)
-        self.client.put(b"b")
+        self.client.put(b"d")
         client.is_reading = True
         client.h2.increment_flow_control_window(1 << 20, call.id)
         client.wait()
         keys = [parse(value)[KEY] for _, value in buckets_in(call)[b"key"]]
-        assert keys == [[b"a"], [b"large"]]
+        assert keys == [[b"a"], [b"b"], [b"c"], [b"large"]]
+        assert self.node.store.get("etcd/key/d")
 
     def test_stalled_client_holds_little_and_loses_its_turn(self):
         client, stalled = self.stalled_save()
