@@ -170,7 +170,7 @@ def _log_lines(options: Options) -> LogLines | None:
     try:
         outputs = list(map(output_named, options.log_targets)) or [output_for(twistd)]
         writers = [LogWriter(output) for output in outputs]
-        return LogLines(writers, options.log_level.name, options.reword)
+        return LogLines(writers, options.log_level.name)
     except (OSError, ValueError) as error:
         raise Exit(f"hraftd: cannot open the log: {error}") from error
 

@@ -13,7 +13,7 @@ from attrs import frozen
 
 from hraftd.common.parsing import format_size
 from hraftd.common.steps import run_in_steps
-from hraftd.gateway.quota import MARGIN, RAISE_IT
+from hraftd.gateway.quota import MARGIN
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
 
@@ -63,5 +63,5 @@ class RestoreQuota:
         return Refusal(
             ErrorCode.QUOTA_EXCEEDED,
             f"{need}, but the quota of {self._server_id} is {limit}; nothing was "
-            f"changed, so {way_out}{RAISE_IT}",
+            f"changed, so {way_out}{self._gateway.quota.how_to_raise}",
         )

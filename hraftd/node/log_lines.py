@@ -28,7 +28,7 @@ from hraftd.node.log_files import (
 from hraftd.node.log_writer import LogLine, LogOutput, LogWriter
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
     from twisted.logger import LogEvent
 
@@ -37,15 +37,9 @@ if TYPE_CHECKING:
 class LogLines:
     """A Twisted log observer that formats events and passes them to writers."""
 
-    def __init__(
-        self,
-        writers: Sequence[LogWriter],
-        level: str,
-        reword: Callable[[str], str] = str,
-    ) -> None:
+    def __init__(self, writers: Sequence[LogWriter], level: str) -> None:
         #: One for each destination, so that a blocked one cannot hold up the others.
         self.writers = writers
-        self._reword = reword
         self._level = LogLevel.levelWithName(level)
 
     def __call__(self, event: LogEvent) -> None:
@@ -58,7 +52,7 @@ class LogLines:
         # Format it now: the objects in the event may change before the writer runs.
         text = eventAsText(event, includeTimestamp=False, includeSystem=False).rstrip()
         if text:
-            text = self._reword(redact(text))
+            text = redact(text)
             for writer in self.writers:
                 writer.add(LogLine(event["log_time"], level.name, text))
 

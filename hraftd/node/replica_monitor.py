@@ -105,7 +105,7 @@ class ReplicaMonitor:
             f"the data of {me} differs from the majority's, so it refuses requests. To "
             "replace it, first start or replace any voter that is down. Then stop "
             f"this node, run `hraftd remove {me} --endpoint {others}`, {move}"
-            f"and start it with --join {others}"
+            f"and start it with {self._server.spelling.joining(others)}"
         )
 
     def _poll(self) -> None:

@@ -92,6 +92,11 @@ def remember_security(settings: Settings) -> None:
             marker.write()
         elif settings.insecure_too or settings.insecure:
             marker.remove()
+        elif settings.etcd is not None:
+            raise CannotStart(
+                f"{settings.data_dir} belongs to a secure node; start it with the "
+                "command hraftd, since etcd's flags cannot name its users"
+            )
         else:
             raise CannotStart(
                 f"{settings.data_dir} belongs to a secure node; start it with "

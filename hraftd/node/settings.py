@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
+from hraftd.common.spelling import ETCD, NATIVE, Spelling
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
@@ -100,3 +101,8 @@ class Settings:
     quota: float | None = None
     #: Replaces the two endpoints, and makes ``join`` a list of Raft addresses.
     etcd: EtcdSettings | None = None
+
+    @property
+    def spelling(self) -> Spelling:
+        """How messages name these settings."""
+        return NATIVE if self.etcd is None else ETCD

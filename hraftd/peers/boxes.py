@@ -19,6 +19,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 
 from hraftd.common.keepalive import enable_keepalive
 from hraftd.common.reactor_patches import write_directly
+from hraftd.common.spelling import NATIVE
 
 if TYPE_CHECKING:
     from twisted.python.failure import Failure
@@ -72,6 +73,7 @@ class BoxStream(Protocol):
 
     limit = MAX_FIRST_BOX
     box_size = 0
+    spelling = NATIVE
 
     #: Received bytes that do not form a whole pair yet, and the pairs of the current
     #: box.
@@ -155,7 +157,7 @@ class BoxStream(Protocol):
             # most 255 bytes long.
             if data[position]:
                 if data[:2] == _TLS:
-                    self.drop("uses TLS; start this node with --secure too")
+                    self.drop(f"uses TLS; start this node with {self.spelling.tls} too")
                 else:
                     self.drop("sent invalid AMP")
                 break

@@ -23,7 +23,10 @@ This is not in the paper.
 from __future__ import annotations
 
 import re
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from hraftd.common.spelling import Spelling
 
 _RECOVERED = re.compile(
     r"([^.]+)\.([0-9]{1,19})\.([0-9]{1,19})(?:\.([0-9]{1,19})\.([0-9a-f]+))?"
@@ -80,14 +83,14 @@ class ClusterId(NamedTuple):
         return ".".join(map(str, parts))
 
 
-def rejoin_advice(server_id: str) -> str:
+def rejoin_advice(server_id: str, spelling: Spelling) -> str:
     """Return what the operator should do with a node that missed a recovery."""
     return (
         f"the cluster was recovered without {server_id}, whose data is now out of "
         f"date. Unless that recovery was a mistake, stop {server_id}, move its data "
-        "directory aside, and start it with --join; or, if the members file of that "
-        f"recovery lists {server_id}, recover it with that file instead, using "
-        f"hraftd 0.5.0 or later. If the recovery was a mistake, {START_OVER}"
+        f"directory aside, and start it with {spelling.joining()}; or, if the members "
+        f"file of that recovery lists {server_id}, recover it with that file instead, "
+        f"using hraftd 0.5.0 or later. If the recovery was a mistake, {START_OVER}"
     )
 
 

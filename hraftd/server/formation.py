@@ -37,6 +37,7 @@ from attrs import frozen
 if TYPE_CHECKING:
     from random import Random
 
+    from hraftd.common.spelling import Spelling
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.server.identity import ClusterIdentity
 
@@ -68,7 +69,7 @@ class Forming:
         """The reason for refusing a request."""
         return f"the cluster is still forming, and waits for {self.waits_for}"
 
-    def advice(self, *, has_leader: bool) -> str:
+    def advice(self, spelling: Spelling, *, has_leader: bool) -> str:
         """
         Return what the operator should do if the cluster makes no progress.
 
@@ -76,7 +77,9 @@ class Forming:
         remaining servers report that the cluster is forming.
         """
         if has_leader:
-            return "start the missing nodes, or add other nodes with --join"
+            return (
+                f"start the missing nodes, or add other nodes with {spelling.joining()}"
+            )
         return (
             "start the missing nodes, or repair the network. If they are permanently "
             "lost and every remaining node still waits or has not joined, there is no "

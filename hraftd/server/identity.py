@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hraftd.common.spelling import NATIVE, Spelling
 from hraftd.errors import WrongCluster
 from hraftd.server.cluster_ids import ClusterId, missed_recovery, rejoin_advice
 from hraftd.server.pending_recovery import PendingRecovery
@@ -46,8 +47,14 @@ class ClusterIdentity:
         disk, or an empty string. See :mod:`hraftd.server.bootstrap`.
     """
 
-    def __init__(self, server_id: str, cluster_id: str | None, log: Log) -> None:
-        self._server_id = server_id
+    def __init__(
+        self,
+        server_id: str,
+        cluster_id: str | None,
+        log: Log,
+        spelling: Spelling = NATIVE,
+    ) -> None:
+        self._server_id, self.spelling = server_id, spelling
         parts = ClusterId.parse(cluster_id or "")
         self.pending = (
             PendingRecovery(server_id, parts, log) if parts.is_pending else None
@@ -118,7 +125,7 @@ class ClusterIdentity:
         """Return what to do if either side has missed a recovery; otherwise ``""``."""
         ours = self.cluster_id or ""
         if missed_recovery(cluster_id, ours):
-            return rejoin_advice(sender)
+            return rejoin_advice(sender, self.spelling)
         if missed_recovery(ours, cluster_id):
-            return rejoin_advice(self._server_id)
+            return rejoin_advice(self._server_id, self.spelling)
         return ""

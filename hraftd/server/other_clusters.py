@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
+from hraftd.common.spelling import NATIVE, Spelling
 from hraftd.server.cluster_ids import ClusterId
 
 if TYPE_CHECKING:
@@ -27,17 +28,17 @@ class OtherCluster:
         """Return the item for the ``other_clusters`` field of a status."""
         return {"cluster": self.cluster_id, "addresses": list(self.addresses)}
 
-    def describe(self, expected: str | None) -> str:
+    def describe(self, expected: str | None, spelling: Spelling = NATIVE) -> str:
         """Say what was found instead of the expected cluster, and what to do."""
         return (
             f"cluster {self.cluster_id} responds at {', '.join(self.addresses)} "
             f"instead of cluster {expected}, and the two do not share their data. "
             "Decide which one to keep, and back up the other if it has writes that you "
             "need. Then stop all of the other cluster's nodes, move their data "
-            "directories aside, and start them with --join. If the cluster that you "
-            "keep still lists one of them as a member, remove that member first, with "
-            "hraftd remove. If you intend to run both clusters, keep their addresses "
-            "apart"
+            f"directories aside, and start them with {spelling.joining()}. If the "
+            "cluster that you keep still lists one of them as a member, remove that "
+            "member first, with hraftd remove. If you intend to run both clusters, "
+            "keep their addresses apart"
         )
 
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from attrs import define, field, frozen
 from twisted.logger import Logger
 
+from hraftd.common.spelling import NATIVE, Spelling
 from hraftd.raft.log import size_of
 from hraftd.server.timers import TICK
 
@@ -108,6 +109,7 @@ class SlowParts:
     _is_linked: Callable[[str], bool]
     #: Returns whether this server withholds its snapshot from a member.
     _withholds_from: Callable[[str], bool]
+    _spelling: Spelling = NATIVE
     #: The result of the latest :meth:`poll`.
     found: tuple[SlowPart, ...] = field(default=(), init=False)
     #: The durations of the latest consecutive slow syncs, and when the last of them
@@ -321,7 +323,7 @@ class SlowParts:
                 f"{core.server_id} receives messages from the leader {leader.id} but "
                 f"cannot connect to its Raft port at {leader.raft}, so it cannot "
                 "forward writes or reads; check for a firewall, or, if "
-                f"{leader.id} has moved, restart it with --join",
+                f"{leader.id} has moved, restart it with {self._spelling.joining()}",
             )
 
     # Logging.

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
     from hraftd.common.causes import Cause
+    from hraftd.common.spelling import Spelling
     from hraftd.raft.configuration import Configuration, Server
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.server.other_clusters import OtherCluster
@@ -55,7 +56,9 @@ class Leaderless:
         return self.is_removed or self.missed_recovery
 
 
-def removed(server_id: str, members: Iterable[Server]) -> Leaderless:
+def removed(
+    server_id: str, members: Iterable[Server], spelling: Spelling
+) -> Leaderless:
     """
     Explain that a server has no leader because it was removed from the cluster.
 
@@ -66,7 +69,7 @@ def removed(server_id: str, members: Iterable[Server]) -> Leaderless:
     )
     return Leaderless(
         "this node was removed from the cluster and is not a member any more; to "
-        f"rejoin, start it with --join {join_address or 'ADDRESS'}",
+        f"rejoin, start it with {spelling.joining(join_address or 'ADDRESS')}",
         is_removed=True,
         others_lead=True,
     )
@@ -190,8 +193,11 @@ class StatusLog:
 
     _log = Logger()
 
-    def __init__(self, core: ConsensusModule, counts: ServerStats) -> None:
+    def __init__(
+        self, core: ConsensusModule, counts: ServerStats, spelling: Spelling
+    ) -> None:
         self._core = core
+        self._spelling = spelling
         self._counts = counts
         #: The term that the server led at the last :meth:`update`, if it did.
         self.led_term = core.led_term
@@ -297,8 +303,9 @@ class StatusLog:
         if self._was_member and not is_member:
             self._log.warn(
                 "{id} was removed from the cluster by entry {index}: it is no longer "
-                "a member and can be stopped; to rejoin, start it with --join",
+                "a member and can be stopped; to rejoin, start it with {joining}",
                 id=core.server_id,
+                joining=self._spelling.joining(),
                 index=index,
             )
         self._was_member = is_member

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
 import ssl
 import subprocess
@@ -12,14 +13,17 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
-from hraftd.cli.etcd import flags
+from hraftd.cli.etcd import flags, tuning
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.cli.etcd.tuning import log_targets_of
+from hraftd.node.memory import MemoryLimit
+from hraftd.node.quota_monitor import default_quota
 from hraftd.node.secure_setup import weaknesses
 from tests.integration.programs import needs
 from tests.project.pages import text_of
+from tests.spelling import native_options_in
 
 if TYPE_CHECKING:
     from hraftd.node.settings import Settings
@@ -192,6 +196,18 @@ def test_error_names_the_flag(line: str, named: str) -> None:
         settings_for(line)
 
 
+@pytest.mark.parametrize("flag", flags.HONOURED)
+def test_no_value_gives_an_error_that_names_an_option_of_hraftd(flag: str) -> None:
+    odd = ("-1", "1e99", "a b", "http://:0", "http://localhost:2380", "http://a_:99999")
+    errors = []
+    for value in (*odd, *(f"default=http://a:1,b={it}" for it in odd)):
+        try:
+            settings_for(shlex.quote(f"--{flag}={value}"))
+        except FlagError as error:
+            errors.append(str(error))
+    assert not native_options_in(" ".join(errors)), errors
+
+
 def test_variables() -> None:
     assert settings_for(ETCD_NAME="x", ETCD_TLS_SERVICE_PORT="1").me.id == "x"
     with pytest.raises(FlagError, match="ETCD_NAME conflicts"):
@@ -222,19 +238,6 @@ def test_default_initial_cluster_suits_any_name() -> None:
 def test_limit_on_operations_admits_three_full_lists_and_is_never_lowered() -> None:
     assert settings_for("--max-txn-ops 20000").limits.max_operations == 3 * 20000
     assert settings_for("--max-txn-ops 128").limits == settings_for().limits
-
-
-@pytest.mark.parametrize(
-    ("ours", "theirs"),
-    [
-        ("set --haddr on a", "set --advertise-client-urls on a"),
-        ("with --join a:1,b:2.", "with --initial-cluster-state existing."),
-        ("with --join and", "with --initial-cluster-state existing and"),
-        ("--quota-backend-bytes /a--id", "--quota-backend-bytes /a--id"),
-    ],
-)
-def test_messages_name_the_flags_of_etcd(ours: str, theirs: str) -> None:
-    assert flags.reword(ours) == theirs
 
 
 def test_configuration_file_replaces_other_flags_unless_they_concern_security() -> None:
@@ -347,8 +350,15 @@ def test_advertised_client_url_is_reachable(urls: str, address: str) -> None:
     assert settings_for(f"{TRIO} --advertise-client-urls {urls}").me.http == address
 
 
-def test_quota_is_honoured_if_it_is_positive() -> None:
-    for size in (1 << 20, 1 << 40):
+def test_quota_is_honoured_as_far_as_the_memory_allows(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    memory = 1 << 30
+    monkeypatch.setattr(tuning, "memory_limit", lambda: MemoryLimit(memory, ""))
+    settings, warning = warnings_for(f"--quota-backend-bytes {8 << 30}")
+    assert default_quota(memory) < settings.quota < memory / 2
+    assert "all data is kept in memory" in warning
+    for size in (1 << 20, default_quota(memory) + 1):
         assert settings_for(f"--quota-backend-bytes {size}").quota == size
     for size in (0, -1):
         assert settings_for(f"--quota-backend-bytes={size}").quota is None
@@ -359,6 +369,7 @@ def test_quota_is_honoured_if_it_is_positive() -> None:
     [
         ("--max-request-bytes", "10485760", "8387584"),
         ("--election-timeout", "499", "500"),
+        ("--election-timeout", "60001", "60000"),
         ("--quota-backend-bytes", "1", "50000"),
         ("--cors", "*,http://a", "http://a"),
     ],

@@ -18,6 +18,7 @@ import pytest
 from tests.ports import free_port
 from tests.processes import Program, command, environment, until
 from tests.security.authority import Authority
+from tests.spelling import native_options_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,6 +34,7 @@ class Cluster:
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
         self.directory, self._stack = directory, stack
+        self.programs: list[Program] = []
         self.peer = {name: free_port() for name in "abcd"}
         self.client = {name: free_port() for name in "abcd"}
         self.authorities = {name: Authority(name) for name in ("client", "peer", "odd")}
@@ -64,6 +66,7 @@ class Cluster:
         program = Program(
             self.directory / name, line=[*COMMAND, *line, *more], environment=variables
         )
+        self.programs.append(program)
         return self._stack.enter_context(program.running())
 
     def tls(self, kind: str | None) -> ssl.SSLContext:
@@ -97,7 +100,9 @@ class Cluster:
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     with ExitStack() as stack:
-        yield Cluster(tmp_path, stack)
+        yield (cluster := Cluster(tmp_path, stack))
+    for program in cluster.programs:
+        assert not native_options_in(program.log), program.log
 
 
 def ask(

@@ -12,6 +12,7 @@ from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 from twisted.protocols import amp
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.common.spelling import NATIVE
 from hraftd.errors import WrongCluster
 from hraftd.peers.client_commands import CLIENT_COMMANDS
 from hraftd.peers.commands import RPCS
@@ -88,6 +89,8 @@ class FakeServer:
     :ivar asked: the client requests that peers forwarded. Their responses wait in
         ``serving``, unless ``decide`` returns them immediately.
     """
+
+    spelling = NATIVE
 
     server_id: str
     cluster_id: str | None = CLUSTER

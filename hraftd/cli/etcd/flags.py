@@ -156,31 +156,6 @@ _SECURITY = re.compile(
     r"|whitelist)(-|$)|cert|cipher"
 )
 
-#: etcd's words for the options that a node's messages name.
-_ETCD_WORDS = {
-    "--id": "--name",
-    "--haddr": "--advertise-client-urls",
-    "--raddr": "--initial-advertise-peer-urls",
-    "--join": "--initial-cluster",
-    "--expect": "--initial-cluster-token",
-    "--max-value-bytes": "--max-request-bytes",
-    "--snapshot-threshold": "--snapshot-count",
-    "--quota": "--quota-backend-bytes",
-    "--allow-origin": "--cors",
-    "with --join": "with --initial-cluster-state existing",
-    "with --secure": "with https peer URLs",
-}
-
-#: The addresses after ``--join`` are client addresses, which etcd's flags do not take.
-_OPTION = re.compile(
-    rf"(?<![^ ])({'|'.join(_ETCD_WORDS)})(?![\w-])((?<=join) (ADDRESS|\S+:\d+))?"
-)
-
-
-def reword(message: str) -> str:
-    """Replace hraftd's options in a message with etcd's flags."""
-    return _OPTION.sub(lambda option: _ETCD_WORDS[option[1]], message)
-
 
 def canonical(name: str) -> str:
     """Restore the prefix ``experimental-``, which etcd 3.6 has dropped."""

@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, NamedTuple
 from attrs import evolve
 from twisted.logger import Logger
 
-from hraftd.cli.etcd.flags import FlagError, reword
+from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.tls import certificates_of
 from hraftd.cli.etcd.tuning import limits_of, options_of
 from hraftd.cli.node_options import Exit, Options
 from hraftd.common.addresses import advertised_address, is_loopback, listening_endpoint
 from hraftd.common.environment import SECURE
+from hraftd.common.spelling import ETCD
 from hraftd.node.data_directory import has_data
 from hraftd.node.settings import EtcdSettings, Port
 from hraftd.raft.configuration import (
@@ -110,7 +111,7 @@ class EtcdOptions(Options):
     def __init__(self, flags: Mapping[str, str]) -> None:
         super().__init__()
         self._flags = {**_DEFAULTS, **flags}
-        self.reword = reword
+        self.spelling = ETCD
         if flags.get("initial-cluster") == "default=http://localhost:2380":
             # This is etcd's default, which it adapts to the member's name.
             del self._flags["initial-cluster"]
@@ -169,7 +170,7 @@ class EtcdOptions(Options):
             super().parseOptions(line)
         except Exit as error:
             text = re.sub(r"^hraftd: | \(see hraftd --help\)$", "", str(error))
-            raise FlagError(reword(text)) from error
+            raise FlagError(text) from error
 
     def _limits(self) -> Limits:
         return limits_of(self._flags, super()._limits())

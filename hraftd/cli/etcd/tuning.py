@@ -9,9 +9,11 @@ from attrs import evolve
 from twisted.logger import Logger
 
 from hraftd.cli.etcd.flags import FlagError
-from hraftd.cli.node_options import LEAST_QUOTA_BYTES
+from hraftd.cli.node_options import LEAST_QUOTA_BYTES, MAX_ELECTION_SECONDS
 from hraftd.common.parsing import parse_duration
 from hraftd.gateway.limits import Limits
+from hraftd.node.memory import memory_limit
+from hraftd.node.quota_monitor import largest_quota
 from hraftd.server.leases import LEASE_TICKS
 from hraftd.server.timers import TICK
 
@@ -50,7 +52,9 @@ def _clamped(
         return None
     nearest = min(max(given, least), most)
     if nearest != given:
-        note = f"--{flag}={given} is beyond what hraftd supports; using {nearest}"
+        note = f"--{flag}={given} is beyond what this node supports; using {nearest}"
+        if flag == "quota-backend-bytes" and given > most:
+            note += ", since all data is kept in memory"
         _log.warn("{note}", note=note)
     return nearest
 
@@ -82,7 +86,10 @@ def limits_of(flags: Mapping[str, str], usual: Limits) -> Limits:
 def options_of(flags: Mapping[str, str]) -> list[str]:
     """Return the options that do not concern addresses."""
     level = "debug" if flags.get("debug") == "true" else flags.get("log-level")
-    timeout = _clamped(flags, "election-timeout", round(LEASE_TICKS * TICK * 1000))
+    shortest, longest = round(LEASE_TICKS * TICK * 1000), MAX_ELECTION_SECONDS * 1000
+    timeout = _clamped(flags, "election-timeout", shortest, longest)
+    # A quota that was chosen for etcd's disk often exceeds the memory many times over.
+    most_data = largest_quota(memory_limit().size)
     largest_value = Limits().max_body_bytes - Limits().max_key_bytes
     options = {
         # Clients may be unable to reach the other members.
@@ -90,7 +97,7 @@ def options_of(flags: Mapping[str, str]) -> list[str]:
         "election-timeout": f"{timeout or 0}ms",
         "max-value-bytes": _clamped(flags, "max-request-bytes", most=largest_value),
         "snapshot-threshold": _amount(flags, "snapshot-count"),
-        "quota": _clamped(flags, "quota-backend-bytes", LEAST_QUOTA_BYTES),
+        "quota": _clamped(flags, "quota-backend-bytes", LEAST_QUOTA_BYTES, most_data),
         "allow-origin": _origins(flags),
         "log-level": "critical" if level in ("panic", "fatal") else level,
     }

@@ -11,6 +11,7 @@ from hraftd.client.messages.fallbacks import requires_tls
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.transport.connections import Connections, NotSent, ResponseLost
 from hraftd.common.addresses import Address, is_loopback, parse_address, resolve
+from hraftd.common.spelling import NATIVE, Spelling
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -136,7 +137,10 @@ def _text(fields: object, name: str) -> str | None:
 class Survey:
     """Sends this node's HTTP requests to other nodes."""
 
-    def __init__(self, reactor: IReactorTime, agent: IAgent) -> None:
+    def __init__(
+        self, reactor: IReactorTime, agent: IAgent, spelling: Spelling = NATIVE
+    ) -> None:
+        self._spelling = spelling
         self._connections = Connections(reactor, agent, MAX_ANSWER_BYTES)
 
     async def send(self, address: str, request: Request, timeout: float) -> Reply:
@@ -160,9 +164,9 @@ class Survey:
         request = Request(RequestKind.LOCAL, "GET", "/status")
         reply = await self.send(target, request, STATUS_TIMEOUT)
         if reply.is_error and reply.status in _REFUSALS:
-            raise refused(reply)
+            raise refused(reply, self._spelling)
         if reply.status != 200 or not isinstance(reply.content.get("me"), dict):
-            raise not_hraftd(reply)
+            raise not_hraftd(reply, self._spelling)
         return NodeStatus.parse(reply.content)
 
     async def statuses_of(self, targets: Sequence[str]) -> dict[str, NodeStatus]:
@@ -207,15 +211,15 @@ async def resolve_targets(reactor: Any, targets: Sequence[str]) -> tuple[str, ..
     return tuple(addresses)
 
 
-def not_hraftd(reply: Reply) -> NotJoined:
+def not_hraftd(reply: Reply, spelling: Spelling) -> NotJoined:
     """Return the exception for a response from another kind of server."""
     return NotJoined(
-        f"the response (status {reply.status}) is not from hraftd; --join requires "
-        "the HTTP address of a member"
+        f"the response (status {reply.status}) is not from hraftd; "
+        f"{spelling.option('join')} requires the {spelling.contact} of a member"
     )
 
 
-def refused(reply: Reply) -> NotJoined:
+def refused(reply: Reply, spelling: Spelling) -> NotJoined:
     """Convert a member's error response to an exception that explains it."""
     if reply.status == 401:
         return NotJoined(_WRONG_PASSWORD)
@@ -224,7 +228,6 @@ def refused(reply: Reply) -> NotJoined:
         return NotJoined(f"{_WRONG_PASSWORD} (it says: {reply.message})")
     if requires_tls(reply.code, reply.message):
         return NotJoined(
-            "the cluster is secure; start this node with --secure and a copy of the "
-            "cluster's security directory"
+            f"the cluster is secure; start this node with {spelling.credentials}"
         )
     return NotJoined(reply.message, 1.0 if reply.status in (503, 504) else None)

@@ -138,6 +138,7 @@ class OriginChecks:
         :raises ValueError: if one of the origins is invalid.
         """
         self._server = server
+        self._option = server.spelling.option("allow-origin")
         self._allowed = frozenset(map(parse_origin, allowed_origins))
 
     def check(self, request: AnyRequest) -> None:
@@ -167,7 +168,7 @@ class OriginChecks:
                     ErrorCode.ORIGIN_NOT_ALLOWED,
                     "cross-origin writes are not allowed; if you trust "
                     f"{origin or 'the origin'}, pass it to the nodes with "
-                    "--allow-origin",
+                    f"{self._option}",
                 )
         if request.path in _PUBLIC_PATHS or _cannot_be_rebound(host):
             return
@@ -183,7 +184,7 @@ class OriginChecks:
             raise Refusal(
                 ErrorCode.ORIGIN_NOT_ALLOWED,
                 f"unknown host name {host}; to use it in a browser, start the nodes "
-                f"with --allow-origin {scheme}://{host}",
+                f"with {self._option} {scheme}://{host}",
             )
 
     def preflight(self, request: Request) -> bool:

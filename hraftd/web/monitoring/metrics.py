@@ -109,7 +109,7 @@ _TEXTS = {
     "hraftd_expiring_keys": "Keys that have a TTL.",
     "hraftd_has_leader": "Whether this node knows of a leader, including itself.",
     "hraftd_other_clusters": (
-        "Other clusters that respond at this node's --join or member addresses."
+        "Other clusters that respond where this node expects members."
     ),
     "hraftd_term": "The current term.",
     "hraftd_commit_index": "Index of the last entry known to be committed.",

@@ -177,7 +177,8 @@ class ClusterEvents:
     def _state(self) -> dict[str, object]:
         status = self._server.status()
         has_leader_report = bool(self._leader.members)
-        others = [other.describe(status.cluster_id) for other in status.other_clusters]
+        ours, spelling = status.cluster_id, self._server.spelling
+        others = [other.describe(ours, spelling) for other in status.other_clusters]
         return {
             "kind": "status",
             "at": self._timeline.now(),
