@@ -107,6 +107,7 @@ class RosterKeeper:
 
     def _screen(self, newcomer: Server) -> Server:
         """Return a server as it may join this leader, or raise if it may not."""
+        self._server.consensus.check_leader()
         if newcomer.suffrage is Suffrage.LEARNER:
             self._check_in_sync(newcomer.id)
         if self._server.configuration.get(newcomer.id) is not None:
