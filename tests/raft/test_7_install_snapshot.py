@@ -647,3 +647,26 @@ def test_responses_to_chunks_from_an_earlier_term_are_ignored() -> None:
     core.fetch_failed(fetch)
     assert not core.is_sending_snapshot
     assert save(core).early_calls == ()
+
+
+@pytest.mark.parametrize("compacted_to", range(1, 7))
+@pytest.mark.parametrize(
+    "foreign",
+    [
+        AppendEntries(3, "b", 3, 1, (Entry(4, 3, b""),), 4),
+        AppendEntries(3, "b", 4, 3, (), 4),
+        requests(at(4, 3))[0],
+    ],
+)
+def test_leader_with_another_history_is_not_followed(
+    compacted_to: int, foreign: AppendEntries | InstallSnapshot
+) -> None:
+    """Its commit index would make stale reads here seem linearizable."""
+    old = [Entry(index, 1 if index <= 3 else 2, b"") for index in range(1, 7)]
+    snapshot = at(compacted_to, old[compacted_to - 1].term)
+    log = Log(old[compacted_to:], snapshot)
+    core = ConsensusModule("a", HardState(2), log, server()._rng)
+    core.commit_to(len(old))
+    with pytest.raises(ProtocolViolation, match="differs at entry 4"):
+        core.handle(foreign)
+    assert core.leader_id is None
