@@ -278,7 +278,8 @@ class RetryingRequest(Generic[_T]):
                     self._request, self._read_reply = other.request, other.read_reply
                     round_.repeat()
                 except _RedirectToLeader as redirect:
-                    await self._follow(round_, address, redirect.leader)
+                    if redirect.leader is not None:
+                        await self._follow(round_, address, redirect.leader)
                 except _RetryLater as outcome:
                     if outcome.seconds is not None:
                         self._retry_after = requested_delay = outcome.seconds
@@ -309,22 +310,19 @@ class RetryingRequest(Generic[_T]):
         delay = min(max(backoff(rounds, session.rng), requested_delay), left / 2)
         await self._waiter.run_in_reactor(partial(sleep, session.reactor, delay))
 
-    async def _follow(self, round_: Round, follower: str, leader: str | None) -> None:
+    async def _follow(self, round_: Round, follower: str, leader: str) -> None:
         """
         Choose the round's next target after a redirect to the leader.
 
         If the leader seems unreachable, the follower is asked to forward the request,
-        and the leader is probed so that this detour ends once it responds again. The
-        follower also forwards if the leader has no address of its own.
+        and the leader is probed so that this detour ends once it responds again.
         """
         session = self._session
-        if leader and (
-            self._leads_nowhere(leader) or leader in session.endpoints.suspects
-        ):
-            round_.follow(follower, None)
+        if self._leads_nowhere(leader) or leader in session.endpoints.suspects:
+            round_.follow(follower, leader, is_reachable=False)
             await session.prober.probe(self._waiter, [leader], RELAXED_INTERVAL)
         else:
-            round_.follow(follower, leader)
+            round_.follow(follower, leader, is_reachable=True)
 
     def _leads_nowhere(self, address: str) -> bool:
         """Return whether an address's latest attempt got no response or a refusal."""

@@ -94,9 +94,9 @@ class Round:
             return None
         return address, forward or self._should_forward(address)
 
-    def follow(self, follower: str, leader: str | None) -> None:
-        """Go to the leader next or, if none is given, have the follower forward."""
-        if leader is not None:
+    def follow(self, follower: str, leader: str, *, is_reachable: bool) -> None:
+        """Go to the leader next or, if it is unreachable, have the follower forward."""
+        if is_reachable:
             self._targets.insert(0, (leader, False))
             self._named_by[leader] = follower
         else:
