@@ -18,8 +18,10 @@ from twisted.python.failure import Failure
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.client import Client, HraftdError
+from hraftd.gateway.forwarding import OnFollower
 from hraftd.node.node import Node
 from hraftd.node.system import System
+from hraftd.server.refusals import Refusal
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.network import Network
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
@@ -263,9 +265,19 @@ def test_members_may_share_a_client_url(cluster: Cluster) -> None:
         cluster.write(name, name, 2)
         leader = cluster.ask(name, lambda client: client.leader())
         assert (leader.id, leader.http) == ("a", "")
+    with pytest.raises(Refusal) as refused:
+        cluster.nodes["c"].gateway.check_write(OnFollower.REDIRECT)
+    assert refused.value.status == 421
 
 
-@pytest.mark.parametrize("seed", range(4))
+def test_members_may_advertise_a_loopback_client_url(cluster: Cluster) -> None:
+    cluster.flags["advertise-client-urls"] = "http://127.0.0.1:2379"
+    cluster.start("abc")
+    cluster.until_published()
+    cluster.write("b", "k")
+
+
+@pytest.mark.parametrize("seed", range(5))
 def test_any_order_of_starts_kills_and_wipes(cluster: Cluster, seed: int) -> None:
     """
     No write is lost, one cluster forms, and any majority with its data serves.
@@ -277,23 +289,25 @@ def test_any_order_of_starts_kills_and_wipes(cluster: Cluster, seed: int) -> Non
     rng.seed(seed)
     names = cluster.names = rng.choice(("abc", "abc", "abcde"))
     majority = len(names) // 2 + 1
-    first = "".join(rng.sample(names, rng.randint(majority, len(names))))
+    first = "".join(rng.sample(names, rng.choice((majority, majority, len(names)))))
     for name in first:
         cluster.start(name)
         cluster.wait(rng.choice((0, 0.3, 12)))
     cluster.write(first[0], "first")
     cluster_id = cluster.nodes[first[0]].server.cluster_id
     writes: dict[str, list[Any]] = {}
-    wiped = witness = ""
-    for step in range(12):
+    wiped = witness = was_known = ""
+    for step in range(rng.choice((1, 6, 12))):
         name = rng.choice([it for it in names if it != witness])
         others = [it for it in cluster.nodes if it != name]
         servers = [cluster.nodes[it].server for it in others]
         if name not in cluster.nodes:
             cluster.start(name)
-        elif not wiped and rng.random() < 0.3 and any(it.leads for it in servers):
+        elif not wiped and rng.random() < 0.7 and any(it.leads for it in servers):
             wiped, witness = name, next(it.server_id for it in servers if it.leads)
+            was_known = cluster.client_urls(witness).get(name, "")
             cluster.wipe(name)
+            cluster.start(name)
         else:
             cluster.kill(name)
         key = f"k{step}"
@@ -301,6 +315,8 @@ def test_any_order_of_starts_kills_and_wipes(cluster: Cluster, seed: int) -> Non
         cluster.wait(rng.choice((0.01, 0.1, 0.5, 2, 14)))
         clusters = {node.server.cluster_id for node in cluster.nodes.values()}
         assert clusters <= {cluster_id, None}
+        if was_known and wiped in cluster.nodes:
+            assert cluster.nodes[wiped].server.cluster_id is None
 
     cluster.wait(3)
     intact = [it for it in names if it != wiped]
