@@ -154,10 +154,11 @@ class MemberService:
         taken = {it.record.address for it in self._members(request)} - {record.address}
         if address in taken:
             raise _refused(_URL_EXISTS)
-        flags = "--raddr and --join"
-        if self._context.urls is not None:
-            flags = "--initial-advertise-peer-urls"
-        advice = f"restart the member at its new address, with {flags}"
+        spelling = self._context.server.spelling
+        advice = (
+            f"restart the member with its new {spelling.option('raddr')}, and with "
+            f"{spelling.joining()}"
+        )
         if server is None:
             advice = "remove the member and add it again"
         raise wire.etcd_refusal(

@@ -37,7 +37,6 @@ EXEMPT = {
         node/secure_setup.py:remember_security node/secure_setup.py:weaknesses
         node/joining/survey.py:_NOT_SECURE node/joining/survey.py:_UNKNOWN_AUTHORITY
         node/joining/attempts.py:_expect_cluster_of node/node.py:_new_joiner
-        etcd_api/members.py:_update
     """,
     "it follows from an option that hraftd-etcd lacks, or always sets": """
         node/audit_file.py node/node.py:_create_cluster
