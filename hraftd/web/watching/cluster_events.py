@@ -141,9 +141,9 @@ class ClusterEvents:
         leader = self._server.status().leader
         if leader is None or self._server.leads:
             self._leader.members = {}
-            return
-        address = leader.raft if self._asks_peer_port else leader.http
-        if address and self._reaches_leader:
+        elif self._reaches_leader and (
+            address := leader.raft if self._asks_peer_port else leader.http
+        ):
             is_first = not self._leader.members
             asked = self._leader.refresh(leader.id, address)
             if is_first:
