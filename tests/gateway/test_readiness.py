@@ -130,7 +130,7 @@ class ReadinessTests(SynchronousTestCase):
         self.group.ticks(8)
         assert self.ask(follower) is None
 
-    def begin_long_command(self) -> tuple[RaftServer, set[str]]:
+    def make_commands_long(self) -> tuple[RaftServer, set[str]]:
         """Return a follower, and the ids of the nodes whose long command goes on."""
         follower = self.group.join("node1")
         self.group.join("node2")
@@ -143,6 +143,10 @@ class ReadinessTests(SynchronousTestCase):
         for server_id, server in self.group.servers.items():
             server._driver.committed._apply_in_steps = partial(steps, server_id)
         self.patch(applying, "PAUSE_SECONDS", 0.05)
+        return follower, busy
+
+    def begin_long_command(self) -> tuple[RaftServer, set[str]]:
+        follower, busy = self.make_commands_long()
         self.leader.propose(set_command("a", "1")).addErrback(lambda _: None)
         self.group.until(lambda: follower.condition.is_in_long_command)
         return follower, busy
@@ -154,6 +158,17 @@ class ReadinessTests(SynchronousTestCase):
         busy.remove("node0")
         self.group.ticks(2)
         assert "not caught up" in self.ask(follower)
+
+    def test_check_survives_a_long_command_that_begins_meanwhile(self) -> None:
+        follower, _ = self.make_commands_long()
+        self.group.holds = lambda message: isinstance(message.request, ReadIndex)
+        asked = self.begin(follower)
+        self.leader.propose(set_command("a", "1")).addErrback(lambda _: None)
+        self.group.until(lambda: follower.condition.is_in_long_command)
+        self.group.holds = lambda _: False
+        self.group.deliver()
+        self.group.until(lambda: bool(asked.called))
+        self.successResultOf(asked)
 
     def test_partitioned_leader_is_not_ready_during_a_long_command(self) -> None:
         self.begin_long_command()
