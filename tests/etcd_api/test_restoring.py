@@ -90,6 +90,14 @@ def test_chunks_do_not_depend_on_the_layout_of_the_file() -> None:
     assert len({tuple(state.chunks()) for state in states}) == 1
 
 
+@pytest.mark.parametrize(("lease", "version"), [(8, 4), (-8, 5)])
+def test_state_has_the_version_that_its_lease_ids_need(lease, version) -> None:
+    """Otherwise a negative lease could be neither renewed nor revoked."""
+    attached = {position(2): key_value(b"a", 2, lease=lease)}
+    assert load(database(lease=lease_item(lease, 60))).version == version
+    assert load(database(key=attached)).version == version
+
+
 def test_bumped_revision_is_kept_and_marked_as_compacted() -> None:
     items = {position(2): key_value(b"a", 2), position(1002): b""}
     meta = {b"finishedCompactRev": position(2), b"scheduledCompactRev": position(1002)}

@@ -146,6 +146,11 @@ def test_advice_to_raise_the_quota_works() -> None:
     assert len(served()) == 1_500_000
 
 
+def test_value_beyond_any_limit_is_not_blamed_on_a_flag() -> None:
+    restore(DATA, holding(bytes(8 << 20)), log(ALONE))
+    assert "delete or shorten" in refusal("--max-request-bytes=10485760")
+
+
 def test_small_disk_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     restore(DATA, holding(b"v"), log(ALONE))
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1 << 20))

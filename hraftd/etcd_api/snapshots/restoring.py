@@ -12,10 +12,12 @@ from hraftd.common.parsing import format_size
 from hraftd.etcd_api.grpc.messages import PARSE_ERRORS, class_of
 from hraftd.etcd_api.snapshots.bbolt import Reader
 from hraftd.etcd_api.snapshots.schema import COMPACTIONS, DELETION, POSITION, Damaged
+from hraftd.gateway.limits import Limits
 from hraftd.gateway.quota import MARGIN
 from hraftd.kv.commands import ETCD_VERSION
 from hraftd.kv.etcd import layout
 from hraftd.kv.etcd.layout import KeyValue
+from hraftd.kv.etcd.requests import FULL_ETCD_VERSION
 from hraftd.kv.etcd.revisions import FIRST, Revisions
 from hraftd.kv.records import record_of
 from hraftd.kv.snapshot import ITEM_HEADER_BYTES, encode_chunks
@@ -25,8 +27,6 @@ from hraftd.web.parsing.target import quote_briefly
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-    from hraftd.gateway.limits import Limits
 
 #: etcd's limit for a lease, and the highest revision that JSON clients read exactly.
 _MAX_LEASE_SECONDS = 9_000_000_000
@@ -53,6 +53,8 @@ class RestoredState:
         self.revision, self.key_count, self.size = FIRST, 0, 0
         self._records: dict[str, bytes] = {}
         self._deadlines: dict[str, bytes] = {}
+        #: Commands recognise negative lease ids only in a state of a later version.
+        self._least_lease = 0
         #: The size as the quota counts it. A full cluster has also used the margin.
         self._data_bytes, self._room = 0, quota * (1 + MARGIN)
 
@@ -60,7 +62,8 @@ class RestoredState:
         if (b"authEnabled", b"\1") in database.descending(b"auth"):
             raise Unsuitable(
                 "it is protected by etcd's authentication, which hraftd would not "
-                f"enforce; to do without, {_IN_ETCD.format('run etcdctl auth disable')}"
+                "enforce; to do without, "
+                + _IN_ETCD.format("run etcdctl auth disable --user root")
             )
         self._add_compaction(dict(database.descending(b"meta")))
         for _, value in database.descending(b"lease"):
@@ -71,16 +74,17 @@ class RestoredState:
         if self._data_bytes > self._room:
             raise Unsuitable(
                 f"its data takes {format_size(self._data_bytes)}, but the quota is "
-                f"{format_size(quota)}; if all members have the memory for it, start "
-                f"them with --quota-backend-bytes {2 * self._data_bytes}"
+                f"{format_size(quota)}; start all members with --quota-backend-bytes "
+                f"{2 * self._data_bytes}, and with more memory if that is not enough"
             )
 
     def chunks(self) -> Iterator[bytes]:
         """Return the snapshot, which belongs at the log index :attr:`revision`."""
         records, deadlines = self._records, self._deadlines
+        version = FULL_ETCD_VERSION if self._least_lease < 0 else ETCD_VERSION
         # The clock starts at 0. The time until the first leader's timestamp counts as
         # an outage, so no lease expires while the members wait for each other.
-        header = Header(len(records), deadlines=len(deadlines), version=ETCD_VERSION)
+        header = Header(len(records), deadlines=len(deadlines), version=version)
         # See hraftd.kv.etcd.extras.
         extras = [("done", Revisions(self.revision).encode()), ("done", b"")]
         in_order = ((name, records[name]) for name in sorted(records))
@@ -116,6 +120,7 @@ class RestoredState:
             raise Damaged("a lease is invalid")
         name = f"{layout.LEASES}{lease.ID}"
         self._put(name, FIRST, str(lease.TTL))
+        self._least_lease = min(self._least_lease, lease.ID)
         self._deadlines[name] = (1000 * min(seconds)).to_bytes(8)
 
     def _current_keys(self, database: Reader) -> Iterator[KeyValue]:
@@ -139,6 +144,7 @@ class RestoredState:
         name = layout.name_of(found.key)
         self._put(name, found.mod_revision, found.written())
         self.key_count += 1
+        self._least_lease = min(self._least_lease, found.lease)
         # etcd keeps a key whose lease is missing, but a marker would have it deleted.
         if f"{layout.LEASES}{found.lease}" in self._deadlines:
             self._put(layout.marker_of(found.lease, name), found.mod_revision, "")
@@ -159,10 +165,12 @@ def _check_limits(found: KeyValue, limits: Limits) -> None:
             + _IN_ETCD.format("delete such keys")
         )
     if len(found.value) > limits.max_value_bytes:
+        advice = "give all members the --max-request-bytes that etcd had"
+        if len(found.value) > Limits().max_body_bytes - Limits().max_key_bytes:
+            advice = _IN_ETCD.format("delete or shorten such values")
         raise Unsuitable(
             f"the value of {_quoted(found)} has {len(found.value)} bytes, but the "
-            f"limit is {limits.max_value_bytes}; give all members the "
-            "--max-request-bytes that etcd had"
+            f"limit is {limits.max_value_bytes}; {advice}"
         )
 
 
