@@ -124,6 +124,10 @@ class Node:
             if call.messages:
                 return Outcome(is_refused=False, text="")
             code, text = call.status or (None, "")
+            if code is not None and name.endswith("Snapshot"):
+                # etcdctl would retry this without end.
+                assert code != Code.UNAVAILABLE
+                return Outcome("cannot hold a replicated class" not in text, text)
             return None if code is None else Outcome(code == Code.UNAVAILABLE, text)
 
         return poll

@@ -182,7 +182,7 @@ TABLE = """
     POST /v3/maintenance/alarm {}
     POST /v3/maintenance/defragment {}
     POST /v3/auth/status {}
-.. oo .bm f rr h.s
+.. oo .-m f rr h.s
     GRPC /v3/maintenance/snapshot {}
 .. .. ..m . r. ...
     POST /v3/auth/authenticate {}

@@ -11,9 +11,10 @@ from hraftd.etcd_api.grpc import messages
 from hraftd.etcd_api.grpc.calls import Call, GrpcRequest
 from hraftd.etcd_api.rights import require
 from hraftd.etcd_api.snapshots.saving import SnapshotFile, cannot_hold
+from hraftd.etcd_api.wire import etcd_refusal
 from hraftd.gateway import availability
 from hraftd.gateway.availability import Need
-from hraftd.gateway.reads import Consistency
+from hraftd.server.refusals import Refusal
 from hraftd.web.routes.backups import STALLED_SECONDS
 
 if TYPE_CHECKING:
@@ -43,9 +44,13 @@ class SnapshotCall(Call, kw_only=True):
 
     async def _save(self) -> None:
         gateway, backend = self.context.gateway, self.api.backend
-        availability.require(self.context.server, Need.ETCD_SNAPSHOT)
-        # Like a backup, this works on the last member of a cluster without a majority.
-        await gateway.until_fresh(Consistency(gateway.read_level))
+        try:
+            availability.require(self.context.server, Need.ETCD_SNAPSHOT)
+            # Like a backup, this works on the last member that is left of a cluster.
+            await backend.requests.until_fresh(gateway.read_level)
+        except Refusal as refusal:
+            # After "unavailable", etcdctl would ask this node again for ever.
+            raise etcd_refusal(412, refusal.message) from refusal
         if backend.store.journal.application is not None:
             raise cannot_hold("a replicated class")
         state, revision = backend.store.etcd_state.freeze(), backend.revision
