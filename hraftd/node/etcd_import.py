@@ -23,6 +23,7 @@ from hraftd.etcd_api.snapshots.schema import Damaged
 from hraftd.etcd_api.snapshots.wal import restored_members
 from hraftd.node.quota_monitor import default_quota
 from hraftd.node.recovery import continue_term, write_chunks
+from hraftd.node.undone_restore import IMPORT_TERM
 from hraftd.raft.configuration import Configuration, Server, check_server_id
 from hraftd.raft.messages import HardState, Snapshot
 from hraftd.storage.database import Database
@@ -90,12 +91,12 @@ class EtcdImport:
         state, configuration = self._state, self._configuration
         # Restoring the same snapshot again gives the same cluster id. With new terms, a
         # member at least cannot vote twice, or take an old entry for a new one.
-        term = continue_term(1, self._system.time_of_day())
+        term = continue_term(IMPORT_TERM, self._system.time_of_day())
         with closing(Database(directory, self._id, self._system.tuning)) as database:
             database.open()
             content = write_chunks(database, state.chunks())
             snapshot = Snapshot(
-                state.revision, 1, configuration, content.size, content.digest
+                state.revision, IMPORT_TERM, configuration, content.size, content.digest
             )
             # Members that were restored differently must refuse each other.
             servers = [(server.id, server.raft) for server in configuration.servers]

@@ -1,0 +1,49 @@
+"""
+Warns if the cluster replaces the data that a node has just imported from etcd.
+
+Two restores of one snapshot have the same cluster id, unless their tokens differ. A
+member that is left over from the first has the longer log, so it may be elected, and
+undo the second. The others cannot refuse it: they would see the same if they had merely
+been the last to start.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from twisted.logger import Logger
+
+if TYPE_CHECKING:
+    from hraftd.kv.store import KeyValueStore
+    from hraftd.server.raft_server import RaftServer
+
+_log = Logger()
+
+#: The term of an imported snapshot. No leader has this term, so no other snapshot does.
+IMPORT_TERM = 1
+
+
+def watch_for_undone_restore(server: RaftServer, store: KeyValueStore) -> None:
+    """If the log holds only an import, check the data once the node has caught up."""
+    core = server.consensus
+    revision, first_term = core.log.snapshot_index, core.current_term
+    is_pending = core.log.last_term == core.log.snapshot_term == IMPORT_TERM
+
+    def poll() -> None:
+        nonlocal is_pending
+        if not (is_pending and server.condition.has_caught_up):
+            return
+        is_pending = False
+        # Terms continue from the time of the import, so a lower one began before it.
+        term = core.log.term_at(max(revision + 1, core.log.snapshot_index)) or 0
+        if term < first_term and store.history.revisions.last > revision:
+            _log.warn(
+                "the cluster has been running since an earlier restore of this "
+                "snapshot, so {id} now has its newer keys. If you meant to go back to "
+                "the snapshot, stop all members, and restore it with a new "
+                "--initial-cluster-token",
+                id=server.server_id,
+            )
+
+    if is_pending:
+        server.on_change(poll)

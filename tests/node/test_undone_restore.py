@@ -1,0 +1,57 @@
+"""A member that is left over from an earlier restore does not undo one silently."""
+
+from __future__ import annotations
+
+import shutil
+from typing import TYPE_CHECKING
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from tests.etcd_api.etcd_files import database, key_value, log, position, restore
+from tests.node.test_founders import Cluster, host_of
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+pytestmark = pytest.mark.medium
+
+MEMBERS = {name: f"http://{host_of(name)}:2380" for name in "abc"}
+
+
+def start_restored(cluster: Cluster, names: str, **flags: str) -> None:
+    for name in names:
+        shutil.rmtree(cluster.directory / name, ignore_errors=True)
+        data = database(key={position(5): key_value(b"k", 5)})
+        restore(cluster.directory / name, data, log(MEMBERS))
+    cluster.start(names, **flags)
+
+
+@pytest.mark.parametrize("snapshot_count", ["1", "1000"])
+def test_only_a_restore_that_is_undone_is_reported(
+    tmp_path: Path, snapshot_count: str
+) -> None:
+    cluster = Cluster(tmp_path)
+    cluster.flags["snapshot-count"] = snapshot_count
+    with capturedLogs() as events:
+
+        def warnings() -> list[str]:
+            cluster.wait(1)
+            return [it for it in map(formatEvent, events) if "earlier restore" in it]
+
+        for names in ("ab", "c"):
+            start_restored(cluster, names)
+            cluster.until_published()
+        assert not warnings()
+        cluster.write("c", "etcd/key/later")
+        cluster.kill("ab")
+        start_restored(cluster, "a")
+        assert cluster.has("a", "etcd/key/later")
+        [warning] = warnings()
+        assert "so a now has its newer keys" in warning
+
+        cluster.kill("a")
+        cluster.start("a")
+        assert cluster.has("a", "etcd/key/later")
+        assert warnings() == [warning]
+    cluster.kill("ac")
