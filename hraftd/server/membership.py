@@ -277,7 +277,15 @@ class MembershipChanges:
 
         :param after: the configuration after the change.
         """
-        silent = silent_voters(self._core)
+        core = self._core
+        overdue = silent_voters(core)
+        # A closed connection reveals a crash before a response is overdue.
+        silent = [
+            voter.id
+            for voter in core.configuration.voters
+            if voter.id != core.server_id
+            and (voter.id in overdue or not self._peers.is_linked(voter.id))
+        ]
         if not after.is_majority(after.voter_ids.difference(silent)):
             hint = "" if after.get(server_id) else "; use force to remove it anyway"
             raise MembershipConflict(

@@ -281,6 +281,15 @@ def test_promotion_fails_until_the_learner_has_caught_up() -> None:
 
 
 @pytest.mark.medium
+def test_removal_is_refused_right_after_another_voter_has_crashed() -> None:
+    cluster = Members()
+    number = cluster.id_of("b")
+    cluster.group.kill("c")
+    assert outcome(cluster.call("a", REMOVE, ID=number)) == UNHEALTHY
+    assert outcome(cluster.call("a", "kv/put", **kv("k"))) == OK
+
+
+@pytest.mark.medium
 def test_refused_removal_does_not_keep_the_member_out_later() -> None:
     cluster = Members()
     cluster.group.kill("c")
