@@ -18,6 +18,8 @@ class Spelling:
     _renamed: Mapping[str, str] = field(factory=dict)
     #: What makes a node join an existing cluster, if that takes no list of addresses.
     _joining: str | None = None
+    #: What a removed node needs first, however it was removed.
+    _before_rejoining: str = ""
     #: What the nodes of a new cluster must have in common.
     founding: str = "--expect and --join"
     #: Why a node takes no part in that.
@@ -38,6 +40,11 @@ class Spelling:
         """Return what to start a node with, so that it joins through some members."""
         return self._joining or f"--join {addresses}".rstrip()
 
+    def rejoining(self, addresses: str = "") -> str:
+        """Return the advice for a node that was removed."""
+        start = f"start it with {self.joining(addresses)}"
+        return f"to rejoin, {self._before_rejoining}{start}"
+
 
 NATIVE = Spelling()
 
@@ -52,6 +59,7 @@ ETCD = Spelling(
         "allow-origin": "cors",
     },
     joining="all members in --initial-cluster and --initial-cluster-state existing",
+    before_rejoining="add it with etcdctl member add, and then ",
     founding="--initial-cluster and --initial-cluster-token",
     not_founding="runs with --initial-cluster-state existing",
     contact="peer URL",

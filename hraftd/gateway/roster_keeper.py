@@ -14,9 +14,8 @@ from typing import TYPE_CHECKING
 import msgspec
 from attrs import evolve
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 
-from hraftd.errors import NoSuchServer
+from hraftd.errors import NoSuchServer, UnreachableServer
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.roster import Roster, numeric_id
 from hraftd.kv.commands import Set, Transaction
@@ -26,6 +25,7 @@ from hraftd.kv.results import TransactionResult
 from hraftd.raft.configuration import MembershipConflict, Server, Suffrage
 from hraftd.raft.errors import ChangeInProgress
 from hraftd.server.refusals import Refusal
+from hraftd.server.status import silent_voters
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,8 +45,6 @@ REMOVAL_SECONDS = 60.0
 class RosterKeeper:
     """One node's access to the roster."""
 
-    _log = Logger()
-
     def __init__(
         self,
         server: RaftServer,
@@ -64,7 +62,6 @@ class RosterKeeper:
         self._records: tuple[Record, ...] = ()
         #: This node's numeric id, or 0 while that may still change.
         self._own_id = 0
-        self._has_logged_removal = False
         self._settling: Deferred[None] = succeed(None)
         server.on_change(self._poll)
         server.screen_joins(self._screen)
@@ -137,6 +134,10 @@ class RosterKeeper:
             or lag >= core.timing.election_timeout
         ):
             raise MembershipConflict(f"{name} has not caught up with the leader")
+        if not core.may_add_voter():
+            # The promotion would wait until that voter is presumed dead.
+            silent = ", ".join(silent_voters(core))
+            raise UnreachableServer(f"start or remove {silent} before promoting {name}")
 
     def _poll(self) -> None:
         server, roster = self._server, self.read()
@@ -144,7 +145,6 @@ class RosterKeeper:
         self._own_id = self.id_of(server.server_id) if is_steady else 0
         if not roster.records:
             return
-        self._log_own_removal(roster)
         if server.is_established_leader and self._settling.called:
             is_old = self._clock.seconds() - self._changed_at > REMOVAL_SECONDS
             settled = roster.settled(server.configuration, ends_removals=is_old)
@@ -155,16 +155,6 @@ class RosterKeeper:
         # The next poll tries again.
         with suppress(Refusal):
             await self.replace(roster, OnFollower.ERROR)
-
-    def _log_own_removal(self, roster: Roster) -> None:
-        me, condition = Server(self._server.server_id, ""), self._server.condition
-        # A node that is catching up may see a removal that no longer applies.
-        is_out = condition.has_caught_up and condition.is_former_member
-        record = roster.find(me) if is_out and not self._has_logged_removal else None
-        if record is not None and record.is_removed:
-            self._has_logged_removal = True
-            advice = _removal_advice(evolve(me, raft=record.address), record)
-            self._log.warn("{advice} and restart it", advice=advice)
 
 
 def _decode(stored: Stored | None, origin: tuple[str, int]) -> Roster | None:

@@ -68,8 +68,8 @@ def removed(
         (peer.http for peer in members if peer.http and peer.id != server_id), ""
     )
     return Leaderless(
-        "this node was removed from the cluster and is not a member any more; to "
-        f"rejoin, start it with {spelling.joining(join_address or 'ADDRESS')}",
+        "this node was removed from the cluster and is not a member any more; "
+        + spelling.rejoining(join_address or "ADDRESS"),
         is_removed=True,
         others_lead=True,
     )
@@ -303,9 +303,9 @@ class StatusLog:
         if self._was_member and not is_member:
             self._log.warn(
                 "{id} was removed from the cluster by entry {index}: it is no longer "
-                "a member and can be stopped; to rejoin, start it with {joining}",
+                "a member and can be stopped; {advice}",
                 id=core.server_id,
-                joining=self._spelling.joining(),
+                advice=self._spelling.rejoining(),
                 index=index,
             )
         self._was_member = is_member

@@ -287,7 +287,7 @@ def test_advice_replaces_a_member_that_has_lost_its_data(cluster: Cluster) -> No
     until(lambda: b'"v"' in ask(cluster.client["c"], client, "/key/k")[1], "the key")
     until(lambda: len(cluster.members("b", client)) == 3, "three voters")
     cluster.hraftd("remove", "a")
-    until_logged("to rejoin, start it with --initial-cluster-state existing", a)
+    until_logged("and then start it with all members in --initial-cluster", a)
 
 
 @pytest.mark.parametrize("flag", ["key-file", "peer-trusted-ca-file"])
