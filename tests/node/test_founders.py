@@ -11,6 +11,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from attrs import evolve
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 from twisted.python.failure import Failure
@@ -21,6 +22,7 @@ from hraftd.client import Client, HraftdError
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.node.node import Node
 from hraftd.node.system import System
+from hraftd.raft.configuration import Suffrage
 from hraftd.server.refusals import Refusal
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.network import Network
@@ -161,9 +163,43 @@ def test_late_member_completes_a_majority(
     cluster.write(first[0], "k")
     assert cluster.client_urls(first[0])[later] == ""
     cluster.kill(first[stopped])
-    cluster.start(later)
-    assert cluster.has(later, "k")
+    with capturedLogs() as events:
+        cluster.start(later)
+        assert cluster.has(later, "k")
+    assert not [it for it in map(formatEvent, events) if "start over" in it]
     cluster.write(later, "more")
+
+
+def test_first_start_refuses_no_peer(cluster: Cluster) -> None:
+    with capturedLogs() as events:
+        cluster.start("abc")
+        cluster.until_published()
+    assert not [it for it in map(formatEvent, events) if "asked to join" in it]
+
+
+def test_promotion_beside_a_dead_voter_is_refused(cluster: Cluster) -> None:
+    cluster.start("abc")
+    cluster.until_published()
+    cluster.ask("a", lambda client: client.transfer("a"))
+    cluster.names = "abcd"
+    cluster.start("d", initial_cluster_state="existing")
+    cluster.until_published()
+    gateway = cluster.nodes["b"].gateway
+    member = cluster.nodes["a"].server.configuration.by_id["d"]
+
+    def change(call: Callable[..., Any], *arguments: object) -> Any:
+        return cluster.ask("b", lambda _: call(*arguments, OnFollower.FORWARD))
+
+    change(gateway.join, evolve(member, suffrage=Suffrage.NONVOTER))
+    cluster.kill("c")
+    cluster.wait(3)
+    with pytest.raises(Refusal, match="start or remove c before promoting d"):
+        change(gateway.promote, member)
+    change(gateway.remove, "c")
+    cluster.wait(1)
+    assert list(cluster.client_urls("a")) == ["a", "b"]
+    change(gateway.promote, member)
+    assert list(cluster.client_urls("a")) == ["a", "b", "d"]
 
 
 @pytest.mark.parametrize(
@@ -323,6 +359,8 @@ def test_any_order_of_starts_kills_and_wipes(cluster: Cluster, seed: int) -> Non
     chosen = rng.sample(intact, majority)
     cluster.kill("".join(it for it in cluster.nodes if it not in (*chosen, witness)))
     cluster.start("".join(it for it in chosen if it not in cluster.nodes))
+    # A grace period may outlast the client's retries.
+    cluster.wait(12)
     cluster.write(chosen[0], "last")
     kept = [key for key, [outcome] in writes.items() if isinstance(outcome, int)]
     assert all(cluster.has(chosen[0], key) for key in ("first", *kept))
