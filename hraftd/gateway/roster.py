@@ -77,6 +77,12 @@ class Roster(msgspec.Struct, frozen=True):
         """Return the record that describes a server, if any."""
         return next((it for it in reversed(self.records) if it.describes(server)), None)
 
+    def was_removed(self, server: Server) -> bool:
+        """Whether a member with this server's name and address was removed."""
+        there = tuple(it for it in self.records if it.address == server.raft)
+        record = replace(self, records=there).find(server)
+        return record is not None and record.is_removed and record.name == server.id
+
     def members(self, configuration: Configuration, scheme: str) -> list[Member]:
         """Return the servers, whose peer URLs have ``scheme``, then the unstarted."""
         members = []
@@ -105,14 +111,18 @@ class Roster(msgspec.Struct, frozen=True):
 
         A record gets the name of the server that has joined, so that the id follows it
         to a new address. A record goes if its server has left through hraftd's own API,
-        or if a later record describes that server.
+        or if a later record describes that server. A removal outlasts a replacement
+        with the same name at another address, since the old node may come back.
 
         :param ends_removals: whether no removal can still be in progress.
         """
         names = {self.find(server): server.id for server in configuration.servers}
         records = []
         for record in self.records:
-            is_overridden = any(map(record.describes, configuration.servers))
+            is_overridden = any(
+                record.describes(server) and record.address == server.raft
+                for server in configuration.servers
+            )
             if record in names:
                 is_removed = record.is_removed and not ends_removals
                 name = names[record]

@@ -6,6 +6,7 @@ Real nodes with etcd's flags run on the simulator's network, in virtual time.
 
 from __future__ import annotations
 
+import json
 import shutil
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -19,7 +20,11 @@ from twisted.python.failure import Failure
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.client import Client, HraftdError
+from hraftd.client.messages.request import Request, RequestKind
+from hraftd.client.transport.connections import new_agent
 from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.roster import numeric_id
+from hraftd.node.joining.survey import Survey
 from hraftd.node.node import Node
 from hraftd.node.system import System
 from hraftd.raft.configuration import Suffrage
@@ -124,6 +129,13 @@ class Cluster:
     def write(self, name: str, key: str, timeout: float = PATIENCE) -> None:
         self.ask(name, lambda client: client.set(key, "v"), timeout)
 
+    def change_members(self, name: str, method: str, **fields: object) -> None:
+        path, body = f"/v3/cluster/member/{method}", json.dumps(fields).encode()
+        request = Request(RequestKind.CHANGE, "POST", path, body=body)
+        survey = Survey(self._user, new_agent(self._user))
+        address = f"{host_of(name)}:2379"
+        assert self.ask(name, lambda _: survey.send(address, request, 20)).status == 200
+
     def has(self, name: str, key: str) -> bool:
         return bool(self.ask(name, lambda it: it.get(key, level="linearizable")))
 
@@ -200,6 +212,27 @@ def test_promotion_beside_a_dead_voter_is_refused(cluster: Cluster) -> None:
     assert list(cluster.client_urls("a")) == ["a", "b"]
     change(gateway.promote, member)
     assert list(cluster.client_urls("a")) == ["a", "b", "d"]
+
+
+def test_removed_member_does_not_pass_for_its_replacement(cluster: Cluster) -> None:
+    cluster.start("abc")
+    cluster.until_published()
+    cluster.kill("c")
+    cluster.write("a", "k")
+    cluster.change_members("a", "remove", ID=numeric_id("c"))
+    cluster.change_members("a", "add", peerURLs=[f"http://{host_of('d')}:2380"])
+    hosts = {"a": "a", "b": "b", "c": "d"}
+    peers = ",".join(f"{it}=http://{host_of(at)}:2380" for it, at in hosts.items())
+    flags = {"initial_cluster": peers, "initial_cluster_state": "existing"}
+    cluster.start("d", name="c", **flags)
+    cluster.until(lambda: cluster.client_urls("a").get("c"))
+    cluster.kill("d")
+    cluster.start("c")
+    cluster.wait(30)
+    cluster.write("a", "more")
+    assert cluster.nodes["c"].gateway.store.get("k") is None
+    cluster.start("d", name="c", **flags)
+    cluster.write("d", "last")
 
 
 @pytest.mark.parametrize(
