@@ -66,6 +66,7 @@ _FOR_MACHINES = (
     "conf/README.rst",
     "docs/guide/production.rst",
     "docs/guide/backups-and-upgrades.rst",
+    "docs/guide/troubleshooting.rst",
 )
 
 #: On a busy machine, a cluster may elect another leader at any time. Then
@@ -205,11 +206,6 @@ def prepare(terminal: Terminal, part: str) -> None:
         ):
             start_cluster(terminal)
             terminal.nodes["node2"].kill()
-        case "docs/guide/troubleshooting.rst":
-            start_cluster(terminal)
-            terminal.end()
-            [members] = blocks(parts()[part], "json")
-            (terminal.folder / "node0.json").write_text(terminal.here(members))
         case _ if part not in _WITHOUT_CLUSTER:
             start_cluster(terminal)
 

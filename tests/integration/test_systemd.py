@@ -47,6 +47,8 @@ _GUIDE = text_of("docs/guide/production.rst")
 [_SETTINGS] = blocks(_GUIDE, "ini")
 [_VARIABLES] = blocks(_GUIDE, "sh")
 [_PROGRAM] = blocks(_GUIDE, "python")
+_RECOVERY = text_of("docs/guide/troubleshooting.rst")
+[_MEMBERS] = blocks(_RECOVERY, "json")
 
 #: Steps that the guide describes only in prose, keyed by the start of the next command.
 _MEANWHILE = {
@@ -76,6 +78,8 @@ _MEANWHILE = {
             case $each in */hraftd*) continue;; esac
             cp -rlu "$each" "../hraftd-0.9.0/${each%/*}"
         done""",
+    "systemctl stop hraftd@node0": "systemctl stop hraftd@node1 hraftd@node2",
+    "runuser": f"echo '{_MEMBERS}' >/etc/hraftd/node0.json",
 }
 
 
@@ -146,13 +150,15 @@ class Machine:
     reason="needs root, and in Debian: apt install systemd-container",
 )
 def test_documented_systemd_commands_work(tmp_path: Path) -> None:
-    text = _GUIDE + text_of("docs/guide/backups-and-upgrades.rst")
+    text = _GUIDE + text_of("docs/guide/backups-and-upgrades.rst") + _RECOVERY
     machine = Machine(tmp_path)
-    # The status after the setup, the replacement, the upgrade and the rollback.
+    # The status after the setup, the replacement, the upgrade, the rollback and the
+    # recovery.
     statuses = [
         *["3 of 3 members reachable; can lose 1"] * 2,
         f"Version: {__version__} on node0, node1; 0.9.0 on node2\n",
         f"Version: {__version__} on node0, node1, node2\n",
+        "2 of 2 members reachable",
     ]
     try:
         for command in commands(text):
@@ -166,6 +172,8 @@ def test_documented_systemd_commands_work(tmp_path: Path) -> None:
                 machine.type(line, statuses.pop(0))
             elif line.startswith("hraftd user /etc/hraftd/secure app "):
                 machine.type(f"{line} >/root/app")
+            elif line.startswith("runuser"):
+                machine.type(f"echo yes | {line}")
             elif line.startswith("mkdir /opt/hraftd-"):
                 machine.type(f"export PIP_NO_DEPS=1; {line}")
             else:
