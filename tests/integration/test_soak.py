@@ -1,0 +1,99 @@
+"""The soak test passes on a healthy cluster, notices faults, and cleans up."""
+
+from __future__ import annotations
+
+import re
+import signal
+import sys
+from contextlib import closing
+from importlib.util import find_spec
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.nodes import Connection
+from tests.processes import Program, until
+from tests.soak.record import IN_DOUBT_SECONDS, Record, Write
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+OLD, NEW, DELETE = Write("k", "old"), Write("k", "new"), Write("k", None)
+
+
+@pytest.mark.parametrize(
+    ("last", "stored", "is_lost"),
+    [
+        (NEW, {"k": "new"}, False),
+        (NEW, {"k": "old"}, True),
+        (NEW, {}, True),
+        (DELETE, {}, False),
+        (DELETE, {"k": "old"}, True),
+        (Write("k", "new", expires=1), {}, False),
+        (Write("k", "new", expires=3), {}, True),
+    ],
+)
+def test_record_accepts_only_the_last_acknowledged_write(
+    last: Write, stored: dict[str, str], is_lost: bool
+) -> None:
+    record = Record()
+    record.acknowledge(OLD)
+    record.acknowledge(last)
+    assert bool(record.check(stored, now=2)) == is_lost
+
+
+def test_write_in_doubt_may_take_effect_once_and_for_a_limited_time() -> None:
+    record = Record()
+    record.doubt(OLD, now=0)
+    record.doubt(DELETE, now=0)
+    record.acknowledge(NEW)
+    assert not record.check({"k": "old"}, now=1)
+    record.acknowledge(NEW)
+    assert record.check({"k": "old"}, now=IN_DOUBT_SECONDS)
+    assert record.check({}, now=IN_DOUBT_SECONDS)
+
+
+@pytest.fixture
+def soak(tmp_path: Path) -> Iterator[Program]:
+    if sys.platform != "linux" or not find_spec("aetcd"):
+        pytest.skip("needs Linux, and pip install '.[bench]'")
+    program = Program(tmp_path, environment={"TMPDIR": str(tmp_path)})
+    yield program
+    if program.is_running:
+        program.send(signal.SIGTERM)
+        program.ended()
+    print(program.log)
+
+
+def start(soak: Program, *options: str) -> Connection:
+    """Start the soak test; return a connection to the node that it never restarts."""
+    soak.line = [sys.executable, "-m", "tests.soak", *options]
+    soak.launch()
+    found = until(lambda: re.search(r"nodes at localhost:(\d+)", soak.log), "it starts")
+    return Connection(int(found[1]))
+
+
+def test_healthy_cluster_passes_and_ctrl_c_cleans_up(soak: Program) -> None:
+    start(soak, "--seconds", "10", "--pause", "0")
+    assert soak.ended(180) == 0
+    assert re.search(r"writes/s [1-9]\d* native, [1-9]\d* gRPC", soak.log)
+    assert "kill_leader" in soak.log
+
+    soak.log_file.unlink()
+    connection = start(soak)
+    soak.send(signal.SIGINT)
+    assert soak.ended() == 130
+    assert not list(soak.directory.glob("hraftd-soak-*"))
+    with pytest.raises(ConnectionRefusedError):
+        connection.ask("GET", "/status")
+
+
+def test_write_that_disappears_fails_the_run(soak: Program) -> None:
+    path = "/key/soak/native0/000000050?forward"
+    with closing(start(soak)) as connection:
+        until(
+            lambda: connection.ask("DELETE", path).content.get("deleted"), "it exists"
+        )
+    assert soak.ended() == 1
+    assert "FAILED: lost a write: soak/native0/000000050 should be" in soak.log

@@ -1,0 +1,16 @@
+"""
+A soak test: three real nodes under full load, for as long as you like.
+
+::
+
+    venv/bin/pip install -e ".[test,bench]"
+    venv/bin/python -m tests.soak --seconds 3600
+
+Writers create, overwrite and delete keys through hraftd's API and etcd's gRPC API, some
+with TTLs or leases. Meanwhile nodes are killed and replaced, and snapshots are taken.
+The first node is never restarted, so that a leak shows in its memory. It needs Linux.
+
+The exit status is 1 if a write is lost, a node exits by itself, the replicas differ or
+the cluster stops working; the nodes' data and logs are then kept. Failed requests and
+other alarms are only reported, because kills cause them too.
+"""

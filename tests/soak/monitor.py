@@ -1,0 +1,67 @@
+"""Watches the nodes' processes, alarms, logs, memory and data."""
+
+from __future__ import annotations
+
+import re
+import resource
+from collections import Counter
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from tests.nodes import Node
+
+_ERROR_LINE = re.compile(r"^\S+ ((?:error|critical): .*)", re.MULTILINE)
+
+#: How an alarm or a status reports that replicas differ.
+_DIVERGED = re.compile("CORRUPT|the replicas differ|differs from the majority")
+
+
+class Monitor:
+    def __init__(self, nodes: Sequence[Node]) -> None:
+        #: How many polls found each alarm. Numbers are masked, to group similar ones.
+        self.alarms: Counter[str] = Counter()
+        self._nodes = nodes
+        self._log_offsets = dict.fromkeys(nodes, 0)
+
+    def poll(self) -> None:
+        """Count the alarms; fail if a node has exited or reports different data."""
+        for node in self._nodes:
+            assert node.is_running, f"{node.id} has exited with status {node.ended()}"
+            for alarm in self._alarms_of(node):
+                assert not _DIVERGED.search(alarm), f"{node.id}: {alarm}"
+                masked = re.sub(r"\b\d[\d.,]*", "N", alarm)
+                self.alarms[f"{node.id}: {masked}"] += 1
+
+    def _alarms_of(self, node: Node) -> Iterator[str]:
+        with node.log_file.open("rb") as log:
+            log.seek(self._log_offsets[node])
+            yield from _ERROR_LINE.findall(log.read().decode("utf-8", "replace"))
+            self._log_offsets[node] = log.tell()
+        try:
+            status = node.ask("GET", "/status").content
+            etcd = node.ask("POST", "/v3/maintenance/alarm", {"action": "GET"}).content
+        except OSError as error:
+            yield f"no status: {error}"
+            return
+        yield from status["weaknesses"]
+        yield from (slow["message"] for slow in status["slow"])
+        yield from (f"etcd's alarm {each['alarm']}" for each in etcd.get("alarms", ()))
+
+
+def resident_megabytes(node: Node) -> int:
+    pages = Path(f"/proc/{node.pid}/statm").read_text().split()[1]
+    return int(pages) * resource.getpagesize() // 10**6
+
+
+def replica(node: Node) -> list[tuple[str, str, int]]:
+    """Return each key in a node's own data, with its value and index."""
+    items, query = [], "/key?level=none&limit=1000"
+    page = node.ask("GET", query).content
+    while page["keys"]:
+        items += [(item["key"], item["value"], item["index"]) for item in page["keys"]]
+        page = node.ask("GET", f"{query}&after={quote(items[-1][0])}").content
+    return items
