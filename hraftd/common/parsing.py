@@ -124,6 +124,11 @@ def parse_boolean(text: str) -> bool:
     return word in _YES
 
 
+def parse_go_boolean(text: str) -> bool:
+    """Parse the value of a flag, which Go lets you shorten to ``t`` or ``f``."""
+    return parse_boolean({"t": "true", "f": "false"}.get(text.lower(), text))
+
+
 def parse_whole_number(text: str) -> int:
     """
     Parse a non-negative integer, also accepting forms like ``17.0`` or ``1.7E1``.

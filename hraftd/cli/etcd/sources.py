@@ -11,7 +11,7 @@ from twisted.logger import Logger
 
 from hraftd.cli.etcd import flags
 from hraftd.cli.etcd.flags import FlagError
-from hraftd.common.parsing import parse_boolean
+from hraftd.common.parsing import parse_go_boolean
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -46,9 +46,7 @@ def _normalize(name: str, value: str) -> str:
     if name not in flags.BOOLEAN:
         return value
     try:
-        # Go also accepts a single letter.
-        word = {"t": "true", "f": "false"}.get(value.lower(), value)
-        return str(parse_boolean(word)).lower()
+        return str(parse_go_boolean(value)).lower()
     except ValueError as error:
         raise FlagError(f"--{name}: {error}") from error
 
