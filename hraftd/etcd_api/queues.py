@@ -40,7 +40,7 @@ from hraftd.kv.etcd.requests import (
 )
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
-from hraftd.web.connections.output import Output
+from hraftd.web.connections.backpressure import Output
 from hraftd.web.parsing.target import check_key
 from hraftd.web.watching.watchers import Watcher
 

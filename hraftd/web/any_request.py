@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from hraftd.security.users import User
+    from hraftd.web.connections.backpressure import Output
     from hraftd.web.connections.channel import Channel
-    from hraftd.web.connections.output import Output
 
 
 class RequestHeaders(Protocol):

@@ -11,7 +11,7 @@ from hraftd.common.steps import PAUSE_SECONDS
 from hraftd.common.tuning import Tuning
 from hraftd.etcd_api import execution
 from hraftd.kv.etcd import keys
-from hraftd.web.connections.output import STALLED_TICKS, TICK_SECONDS
+from hraftd.web.connections.backpressure import STALLED_TICKS, TICK_SECONDS
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.grpc import Client, framed, message, parse
 from tests.grpc_codes import Code

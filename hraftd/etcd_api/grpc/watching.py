@@ -17,7 +17,7 @@ from hraftd.etcd_api.watching import EtcdWatcher
 from hraftd.etcd_api.wire import EMPTY_RANGE, WatchCreation, etcd_refusal
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
-from hraftd.web.connections.output import Output
+from hraftd.web.connections.backpressure import Output
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall

@@ -9,7 +9,7 @@ consume, and :mod:`hraftd.web.connections.request` does the same for request bod
 - A client that does not read its responses gets no further responses.
 
 Pipelined requests take effect and are answered in the order sent (RFC 9112, 9.3.2).
-All output goes through :mod:`hraftd.web.connections.output`, and
+All output goes through :mod:`hraftd.web.connections.backpressure`, and
 :mod:`hraftd.web.connections.teardown` closes the connection. A connection that begins
 with HTTP/2 is passed to :mod:`hraftd.etcd_api.grpc`.
 
@@ -37,7 +37,7 @@ from twisted.web.http import HTTPChannel
 from zope.interface import implementer
 
 from hraftd.server.error_codes import ErrorCode
-from hraftd.web.connections.output import Output
+from hraftd.web.connections.backpressure import Output
 from hraftd.web.connections.teardown import Teardown
 from hraftd.web.responses import Refusal, error_content
 

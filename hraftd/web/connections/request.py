@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hraftd.security.users import User
+    from hraftd.web.connections.backpressure import Output
     from hraftd.web.connections.channel import Channel
-    from hraftd.web.connections.output import Output
     from hraftd.web.responses import Dependency
 
 #: The path of a gRPC method, such as ``/etcdserverpb.KV/Put``.

@@ -16,7 +16,7 @@ from hraftd.security.fairness import half_close
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-    from hraftd.web.connections.output import Output
+    from hraftd.web.connections.backpressure import Output
 
 #: How many seconds a client has to close, once all output has been sent.
 LINGER = 30.0

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from hraftd.gateway.client_requests import Gateway
     from hraftd.server.raft_server import RaftServer
     from hraftd.server.status import Durations, Status
-    from hraftd.web.connections.output import OutputBudget
+    from hraftd.web.connections.backpressure import OutputBudget
     from hraftd.web.monitoring.http_metrics import HttpMetrics
     from hraftd.web.watching.watchers import Watchers
 

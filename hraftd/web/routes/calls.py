@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hraftd.gateway.application import Callee
-    from hraftd.web.connections.output import Output
+    from hraftd.web.connections.backpressure import Output
     from hraftd.web.connections.request import Request
 
 #: Every member forwards calls, but clients may add ``forward`` to any write.

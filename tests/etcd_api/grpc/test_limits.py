@@ -8,7 +8,7 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
 from hraftd.etcd_api.grpc import connection, renewals, streams
-from hraftd.web.connections.output import STALLED_TICKS, TICK_SECONDS
+from hraftd.web.connections.backpressure import STALLED_TICKS, TICK_SECONDS
 from hraftd.web.site import TIMEOUT
 from tests.etcd_api.grpc import Client, WithClient, framed, message
 from tests.grpc_codes import Code
