@@ -18,7 +18,7 @@ from hraftd.errors import LeadershipLost
 
 if TYPE_CHECKING:
     from hraftd.raft.consensus import ConsensusModule
-    from hraftd.server.distance import Distances
+    from hraftd.server.round_trips import RoundTripTimes
 
 
 @define(eq=False)
@@ -26,7 +26,7 @@ class ForwardedRequests:
     """Fails the requests that a former leader leaves unanswered."""
 
     _core: ConsensusModule
-    _distances: Distances
+    _round_trips: RoundTripTimes
     #: By the Deferred that the caller holds: the server that was asked, and its
     #: response.
     _waiting: dict[Deferred[Any], tuple[str, Deferred[Any]]] = field(
@@ -64,7 +64,7 @@ class ForwardedRequests:
         if core.leader_id not in (None, self._leader_id):
             # A former leader that is healthy, as after a leadership transfer, is about
             # to respond. Its response is worth waiting for, because it is definite.
-            self._due = core.now + self._distances.response_ticks(self._leader_id)
+            self._due = core.now + self._round_trips.response_ticks(self._leader_id)
             self._leader_id = core.leader_id
         if core.now != self._due:
             return

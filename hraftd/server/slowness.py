@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.leader import Leader
     from hraftd.raft.ready import Ready
-    from hraftd.server.distance import Distances
+    from hraftd.server.round_trips import RoundTripTimes
 
 #: A disk is slow if ``SLOW_SYNCS`` consecutive syncs each take this many seconds, or if
 #: the running sync has taken ``LONG_SYNC_SECONDS``.
@@ -105,7 +105,7 @@ class SlowParts:
     _log = Logger()
 
     _core: ConsensusModule
-    _distances: Distances
+    _round_trips: RoundTripTimes
     _is_linked: Callable[[str], bool]
     #: Returns whether this server withholds its snapshot from a member.
     _withholds_from: Callable[[str], bool]
@@ -286,7 +286,7 @@ class SlowParts:
         )
 
     def _long_link(self, server_id: str) -> Iterator[SlowPart]:
-        core, seconds = self._core, self._distances.round_trip(server_id)
+        core, seconds = self._core, self._round_trips.round_trip(server_id)
         timeout = core.timing.election_timeout * TICK
         if seconds is not None and seconds > _ROUND_TRIP_SHARE * timeout:
             yield SlowPart(

@@ -27,7 +27,7 @@ from hraftd.raft.messages import Unfitness
 
 if TYPE_CHECKING:
     from hraftd.raft.consensus import ConsensusModule
-    from hraftd.server.distance import Distances
+    from hraftd.server.round_trips import RoundTripTimes
 
 
 @define(eq=False)
@@ -52,7 +52,7 @@ class Transfers:
     """Tracks the leadership transfer in progress on a server, if any."""
 
     _core: ConsensusModule
-    _distances: Distances
+    _round_trips: RoundTripTimes
     #: The transfer in progress, until the next leader is known; otherwise ``None``.
     current: _Transfer | None = None
 
@@ -91,7 +91,7 @@ class Transfers:
                 "again"
             )
         transfer = _Transfer(server_id, Deferred())
-        ticks = self._distances.response_ticks(server_id)
+        ticks = self._round_trips.response_ticks(server_id)
         if ticks < core.timing.election_timeout:
             leader.check_transfer_to(server_id)
             transfer.heartbeat = core.current_term, core.read_index()

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.lab.node.fault_injection import SLOW_SECONDS, Wire, Wires
-from hraftd.lab.node.instrumentation import Instrumentation, _Distances
+from hraftd.lab.node.instrumentation import Instrumentation, _RoundTripTimes
 from hraftd.lab.node.reports import Reports
 
 if TYPE_CHECKING:
@@ -106,9 +106,9 @@ def test_round_trip_times_are_corrected_for_slow_motion() -> None:
     """Otherwise every leader in slow motion would ask for a longer election timeout."""
     clock, bench = Clock(), Instrumentation(Mock(Reports))
     bench.connect(clock).times = 20
-    distances = _Distances(bench, Mock(), clock)
-    assert distances.round_trip("b") is None
-    response = distances.measure("b", Deferred())
+    round_trips = _RoundTripTimes(bench, Mock(), clock)
+    assert round_trips.round_trip("b") is None
+    response = round_trips.measure("b", Deferred())
     clock.advance(2.0)
     response.callback(None)
-    assert distances.round_trip("b") == 0.1
+    assert round_trips.round_trip("b") == 0.1

@@ -36,8 +36,8 @@ NOT_TUNED = {
         kv.indexes._TOO_LONG_FOR_LUA
         kv.state.SAME_DEADLINE
         server.comparisons._MODULUS
-        server.distance.BATCHES_PER_ROUND_TRIP
-        server.distance._POLLS_PER_PERIOD
+        server.round_trips.BATCHES_PER_ROUND_TRIP
+        server.round_trips._POLLS_PER_PERIOD
     """,
     "a fact about a format or a kind of request": """
         gateway.backup_file.BEGINNING_BYTES

@@ -29,8 +29,8 @@ from hraftd.peers.links import PROBE_SECONDS, PeerLinks, ProbeFailed
 from hraftd.peers.outbound import ANSWER_SECONDS, NotConnected
 from hraftd.raft.messages import RequestVote
 from hraftd.server import raft_server
-from hraftd.server.distance import Distances
 from hraftd.server.raft_server import RaftServer
+from hraftd.server.round_trips import RoundTripTimes
 from hraftd.server.timers import TICK
 from hraftd.storage.sqlite_storage import DiskThread, SqliteStorage
 
@@ -77,7 +77,7 @@ class Instrumentation:
         node_module.PeerLinks = partial(_Links, self)
         node_module.RaftServer = partial(_Server, self)
         node_module.System = partial(System, new_storage=partial(_Storage, self))
-        cast("Any", raft_server).Distances = partial(_Distances, self)
+        cast("Any", raft_server).RoundTripTimes = partial(_RoundTripTimes, self)
 
     def apply_change(
         self, other: str = "", state: str = "", times: int | None = None, disk: str = ""
@@ -265,7 +265,7 @@ class _Links(PeerLinks):
         return self._wires.carry(server.id, send, PROBE_SECONDS, error)
 
 
-class _Distances(Distances):
+class _RoundTripTimes(RoundTripTimes):
     """Reports round-trip times to peers, divided by the slow-motion factor."""
 
     def __init__(self, lab: Instrumentation, *arguments: Any) -> None:

@@ -48,7 +48,7 @@ _T = TypeVar("_T")
 
 
 @define(eq=False)
-class Distances:
+class RoundTripTimes:
     """The round-trip times from one server to the others."""
 
     _core: ConsensusModule
