@@ -1,8 +1,8 @@
 """
 Tells the operator when replicas differ, and remembers this node's standing.
 
-:mod:`hraftd.server.comparisons` compares the replicas. A restart usually loads the same
-wrong data again, so a file in the data directory keeps the node outvoted until a
+:mod:`hraftd.server.replica_checks` compares the replicas. A restart usually loads the
+same wrong data again, so a file in the data directory keeps the node outvoted until a
 comparison clears it. The file holds the cluster's id, because a recovery makes one
 node's data the truth for a cluster with a new id.
 
@@ -70,14 +70,14 @@ class ReplicaMonitor:
         self, server: RaftServer, store: KeyValueStore, data_dir: Path | None
     ) -> None:
         self._server, self._data_dir = server, data_dir
-        self._comparisons = server.comparisons
+        self._replica_checks = server.replica_checks
         self._was_outvoted = self._was_disputed = False
         self._witness = Marker(data_dir, "witness")
         #: The snapshot that the file names, if this run has had it.
         self._named = server.consensus.log.snapshot
         if self._named is not None and self._witness.read() != _name_of(self._named):
             self._named = None
-        self._comparisons.start(
+        self._replica_checks.start(
             store.checksums,
             is_outvoted=self._is_marked(),
             is_witness=self._named is server.consensus.log.snapshot,
@@ -86,14 +86,14 @@ class ReplicaMonitor:
 
     def warnings(self) -> list[str]:
         """Return the warnings for the status, in the order in which to act on them."""
-        comparisons, found = self._comparisons, []
-        if waiting := comparisons.withholds_snapshot_from:
+        checks, found = self._replica_checks, []
+        if waiting := checks.withholds_snapshot_from:
             found.append(_WITHHOLDING.format(", ".join(waiting)))
-        if comparisons.is_outvoted:
+        if checks.is_outvoted:
             return [*found, self._advice()]
-        if comparisons.is_disputed:
+        if checks.is_disputed:
             found.append(_DISPUTED)
-        if comparisons.is_uncounted:
+        if checks.is_uncounted:
             found.append(_UNCOUNTED)
         return found
 
@@ -109,19 +109,19 @@ class ReplicaMonitor:
         )
 
     def _poll(self) -> None:
-        comparisons = self._comparisons
-        if comparisons.is_outvoted != self._was_outvoted:
-            self._was_outvoted = comparisons.is_outvoted
+        checks = self._replica_checks
+        if checks.is_outvoted != self._was_outvoted:
+            self._was_outvoted = checks.is_outvoted
             self._set_mark(self._was_outvoted)
             if self._was_outvoted:
                 _log.error("{advice}", advice=self._advice())
             else:
                 _log.info("this node's data agrees with the majority's again")
-        if comparisons.is_disputed != self._was_disputed:
-            self._was_disputed = comparisons.is_disputed
+        if checks.is_disputed != self._was_disputed:
+            self._was_disputed = checks.is_disputed
             if self._was_disputed:
                 _log.warn(_DISPUTED)
-        if comparisons.is_witness:
+        if checks.is_witness:
             self._name_snapshot()
 
     def _name_snapshot(self) -> None:

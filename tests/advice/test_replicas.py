@@ -10,7 +10,7 @@ from attrs import evolve
 
 from hraftd.kv.records import record_of
 from hraftd.node.recovery import stopped_node
-from hraftd.server.comparisons import OUTVOTED, Comparisons
+from hraftd.server.replica_checks import OUTVOTED, ReplicaChecks
 from hraftd.server.slowness import LINK_SECONDS
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def corrupt(hosts: Hosts, host: Host, value: str = "wrong") -> None:
 def hurry(hosts: Hosts) -> None:
     for host in hosts.all:
         if host.is_running:
-            host.node.server.comparisons.hurry()
+            host.node.server.replica_checks.hurry()
 
 
 def wait(hosts: Hosts, seconds: float) -> None:
@@ -74,7 +74,7 @@ def test_replace_an_outvoted_node(hosts: Hosts, position: int) -> None:
     odd.join = others
     odd.start()
     hosts.until_healthy(*nodes)
-    hosts.until(lambda: odd.node.server.comparisons.completed, "it is compared")
+    hosts.until(lambda: odd.node.server.replica_checks.completed, "it is compared")
     assert "differ" not in warnings_of(odd)
 
 
@@ -160,7 +160,7 @@ def test_restarted_node_stays_outvoted_until_it_agrees(
         odd.ask("POST", "/snapshot")
     assert is_refusing(odd.start())
     began = hosts.world.now
-    hosts.until(lambda: odd.node.server.comparisons.completed, "it is compared")
+    hosts.until(lambda: odd.node.server.replica_checks.completed, "it is compared")
     assert hosts.world.now - began < 5
     assert is_refusing(odd) is is_stored
     assert is_refusing(odd.start()) is is_stored
@@ -298,10 +298,10 @@ def test_confirmed_copy_is_a_witness(hosts: Hosts, is_marker_lost: bool) -> None
 def test_copy_is_no_witness_beside_release_0_8_0(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch, is_old: str
 ) -> None:
-    record = Comparisons.record
+    record = ReplicaChecks.record
 
     def translated(
-        self: Comparisons, who: str, request: Any, response: AppendEntriesResponse
+        self: ReplicaChecks, who: str, request: Any, response: AppendEntriesResponse
     ) -> None:
         if is_old == "leader":
             # It counts each ``digest``, and knows no other field.
@@ -310,7 +310,7 @@ def test_copy_is_no_witness_beside_release_0_8_0(
             response = evolve(response, digest=response.own_digest, own_digest=None)
         record(self, who, request, response)
 
-    monkeypatch.setattr(Comparisons, "record", translated)
+    monkeypatch.setattr(ReplicaChecks, "record", translated)
     _, right, _ = spread_wrong_value(hosts)
     right.start()
     wait(hosts, 2)
@@ -334,7 +334,7 @@ def test_difference_without_a_majority_blames_nobody(hosts: Hosts, ids: str) -> 
 
 def test_voter_that_abstains_leaves_a_difference_disputed(hosts: Hosts) -> None:
     leader, odd, silent = hosts.cluster()
-    silent.node.server.comparisons.stop()
+    silent.node.server.replica_checks.stop()
     corrupt(hosts, odd)
     leader.logs("the replicas differ at entry")
     assert DISPUTE not in warnings_of(leader)
@@ -367,10 +367,10 @@ def test_nonvoters_are_judged_but_do_not_outvote(hosts: Hosts) -> None:
 
 def test_member_that_abstains_leaves_the_others_to_compare(hosts: Hosts) -> None:
     leader, other, silent = hosts.cluster()
-    silent.node.server.comparisons.stop()
-    before = other.node.server.comparisons.completed
+    silent.node.server.replica_checks.stop()
+    before = other.node.server.replica_checks.completed
     corrupt(hosts, silent)
-    hosts.until(lambda: other.node.server.comparisons.completed > before, "a round")
+    hosts.until(lambda: other.node.server.replica_checks.completed > before, "a round")
     assert not any("differ" in line for line in leader.log + silent.log)
 
 

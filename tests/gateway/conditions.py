@@ -161,7 +161,7 @@ class Node:
         pass
 
     def outvote(self) -> None:
-        self.server.comparisons.is_outvoted = True
+        self.server.replica_checks.is_outvoted = True
 
     def isolate(self) -> None:
         self.group.cut(self.name)

@@ -35,7 +35,7 @@ NOT_TUNED = {
         kv.indexes.MAY_BE_LOST
         kv.indexes._TOO_LONG_FOR_LUA
         kv.state.SAME_DEADLINE
-        server.comparisons._MODULUS
+        server.replica_checks._MODULUS
         server.round_trips.BATCHES_PER_ROUND_TRIP
         server.round_trips._POLLS_PER_PERIOD
     """,

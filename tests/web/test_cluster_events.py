@@ -69,7 +69,7 @@ def test_web_page_on_a_follower_gets_each_members_last_index_from_the_leader(
 
 
 def test_web_page_works_on_an_outvoted_node(cluster: Cluster) -> None:
-    cluster.group.servers["b"].comparisons.is_outvoted = True
+    cluster.group.servers["b"].replica_checks.is_outvoted = True
     page = Stream(cluster.network.sites["b:11000"], "/events")
     pass_time(cluster, 1.0)
     assert last_of(page)["c"]["last"] is not None

@@ -250,7 +250,7 @@ def _server_metrics(server: RaftServer, gateway: Gateway) -> Iterator[Metric]:
         "hraftd_members_forgotten": counts.members_forgotten,
         "hraftd_leaderships_given_up": counts.leaderships_given_up,
         "hraftd_expired_keys": gateway.store.expired,
-        "hraftd_comparisons": server.comparisons.completed,
+        "hraftd_comparisons": server.replica_checks.completed,
     }.items():
         yield CounterMetricFamily(name, _TEXTS[name], value=count)
     yield histogram(
@@ -281,9 +281,9 @@ def _server_metrics(server: RaftServer, gateway: Gateway) -> Iterator[Metric]:
         hraftd_quota_bytes=gateway.quota.limit(),
         hraftd_quota_full=gateway.quota.is_full,
         hraftd_disk_full=server.condition.free_disk_bytes is not None,
-        hraftd_comparison_age_seconds=server.comparisons.age,
+        hraftd_comparison_age_seconds=server.replica_checks.age,
         hraftd_outvoted=server.condition.is_outvoted,
-        hraftd_replicas_disputed=server.comparisons.is_disputed,
+        hraftd_replicas_disputed=server.replica_checks.is_disputed,
         hraftd_tokens=gateway.store.idempotency_keys,
         hraftd_expiring_keys=gateway.store.deadlines,
         # For etcd's standard alerts, which divide the size by the quota.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hraftd.server.comparisons import OUTVOTED
+from hraftd.server.replica_checks import OUTVOTED
 from tests.etcd_api.grpc import WithClient, message, parse
 from tests.etcd_api.grpc.test_locks import LOCK
 from tests.etcd_api.grpc.test_watching import create
@@ -16,7 +16,7 @@ ALARMS, TYPE, CORRUPT = 2, 2, 2
 
 class OutvotedTests(WithClient):
     def outvote(self):
-        self.node.server.comparisons.is_outvoted = True
+        self.node.server.replica_checks.is_outvoted = True
         # Listeners are told of the node's state at regular intervals.
         for _ in range(20):
             self.client.wait()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from twisted.logger import LogLevel
 
 from hraftd.node import replica_monitor
-from hraftd.server import comparisons
+from hraftd.server import replica_checks
 
 if TYPE_CHECKING:
     from twisted.logger import LogEvent
@@ -20,7 +20,7 @@ COMPLETED = "a comparison of replicas that completes"
 
 def is_alarm(event: LogEvent) -> bool:
     """Return whether a node has logged that digests differ, with or without blame."""
-    modules = comparisons.__name__, replica_monitor.__name__
+    modules = replica_checks.__name__, replica_monitor.__name__
     return event["log_namespace"] in modules and event["log_level"] >= LogLevel.warn
 
 
@@ -36,7 +36,7 @@ class ComparisonProgress:
         for member in cluster.members:
             if member.node is None:
                 return f"{member.id} is not running"
-            own = member.node.server.comparisons
+            own = member.node.server.replica_checks
             if not own.completed or own.age > cluster.world.now - self._since:
                 return f"{member.id} has not completed a comparison"
             completed += own.completed

@@ -115,5 +115,5 @@ class Flaws:
                     self._cluster.verdict.fail(Promise.COMPARISONS, details)
             was_outvoted = server.condition.is_outvoted
 
-        after(server.comparisons, "_checksums", with_flaw)
+        after(server.replica_checks, "_checksums", with_flaw)
         server.on_change(judge)

@@ -81,7 +81,7 @@ class _Round:
 
 
 @define(eq=False)
-class Comparisons:
+class ReplicaChecks:
     """One server's part in the comparisons. It abstains until :meth:`start`."""
 
     _core: ConsensusModule

@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from hraftd.kv.store import KeyValueStore
-from hraftd.server.comparisons import Comparisons
+from hraftd.server.replica_checks import ReplicaChecks
 from hraftd.simulator.failures import ScheduleFailed
 from hraftd.simulator.whole.checks.comparisons import COMPLETED
 from hraftd.simulator.whole.schedule import WholeSchedule
@@ -40,7 +40,7 @@ def test_digests_that_differ_fail_the_schedule(monkeypatch: pytest.MonkeyPatch) 
 def test_copy_that_outvotes_a_correct_replica_fails_the_schedule(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Comparisons, "record_copy", Comparisons.scan_if_reached)
+    monkeypatch.setattr(ReplicaChecks, "record_copy", ReplicaChecks.scan_if_reached)
 
     def run_schedules() -> None:
         for seed in range(20):
