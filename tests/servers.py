@@ -30,7 +30,7 @@ from hraftd.server.voter_management import VotePolicy
 from hraftd.testbed.checks.monitor import Monitor, MonitoredStore
 from hraftd.testbed.clock import Process, ProcessClock, World
 from hraftd.testbed.machines import Machine, SimulatedCluster
-from hraftd.testbed.network import Connection, Stream
+from hraftd.testbed.network import Connection, MessageStream
 from hraftd.testbed.storage import Disk, SimulatedStorage
 from hraftd.testbed.trace import Transcript
 
@@ -485,7 +485,10 @@ class Group:
     # Messages.
 
     def _sent(
-        self, stream: Stream, run: Callable[..., object], arguments: tuple[Any, ...]
+        self,
+        stream: MessageStream,
+        run: Callable[..., object],
+        arguments: tuple[Any, ...],
     ) -> Callable[..., object]:
         connection = getattr(run, "__self__", None)
         if not isinstance(connection, Connection) or len(arguments) != 2:

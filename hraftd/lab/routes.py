@@ -117,7 +117,7 @@ class Guard(Resource):
 
 
 @implementer(IPushProducer)
-class _Stream:
+class _EventStream:
     """The event stream to one open browser page."""
 
     def __init__(self, request: Request) -> None:
@@ -163,7 +163,7 @@ class Routes:
         self._laboratory = laboratory
         self._reactor = reactor
         self._connections = Connections(reactor, access=access)
-        self._streams: dict[_Stream, None] = {}
+        self._streams: dict[_EventStream, None] = {}
         #: Whether the cluster has become ready. Until then there is nothing to show.
         self.is_ready = False
         self._has_news = False
@@ -193,7 +193,7 @@ class Routes:
     def events(self, request: Request) -> Deferred[None]:
         """Stream the past events, followed by new events as they happen."""
         begin_events(request)
-        stream = _Stream(request)
+        stream = _EventStream(request)
         if self.is_ready:
             stream.send(self._past())
         self._streams[stream] = None

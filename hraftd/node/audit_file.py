@@ -13,7 +13,7 @@ from time import gmtime, strftime, time
 from typing import TYPE_CHECKING
 
 from hraftd.node.listening import CannotStart
-from hraftd.node.log_files import Stream
+from hraftd.node.log_files import UnseekableFile
 from hraftd.node.log_lines import FileOutput
 from hraftd.node.log_writer import LogLine, LogWriter
 from hraftd.web.access.audit import AuditLog
@@ -38,7 +38,7 @@ class AuditFile(FileOutput):
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
-        if isinstance(self._file, Stream):
+        if isinstance(self._file, UnseekableFile):
             # A write of up to 4 KiB to a pipe is atomic, even if there are other
             # writers.
             self.at_once = 16

@@ -89,7 +89,7 @@ class RotatingFile:
         self._file.close()
 
 
-class Stream:
+class UnseekableFile:
     """A pipe, a device or a standard stream: it cannot seek, and is never rotated."""
 
     def __init__(self, path: Path, descriptor: int | None = None) -> None:
@@ -128,7 +128,7 @@ class Stream:
             self._file.close()
 
 
-def open_log_file(path: Path, max_bytes: int) -> RotatingFile | Stream:
+def open_log_file(path: Path, max_bytes: int) -> RotatingFile | UnseekableFile:
     """
     Open the file, pipe or device at a path, creating a file if none exists.
 
@@ -144,9 +144,9 @@ def open_log_file(path: Path, max_bytes: int) -> RotatingFile | Stream:
     for descriptor in _STANDARD_STREAMS:
         with suppress(OSError):
             if path.is_symlink() and os.path.samestat(found, os.fstat(descriptor)):
-                return Stream(path, descriptor)
+                return UnseekableFile(path, descriptor)
     if not (stat.S_ISFIFO(found.st_mode) or stat.S_ISCHR(found.st_mode)):
         return RotatingFile(path, max_bytes)
     if not os.access(path, os.W_OK):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
-    return Stream(path)
+    return UnseekableFile(path)

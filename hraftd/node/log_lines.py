@@ -20,7 +20,7 @@ from hraftd.common.paths import exists
 from hraftd.common.redaction import redact
 from hraftd.node.log_files import (
     RotatingFile,
-    Stream,
+    UnseekableFile,
     open_log_file,
     standard_stream_lock,
     write_all,
@@ -129,7 +129,7 @@ class FileOutput(LogOutput):
         self._path = path
         self._file = self._open()
 
-    def _open(self) -> RotatingFile | Stream:
+    def _open(self) -> RotatingFile | UnseekableFile:
         return open_log_file(self._path, self.max_bytes)
 
     def as_text(self, line: LogLine) -> str:
@@ -146,7 +146,7 @@ class FileOutput(LogOutput):
 
     def reopen(self) -> None:
         """Reopen the file by name, after another program has moved it away."""
-        if isinstance(self._file, Stream) and self._file.is_at_path():
+        if isinstance(self._file, UnseekableFile) and self._file.is_at_path():
             # Closing a pipe would signal end-of-file to its reader.
             return
         # The old file stays open if this fails.

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.simulator.schedule import Schedule
-    from hraftd.testbed.network import Stream
+    from hraftd.testbed.network import MessageStream
 
 
 def hear(target: object, **listeners: Callable[..., object]) -> None:
@@ -79,7 +79,7 @@ class Message:
     content: object
     #: The request that this message responds to; ``None`` if it is itself a request.
     question: Message | None
-    stream: Stream
+    stream: MessageStream
     sent: float
     #: When its receiver handled it; ``None`` if it never did.
     arrived: float | None = None
@@ -172,7 +172,10 @@ class Recording:
     # Messages.
 
     def _sent(
-        self, stream: Stream, run: Callable[..., object], arguments: tuple[Any, ...]
+        self,
+        stream: MessageStream,
+        run: Callable[..., object],
+        arguments: tuple[Any, ...],
     ) -> Callable[..., object]:
         """Record a sent message; return ``run``, wrapped to record the arrival too."""
         connection = getattr(run, "__self__", None)

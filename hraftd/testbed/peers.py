@@ -18,7 +18,7 @@ from hraftd.errors import Stopped, WrongCluster
 from hraftd.peers.link import awaits_connection
 from hraftd.peers.links import PeerLinks
 from hraftd.peers.outbound import ANSWER_SECONDS, NotConnected
-from hraftd.testbed.network import Connection, Stream
+from hraftd.testbed.network import Connection, MessageStream
 
 if TYPE_CHECKING:
     from random import Random
@@ -72,7 +72,7 @@ class SimulatedPeers(PeerLinks):
         if machine is None:
             return opening
         there = self._network.path(self._server_id, machine)
-        back = Stream(
+        back = MessageStream(
             self._network, self._network.path(machine, self._server_id), self._process
         )
 
@@ -108,13 +108,13 @@ class SimulatedPeers(PeerLinks):
                 self._process,
                 answerer,
                 peer,
-                Stream(self._network, there, answerer),
+                MessageStream(self._network, there, answerer),
                 back,
             )
             self._network.connections[connection] = None
             opening.callback(connection)
 
         # The listening process is not known until this message arrives.
-        stream = Stream(self._network, there, self._network.nobody)
+        stream = MessageStream(self._network, there, self._network.nobody)
         stream.send(0, hello)
         return opening

@@ -14,7 +14,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.node.audit_file import AuditFile, open_audit_log
 from hraftd.node.listening import CannotStart
-from hraftd.node.log_files import Stream
+from hraftd.node.log_files import UnseekableFile
 from hraftd.node.log_lines import StreamOutput
 from hraftd.node.log_writer import LogLine, LogWriter
 from tests.faults.disks import SmallDisk, why_no_small_disk
@@ -130,7 +130,7 @@ def test_audit_log_can_share_stdout_with_the_main_log(tmp_path: Path) -> None:
 def test_long_lines_on_a_shared_pipe_are_not_interleaved(tmp_path: Path) -> None:
     reading, writing = os.pipe()
     with open(reading) as reader, open(writing, "w") as stdout:
-        log, audit = StreamOutput(stdout), Stream(tmp_path, writing)
+        log, audit = StreamOutput(stdout), UnseekableFile(tmp_path, writing)
         threads = [
             Thread(target=log.write, args=[LogLine(0, "info", "l" * 1_000_000)]),
             Thread(target=audit.write, args=["a" * 1_000_000 + "\n"]),

@@ -7,15 +7,15 @@ from random import Random
 import pytest
 
 from hraftd.testbed.clock import Process, World
-from hraftd.testbed.network import Network, Stream
+from hraftd.testbed.network import MessageStream, Network
 
 
 def network(seed: int = 0) -> Network:
     return Network(World(), Random(seed), None)
 
 
-def stream(one: Network) -> Stream:
-    return Stream(one, one.path("s1", "s2"), Process("s2"))
+def stream(one: Network) -> MessageStream:
+    return MessageStream(one, one.path("s1", "s2"), Process("s2"))
 
 
 def test_messages_of_a_connection_keep_their_order() -> None:
@@ -33,7 +33,7 @@ def test_blocked_messages_arrive_later_and_in_order() -> None:
     """Only one direction is blocked."""
     one = network()
     there, seen = stream(one), list[object]()
-    back = Stream(one, one.path("s2", "s1"), Process("s1"))
+    back = MessageStream(one, one.path("s2", "s1"), Process("s1"))
     there.send(0, seen.append, "before")
     one.block("s1", "s2")
     there.send(0, seen.append, "first")

@@ -134,7 +134,7 @@ class SecretHeaders(Headers):
         return f"<headers {names.decode('latin-1')}>"
 
 
-class Stream(proxyForInterface(IResponse)):  # type: ignore[misc]
+class StreamedResponse(proxyForInterface(IResponse)):  # type: ignore[misc]
     """A streamed response that sets its body's ``peer``, to record failed reads."""
 
     def __init__(self, response: IResponse, peer: Peer) -> None:

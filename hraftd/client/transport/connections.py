@@ -279,7 +279,7 @@ class Connections:
         :return: a Deferred that fires with the response before its body has been read.
             It fails with the same errors as :meth:`ask`.
         """
-        from hraftd.client.transport.agents import Stream
+        from hraftd.client.transport.agents import StreamedResponse
 
         peer = self._new_peer(address)
         head = self._head(address, request, body, peer)
@@ -294,7 +294,7 @@ class Connections:
                 is_unsent=lambda: False,
             )
         opening.addErrback(_blame, peer)
-        return opening.addCallback(Stream, peer)
+        return opening.addCallback(StreamedResponse, peer)
 
     def read(self, response: IResponse, seconds: float) -> Deferred[Reply]:
         """Read the whole body of a response that was opened as a stream."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from hraftd.etcd_api.grpc.status import Code, Status
-from hraftd.etcd_api.grpc.streams import Stream
+from hraftd.etcd_api.grpc.streams import GrpcStream
 
 HEALTH_CHECK = b"/grpc.health.v1.Health/Check"
 HEALTH_WATCH = b"/grpc.health.v1.Health/Watch"
@@ -14,7 +14,7 @@ _WHOLE_SERVER = (b"", b"\x0a\x00")
 _SERVING, _NOT_SERVING, _SERVICE_UNKNOWN = b"\x08\x01", b"\x08\x02", b"\x08\x03"
 
 
-class HealthCheck(Stream):
+class HealthCheck(GrpcStream):
     """A call that asks whether the node is alive."""
 
     def message_received(self, message: bytes) -> None:
@@ -25,7 +25,7 @@ class HealthCheck(Stream):
             self.finish(Status(Code.NOT_FOUND, "unknown service"))
 
 
-class HealthWatch(Stream, kw_only=True):
+class HealthWatch(GrpcStream, kw_only=True):
     """A call that is told whether the node is alive, now and whenever that changes."""
 
     #: The node's open watches, whose :meth:`report` is called twice a second.

@@ -9,7 +9,7 @@ from hraftd.etcd_api.grpc.status import NO_LEADER
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-    from hraftd.etcd_api.grpc.streams import Stream
+    from hraftd.etcd_api.grpc.streams import GrpcStream
     from hraftd.server.raft_server import RaftServer
 
 #: Seconds without a leader after which the streams end. An ordinary election takes
@@ -27,7 +27,7 @@ class LeaderRequirement:
     def __init__(self, server: RaftServer, clock: IReactorTime) -> None:
         self._server = server
         self._clock = clock
-        self._streams: dict[Stream, None] = {}
+        self._streams: dict[GrpcStream, None] = {}
         self._timer: IDelayedCall | None = None
         #: Until when this node assumes a leader; 0 once it has known one.
         self._assumed_until = clock.seconds() + STARTUP_SECONDS
@@ -43,12 +43,12 @@ class LeaderRequirement:
     def _knows_leader(self) -> bool:
         return self._server.consensus.leader_id is not None
 
-    def add(self, stream: Stream) -> None:
+    def add(self, stream: GrpcStream) -> None:
         """Register a stream, to be ended if the node stays without a leader."""
         self._streams[stream] = None
         self._update_timer()
 
-    def discard(self, stream: Stream) -> None:
+    def discard(self, stream: GrpcStream) -> None:
         """Forget a stream, if it was added."""
         self._streams.pop(stream, None)
         self._update_timer()

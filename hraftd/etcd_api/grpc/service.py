@@ -22,7 +22,7 @@ from hraftd.etcd_api.grpc.renewals import RenewalCall
 from hraftd.etcd_api.grpc.saving import SnapshotCall
 from hraftd.etcd_api.grpc.shortcuts import Shortcuts
 from hraftd.etcd_api.grpc.status import Code, Status
-from hraftd.etcd_api.grpc.streams import Stream
+from hraftd.etcd_api.grpc.streams import GrpcStream
 from hraftd.etcd_api.grpc.watching import WatchCall
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class GrpcService:
 
     def _open_stream(
         self, connection: GrpcConnection, stream_id: int, headers: dict[bytes, bytes]
-    ) -> Stream:
+    ) -> GrpcStream:
         site = connection.channel.site
         method = _METHODS.get(headers.get(b":path", b""))
         if headers.get(b":path") == HEALTH_CHECK and _is_grpc(headers):
@@ -95,7 +95,7 @@ class GrpcService:
         )
 
 
-class _Unsupported(Stream, kw_only=True):
+class _Unsupported(GrpcStream, kw_only=True):
     """A call of another method, or a request that is not a gRPC call at all."""
 
     api: EtcdAPI

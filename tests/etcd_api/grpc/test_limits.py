@@ -189,8 +189,8 @@ class ManyStreamsTests(WithClient):
     def test_only_streams_that_can_send_are_resumed(self):
         rng, slow = Random(0), Client(self.node, window=1)
         opened = self.open_streams(slow, 50)
-        resumed, resume = [], streams.Stream.resume
-        self.patch(streams.Stream, "resume", lambda it: resumed.append(resume(it)))
+        resumed, resume = [], streams.GrpcStream.resume
+        self.patch(streams.GrpcStream, "resume", lambda it: resumed.append(resume(it)))
         channel = slow.connection.channel
         for count in range(1, 100):
             if rng.random() < 0.5:

@@ -11,9 +11,9 @@ from hraftd.simulator.whole.users.conformance.rounds import Inconclusive
 
 if TYPE_CHECKING:
     from hraftd.simulator.whole.users.conformance.etcd_clients import (
+        CallResponses,
         GrpcClient,
         JsonClient,
-        Stream,
     )
     from hraftd.simulator.whole.users.conformance.etcd_model import EtcdModel, Message
     from hraftd.simulator.whole.users.conformance.rounds import Round
@@ -28,7 +28,7 @@ def _position(event: Message) -> tuple[int, bytes]:
 
 @frozen
 class _Watch:
-    stream: Stream
+    stream: CallResponses
     request: Message
 
     def messages(self) -> list[Message]:
@@ -118,7 +118,7 @@ class EtcdWatches:
         ]
         return sorted(events, key=_position)
 
-    def _has_hit_small_limit(self, stream: Stream) -> bool:
+    def _has_hit_small_limit(self, stream: CallResponses) -> bool:
         """Whether a watch was refused because this schedule leaves room for few."""
         is_small = "stream_bytes" in self._round.user.cluster.options.limits.names
         reasons = (each.get("cancel_reason", "") for each in stream.messages)
