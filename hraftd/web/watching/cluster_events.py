@@ -80,7 +80,7 @@ class ClusterEvents:
         self._timeline.listeners.append(self._send_moment)
         self._leader = LeaderReport(context.connect)
         self._asks_peer_port = context.urls is not None
-        self._weaknesses = context.weaknesses
+        self._status_warnings = context.status_warnings
         self._application = context.application
         #: Whether to query the leader. If pages are served over TLS but this node has
         #: no TLS settings for contacting other nodes, they would reject the request.
@@ -197,7 +197,7 @@ class ClusterEvents:
             ),
             "members": [self._member(status, member) for member in status.members],
             "rates": self._rates,
-            "weaknesses": [*others, *self._weaknesses()],
+            "weaknesses": [*others, *self._status_warnings()],
             "slow": self._slow(status),
         }
 
