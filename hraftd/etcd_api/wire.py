@@ -251,6 +251,6 @@ def answer_of(request: AnyRequest, outcome: tuple[Evaluated, int]) -> Answer:
     """Return a request's response; raise ``Refusal`` if it was rejected."""
     result, index = outcome
     if result.status != 200:
-        raise etcd_refusal(result.status, result.text, grpc=result.grpc)
+        raise etcd_refusal(result.status, result.text, grpc=result.grpc_code)
     request.record_outcome(index, ran_else=result.ran_else)
     return result.text, result.revision or index

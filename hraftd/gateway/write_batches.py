@@ -297,9 +297,8 @@ class SeparateWrites(WriteBatch):
         if isinstance(result, Exception):
             self._failed([write], Failure(result))
         else:
-            # The result is this node's own, so it needs no validation.
             index = self._batcher.store.client_index(index)
-            write.resolve(Applied(index, Evaluated(**result)))
+            write.resolve(Applied(index, msgspec.convert(result, Evaluated)))
 
 
 @define(eq=False)

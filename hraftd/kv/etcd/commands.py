@@ -79,9 +79,9 @@ class Evaluated(msgspec.Struct, frozen=True):
 
     #: The HTTP status.
     status: int
-    #: For an error, the gRPC code if the status does not imply it. Otherwise the
-    #: :attr:`revision`, because older followers refuse a result with another field.
-    grpc: int
+    #: :attr:`grpc_code` for an error, and :attr:`revision` for a success. They share
+    #: the encoded field ``grpc``, because older followers refuse any other field.
+    code_or_revision: int = msgspec.field(name="grpc")
     #: The response as a JSON object without its header, or an error message.
     text: str
     #: Whether it was a transaction whose comparisons did not hold.
@@ -90,7 +90,12 @@ class Evaluated(msgspec.Struct, frozen=True):
     @property
     def revision(self) -> int:
         """The revision for the header of a success; 0 if it is the entry's index."""
-        return self.grpc
+        return self.code_or_revision
+
+    @property
+    def grpc_code(self) -> int:
+        """The gRPC code of an error; 0 if the HTTP status implies it."""
+        return self.code_or_revision
 
 
 def evaluate(view: View, request: Request, rights: Prefixes) -> Steps[Evaluated]:

@@ -107,7 +107,9 @@ class ReadAhead:
         # The error does not say which stand-in failed, so report the likeliest one.
         errors = (it for it in self._results.values() if isinstance(it, EtcdError))
         error = min(errors, key=_is_compacted)
-        return replace(result, status=error.status, grpc=error.grpc, text=str(error))
+        return replace(
+            result, status=error.status, code_or_revision=error.grpc, text=str(error)
+        )
 
     def _fill_in(self, txn: Txn, response: Response) -> None:
         branch = txn.success if response.get("succeeded") else txn.failure
