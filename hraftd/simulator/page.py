@@ -31,7 +31,7 @@ def write_page(recording: Recording, text: str, **question: object) -> str:
 
     :param text: the introductory text of the page.
     :param question: for a puzzle, the fields of its question, such as ``choices``. They
-        are passed to the ``pose`` function in ``stage.js``.
+        are passed to the ``showPuzzle`` function in ``stage.js``.
     """
     first, _ = part_of(recording, None, None)
     if recording.violation is not None:

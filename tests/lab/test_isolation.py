@@ -46,7 +46,9 @@ def test_fault_injection_is_reachable_only_through_hraftd_dev() -> None:
 def test_ordinary_nodes_do_not_serve_the_fault_injection_scripts() -> None:
     """A node's page must not load scripts that work only in the laboratory."""
     harmful = {
-        name for name, path in FILES.items() if "act.wires" in path.read_text("utf-8")
+        name
+        for name, path in FILES.items()
+        if "actions.wires" in path.read_text("utf-8")
     }
     assert harmful == {"questions.js", "ring.js"}
     assert not harmful & {path.name for path in DIRECTORY.iterdir()}

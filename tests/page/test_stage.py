@@ -32,10 +32,10 @@ def test_recording_can_be_played_paused_and_stepped_through(
     text = "</script><img src=x onerror=alert(1)>"
     page = new_page(record(tmp_path / "history.html", 3, text))
     assert page.locator("#caption").inner_text() == text
-    pace, film = page.locator("#pace"), page.locator("canvas")
+    pace, film = page.locator("#time"), page.locator("canvas")
     begin = pace.inner_text()
     # Playback starts automatically.
-    page.wait_for_function(f"document.querySelector('#pace').innerText !== '{begin}'")
+    page.wait_for_function(f"document.querySelector('#time').innerText !== '{begin}'")
     page.get_by_role("button", name="Stop").press("Enter")
     film.press("Home")
     page.locator("#headline", has_text="There is no leader").wait_for()
@@ -115,4 +115,4 @@ def test_quiz_reveals_the_answer_and_moves_playback_to_the_safety_violation(
     page = new_page(url, reduced_motion="reduce")
     page.get_by_role("button", name="this").click()
     page.get_by_text("You said: “this”. The answer: “that”. Look.").wait_for()
-    page.locator("#pace", has_text="0.9 s").wait_for()
+    page.locator("#time", has_text="0.9 s").wait_for()

@@ -173,11 +173,11 @@ def test_tutorial_answers_and_headlines_match_the_running_cluster(
         # After the last question, the others have to be started again.
         for name in nodes.http:
             page.locator(".node", has_text=name).click()
-            page.locator("#deeds button").first.wait_for()
-            for start_it in page.locator("#deeds button", has_text="start").all():
+            page.locator("#menu button").first.wait_for()
+            for start_it in page.locator("#menu button", has_text="start").all():
                 start_it.click()
             page.keyboard.press("Escape")
-            page.locator("#deeds").wait_for(state="hidden")
+            page.locator("#menu").wait_for(state="hidden")
         page.get_by_role("button", name="Start again").click()
     # Leave before the server stops, or the browser would log an error.
     page.close()
@@ -262,9 +262,9 @@ def test_ui_can_control_links_nodes_and_speed_and_can_save_a_recording(
     address, nodes = start()
     page = new_page(address, viewport={"width": 1280, "height": 720})
     page.locator("#headline", has_text="leads term").wait_for()
-    wire = page.locator("#ring g g:has(.grip)").first
+    wire = page.locator("#ring g g:has(.hit-area)").first
     for state in ("cut", "slow", "whole"):
-        wire.locator(".grip").click(force=True)
+        wire.locator(".hit-area").click(force=True)
         page.wait_for_function(
             "([one, state]) => one.getAttribute('class') === state",
             arg=[wire.element_handle(), state],
@@ -288,7 +288,7 @@ def test_ui_can_control_links_nodes_and_speed_and_can_save_a_recording(
     # Dragging the diagram goes back in time.
     film = page.locator("canvas").bounding_box()
     stroke(page, film["x"] + 150, film["x"] + 300, film["y"] + 20)
-    page.locator("#pace", has_text="s ago").wait_for()
+    page.locator("#time", has_text="s ago").wait_for()
     page.get_by_role("button", name="Now").click()
     # A line across two wires cuts both.
     ring = page.locator("#ring").bounding_box()
@@ -320,7 +320,9 @@ def test_slow_and_hung_disks_are_displayed_and_can_be_repaired(
     choose(page, leader, "slow down the disk")
     choose(page, follower, "hang the disk")
     for state, name in (("slow", leader), ("hung", follower)):
-        page.locator(f".node:has-text('{name}') + .words").get_by_text(state).wait_for()
+        page.locator(f".node:has-text('{name}') + .labels").get_by_text(
+            state
+        ).wait_for()
         page.locator(f"#ring svg .{state}-disk").wait_for()
     page.get_by_role("button", name="Write").click()
     page.locator("#logs tr", has_text=follower).locator(".unsaved").first.wait_for()

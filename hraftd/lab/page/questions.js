@@ -1,237 +1,299 @@
 /**
  * The tour: a question before each experiment, and an answer from what the nodes report.
  *
- * `who` picks the node that a question is about, `act` starts the experiment, and `judge` returns the answer
- * and its explanation once they are known.
+ * Each question has these functions:
+ *
+ * - `pickTarget` returns the node that the question is about, or nothing to skip it. The default is the leader.
+ * - `ask` returns the question, and `choices` its possible answers. The default is yes or no.
+ * - `run` starts the experiment.
+ * - `judge` returns the answer and its explanation, or nothing while they are unknown.
  */
 import { h, say } from "./dom.js";
+import { PROCESS, WIRE } from "./states.js";
 import { duration, list } from "./words.js";
 
-const names = ({ members }) => members.map((one) => one.id);
-const others = (status, id) => names(status).filter((one) => one !== id);
-const find = (status, id) => status.members.find((one) => one.id === id);
-const follower = ({ members }) => members.find((one) => one.state === "up" && one.role === "follower")?.id;
-const leaderOfMany = ({ leader, members }) => members.length > 2 && leader;
-const hasLeft = (tour) => tour.roles("follower").includes(tour.victim);
-// A new leader may not have the write that a question is about.
-const askAgain = (tour) => (tour.roles("leader").length ? tour.next(tour.step) : null);
-const isEven = ({ leader, term, members }) => leader && members.every((one) =>
-  one.state === "up" && one.term === term && one.last === members[0].last && one.commit === one.last);
+const memberIds = ({ members }) => members.map((member) => member.id);
+const peersOf = (status, id) => memberIds(status).filter((peer) => peer !== id);
+const findMember = (status, id) => status.members.find((member) => member.id === id);
+const isRunning = (member) => member.state === PROCESS.running;
+const anyFollower = ({ members }) => members.find((member) => isRunning(member) && member.role === "follower")?.id;
+/** The leader, if the cluster is large enough to survive its failure. */
+const replaceableLeader = ({ leader, members }) => members.length > 2 && leader;
+const hasSteppedDown = (tour) => tour.nodesThatBecame("follower").includes(tour.target);
+/** Repeat the question after an election, because the new leader may not have the write that it is about. */
+const repeatIfLeaderChanged = (tour) => (tour.nodesThatBecame("leader").length ? tour.next(tour.step) : null);
+/** Whether there is a leader, and all nodes are running in its term with the same, fully committed log. */
+const hasConverged = ({ leader, term, members }) => leader && members.every((member) =>
+  isRunning(member) && member.term === term && member.last === members[0].last && member.commit === member.last);
 
 /** Heal all processes, wires and disks, whatever the user or a skipped question has left behind. */
-const repair = ({ act }, status) => Promise.all(status.members.flatMap(({ id, state }) =>
-  [act.wires(id, others(status, id), "whole"), act.disk(id, "healthy"), state !== "up" && act.process(id, "up")]));
+const repair = ({ actions }, status) => Promise.all(status.members.flatMap((member) => [
+  actions.wires(member.id, peersOf(status, member.id), WIRE.healthy),
+  actions.disk(member.id, "healthy"),
+  !isRunning(member) && actions.process(member.id, PROCESS.running),
+]));
 
 /** Return the winner of an election, and what decided it. */
-function elected(tour, { members }) {
-  const won = tour.since("role").find((one) => one.role === "leader" && one.node !== tour.victim);
-  const [first] = tour.roles("pre-candidate");
-  const running = members.filter((one) => one.state === "up").length;
-  if (!won) return first && running <= members.length / 2 && ["nobody", "The running nodes are not a majority."];
-  const { node, term } = won;
-  const split = tour.since("role").find((one) => one.role === "candidate" && one.term < term);
-  const before = split ? ` Term ${split.term} had no leader.` : "";
-  const no = tour.answers("voted").find((one) => one.why && one.to !== node && one.term < term);
-  if (no) return [node, `${no.from} refused to vote for ${no.to}: “${no.why}”.${before}`];
-  const isFirst = first === node && !tour.behind;
-  return [node, `${isFirst ? "Its timer ran out first, and a" : "A"} majority voted for it.${before}`];
+function judgeElection(tour, { members }) {
+  const roleChanges = tour.events("role");
+  const victory = roleChanges.find((event) => event.role === "leader" && event.node !== tour.target);
+  const [firstToTimeOut] = tour.nodesThatBecame("pre-candidate");
+  if (!victory) {
+    const hasMajority = members.filter(isRunning).length > members.length / 2;
+    return firstToTimeOut && !hasMajority && ["nobody", "The running nodes are not a majority."];
+  }
+  const { node, term } = victory;
+  const splitVote = roleChanges.find((event) => event.role === "candidate" && event.term < term);
+  const remark = splitVote ? ` Term ${splitVote.term} had no leader.` : "";
+  const refusal = tour.messages("voted").find((vote) => vote.why && vote.to !== node && vote.term < term);
+  if (refusal) return [node, `${refusal.from} refused to vote for ${refusal.to}: “${refusal.why}”.${remark}`];
+  const wasFirst = firstToTimeOut === node && !tour.laggingNode;
+  return [node, `${wasFirst ? "Its timer ran out first, and a" : "A"} majority voted for it.${remark}`];
 }
 
-/** A question about whether a write waits for followers behind slow wires. */
-const far = (choose, ask) => ({
-  ask: (tour, status) => ask(tour.victim, ...choose(status)),
-  async act(tour, status) {
-    tour.far = choose(status);
-    await tour.act.wires(tour.victim, tour.far, "slow");
-    tour.act.write("far");
+/** Build a question about whether a write waits for followers behind slow wires. */
+const slowWireQuestion = (chooseFollowers, ask) => ({
+  ask: (tour, status) => ask(tour.target, ...chooseFollowers(status)),
+  async run(tour, status) {
+    tour.slowFollowers = chooseFollowers(status);
+    await tour.actions.wires(tour.target, tour.slowFollowers, WIRE.slow);
+    tour.actions.write("far");
   },
-  judge: (tour) => tour.written((by) => (tour.far.some((id) => by.has(id)) ? "yes" : "no")) ?? askAgain(tour),
+  judge(tour) {
+    const answer = (savedBy) => (tour.slowFollowers.some((id) => savedBy.has(id)) ? "yes" : "no");
+    return tour.judgeWrite(answer) ?? repeatIfLeaderChanged(tour);
+  },
 });
 
 const questions = [
   {
-    who: ({ leader }) => leader,
+    pickTarget: ({ leader }) => leader,
     ask: () => "How many disks must have a write before the leader commits it?",
-    choices: ({ members }) => members.map((_, place) => String(place + 1)),
-    act: (tour) => tour.act.write("1"),
-    judge: (tour, { members: { length: all } }) =>
-      tour.written(() => String(Math.floor(all / 2) + 1), `That is a majority of ${all}. `) ?? askAgain(tour),
+    choices: ({ members }) => members.map((_, index) => String(index + 1)),
+    run: (tour) => tour.actions.write("1"),
+    judge(tour, { members }) {
+      const majority = String(Math.floor(members.length / 2) + 1);
+      const explanation = `That is a majority of ${members.length}. `;
+      return tour.judgeWrite(() => majority, explanation) ?? repeatIfLeaderChanged(tour);
+    },
   },
   {
-    ask: (tour) => `Kill ${tour.victim}, the leader. Who will be elected?`,
-    choices: (status) => [...others(status, status.leader), "nobody"],
-    act: (tour) => tour.act.process(tour.victim, "down"),
-    judge: elected,
+    ask: (tour) => `Kill ${tour.target}, the leader. Who will be elected?`,
+    choices: (status) => [...peersOf(status, status.leader), "nobody"],
+    run: (tour) => tour.actions.process(tour.target, PROCESS.stopped),
+    judge: judgeElection,
   },
   {
-    who: ({ members }) => members.find((one) => one.state === "down")?.id,
-    ask: (tour) => `Start ${tour.victim} again. Who will be the leader?`,
-    choices: names,
-    act: (tour) => tour.act.process(tour.victim, "up"),
-    judge: (tour, status) => isEven(status) && [status.leader, status.leader === tour.victim
+    pickTarget: ({ members }) => members.find((member) => member.state === PROCESS.stopped)?.id,
+    ask: (tour) => `Start ${tour.target} again. Who will be the leader?`,
+    choices: memberIds,
+    run: (tour) => tour.actions.process(tour.target, PROCESS.running),
+    judge: (tour, status) => hasConverged(status) && [status.leader, status.leader === tour.target
       ? "There was another election."
-      : `${tour.victim} learned of term ${status.term}, and became a follower. All logs are the same again.`],
+      : `${tour.target} learned of term ${status.term}, and became a follower. All logs are the same again.`],
   },
   {
-    who: follower,
-    ask: (tour) => `Cut off ${tour.victim}, a follower. Who is the leader after its timer runs out?`,
-    choices: (status) => [...names(status), "nobody"],
-    act(tour, status) {
-      tour.behind = tour.victim;
-      tour.act.wires(tour.victim, others(status, tour.victim), "cut");
+    pickTarget: anyFollower,
+    ask: (tour) => `Cut off ${tour.target}, a follower. Who is the leader after its timer runs out?`,
+    choices: (status) => [...memberIds(status), "nobody"],
+    run(tour, status) {
+      tour.laggingNode = tour.target;
+      tour.actions.wires(tour.target, peersOf(status, tour.target), WIRE.cut);
     },
-    judge: (tour, { leader }) => tour.roles("pre-candidate").includes(tour.victim)
-      && [leader ?? "nobody", `${tour.victim} gets no responses to its pre-vote, so it does not start a new term.`],
+    judge: (tour, { leader }) => tour.nodesThatBecame("pre-candidate").includes(tour.target)
+      && [leader ?? "nobody", `${tour.target} gets no responses to its pre-vote, so it does not start a new term.`],
   },
   {
-    who: (status, { behind }) => behind && behind !== status.leader && leaderOfMany(status),
-    ask: (tour) => `Write x=new, kill ${tour.victim}, the leader, and reconnect ${tour.behind}.
+    pickTarget: (status, { laggingNode }) => laggingNode && laggingNode !== status.leader && replaceableLeader(status),
+    ask: (tour) => `Write x=new, kill ${tour.target}, the leader, and reconnect ${tour.laggingNode}.
       Who will be elected?`,
-    choices: (status) => [...others(status, status.leader), "nobody"],
-    async act(tour, status) {
-      await tour.act.write("new");
-      await tour.act.process(tour.victim, "down");
-      tour.act.wires(tour.behind, others(status, tour.behind), "whole");
+    choices: (status) => [...peersOf(status, status.leader), "nobody"],
+    async run(tour, status) {
+      await tour.actions.write("new");
+      await tour.actions.process(tour.target, PROCESS.stopped);
+      tour.actions.wires(tour.laggingNode, peersOf(status, tour.laggingNode), WIRE.healthy);
     },
-    judge: elected,
+    judge: judgeElection,
   },
   {
-    ask: (tour) => `Repair everything, then cut off ${tour.victim}, the leader, and write x=lost there.
+    ask: (tour) => `Repair everything, then cut off ${tour.target}, the leader, and write x=lost there.
       Will the write be committed?`,
-    async act(tour, status) {
+    async run(tour, status) {
       await repair(tour, status);
-      await tour.act.wires(tour.victim, others(status, tour.victim), "cut");
-      tour.act.write("lost", tour.victim);
+      await tour.actions.wires(tour.target, peersOf(status, tour.target), WIRE.cut);
+      tour.actions.write("lost", tour.target);
     },
     judge(tour) {
-      tour.lost = tour.since("asked").find((one) => one.entry === "x=lost");
-      return tour.written(() => "yes")
-        ?? (hasLeft(tour) && ["no", `${tour.victim} did not hear from a majority, so it stepped down.`]);
+      tour.lostWrite = tour.events("asked").find((event) => event.entry === "x=lost");
+      return tour.judgeWrite(() => "yes")
+        ?? (hasSteppedDown(tour) && ["no", `${tour.target} did not hear from a majority, so it stepped down.`]);
     },
   },
   {
-    who: (status, { lost }) => lost && lost.node !== status.leader
-      && find(status, lost.node).last >= lost.index && lost.node,
-    ask: (tour) => `Repair the links. Only ${tour.victim} has the entry x=lost. What happens to it?`,
+    pickTarget(status, { lostWrite }) {
+      if (!lostWrite || lostWrite.node === status.leader) return null;
+      return findMember(status, lostWrite.node).last >= lostWrite.index && lostWrite.node;
+    },
+    ask: (tour) => `Repair the links. Only ${tour.target} has the entry x=lost. What happens to it?`,
     choices: () => ["all get it", "it is replaced"],
-    act: (tour, status) => tour.act.wires(tour.victim, others(status, tour.victim), "whole"),
+    run: (tour, status) => tour.actions.wires(tour.target, peersOf(status, tour.target), WIRE.healthy),
     judge(tour, status) {
-      const { last, tail } = find(status, tour.victim);
-      const isThere = tail[tour.lost.index - (last - tail.length + 1)] === tour.lost.term;
-      return isEven(status) && (isThere
-        ? ["all get it", `${tour.victim} was elected again, with this entry in its log.`]
+      const { last, tail } = findMember(status, tour.target);
+      const firstInTail = last - tail.length + 1;
+      const hasSurvived = tail[tour.lostWrite.index - firstInTail] === tour.lostWrite.term;
+      return hasConverged(status) && (hasSurvived
+        ? ["all get it", `${tour.target} was elected again, with this entry in its log.`]
         : ["it is replaced", "The leader's log wins. An entry that was never committed can be overwritten."]);
     },
   },
   {
-    who: (status) => status.pauses && leaderOfMany(status),
-    ask: (tour) => `Pause ${tour.victim}, the leader, until there is a new one. Who is the leader when it resumes?`,
+    pickTarget: (status) => status.pauses && replaceableLeader(status),
+    ask: (tour) => `Pause ${tour.target}, the leader, until there is a new one. Who is the leader when it resumes?`,
     choices: ({ leader }) => [leader, "the new leader", "both, in the same term"],
-    act: (tour, status) => repair(tour, status).then(() => tour.act.process(tour.victim, "still")),
-    judge(tour, { leader, term, ...status }) {
-      if (leader && find(status, tour.victim).state === "still") tour.isWoken ||= tour.act.process(tour.victim, "up");
-      return tour.isWoken && isEven({ leader, term, ...status }) && [leader === tour.victim ? leader : "the new leader",
-        `A pause looks just like a crash. ${tour.victim} has learned that ${leader} leads term ${term}.`];
+    run: (tour, status) => repair(tour, status).then(() => tour.actions.process(tour.target, PROCESS.paused)),
+    judge(tour, status) {
+      const { leader, term } = status;
+      const isPaused = findMember(status, tour.target).state === PROCESS.paused;
+      if (leader && isPaused && !tour.hasResumed) {
+        tour.hasResumed = true;
+        tour.actions.process(tour.target, PROCESS.running);
+      }
+      if (!tour.hasResumed || !hasConverged(status)) return null;
+      const answer = leader === tour.target ? leader : "the new leader";
+      return [answer, `A pause looks just like a crash. ${tour.target} has learned that ${leader} leads term ${term}.`];
     },
   },
-  far((status) => [follower(status)], (leader, one) =>
-    `Slow down the link between ${leader} and ${one}, and write. Does the write wait for ${one}?`),
-  far((status) => others(status, status.leader), (leader) =>
+  slowWireQuestion((status) => [anyFollower(status)], (leader, follower) =>
+    `Slow down the link between ${leader} and ${follower}, and write. Does the write wait for ${follower}?`),
+  slowWireQuestion((status) => peersOf(status, status.leader), (leader) =>
     `Slow down all links to ${leader}, the leader, and write. Does the write wait now?`),
   {
-    ask: (tour) => `Kill all nodes but ${tour.victim}, the leader. Does it remain the leader?`,
-    act: (tour, status) => others(status, tour.victim).forEach((id) => tour.act.process(id, "down")),
-    judge: (tour) => hasLeft(tour)
+    ask: (tour) => `Kill all nodes but ${tour.target}, the leader. Does it remain the leader?`,
+    run(tour, status) {
+      for (const id of peersOf(status, tour.target)) tour.actions.process(id, PROCESS.stopped);
+    },
+    judge: (tour) => hasSteppedDown(tour)
       && ["no", "Without a majority nothing can be committed. Click the others to start them again."],
   },
 ];
 
-export const verdict = (said, answer, why) =>
-  `${said === answer ? `Right: ${answer}` : `You said: ${said}. The answer: ${answer}`}. ${why}`;
+/** Return the text that compares the user's guess with the answer. */
+export function verdict(guess, answer, explanation) {
+  const outcome = guess === answer ? `Right: ${answer}` : `You said: ${guess}. The answer: ${answer}`;
+  return `${outcome}. ${explanation}`;
+}
 
+/** Asks the questions in turn, and runs their experiments. */
 export class Tour {
+  /** The index of the current question. */
   step = 0;
 
-  constructor(host, history, act) {
-    Object.assign(this, { history, act });
-    [this.text, this.buttons] = host.children;
+  constructor(container, history, actions) {
+    Object.assign(this, { history, actions });
+    [this.text, this.buttons] = container.children;
   }
 
-  /** The events of one kind since the experiment began, up to the moment that the page shows. */
-  since(kind) {
-    return this.history.moments.filter((one) => one.kind === kind && one.at >= this.begun && one.at <= this.now);
+  /** Return the events of one kind, from the start of the experiment to the time that the page shows. */
+  events(kind) {
+    return this.history.events.filter((event) =>
+      event.kind === kind && event.at >= this.startedAt && event.at <= this.now);
   }
 
-  /** The messages of one kind that have arrived since then. */
-  answers(what) {
-    return this.history.flights.filter((one) =>
-      one.what === what && one.start >= this.begun && one.arrived && one.end <= this.now);
+  /** Return the messages of one kind that were sent and received during the experiment. */
+  messages(what) {
+    return this.history.flights.filter((message) =>
+      message.what === what && message.start >= this.startedAt && message.arrived && message.end <= this.now);
   }
 
-  /** The nodes that have taken a role since then. */
-  roles(name) {
-    return this.since("role").filter((one) => one.role === name).map((one) => one.node);
+  /** Return the nodes that have taken a role during the experiment. */
+  nodesThatBecame(role) {
+    return this.events("role").filter((event) => event.role === role).map((event) => event.node);
   }
 
-  /** The answer once a write is committed; it may depend on which disks were known to have it. */
-  written(answer, why = "") {
-    const [asked] = this.since("asked");
-    const commit = asked && this.since("commit").find((one) => one.node === asked.node && one.index >= asked.index);
-    if (commit?.term !== asked?.term || !commit) return null;
-    const own = this.since("saved").filter((one) => one.node === asked.node && one.last >= asked.index);
-    const told = this.answers("has").filter((one) =>
-      one.to === asked.node && Number(one.words.split("has ")[1]) >= asked.index);
-    const inTime = [...own, ...told].filter((one) => (one.end ?? one.at) <= commit.at);
-    const by = new Set(inTime.map((one) => one.node ?? one.from));
-    const took = `It took ${duration(commit.at - asked.at)}, and ${list(by)} had it on disk by then.`;
-    return [answer(by), `${why}${took}${by.has(asked.node) ? "" : " The leader did not wait for its own disk."}`];
+  /**
+   * Return the answer and its explanation once the experiment's write is committed, and null until then.
+   *
+   * `answer` receives the set of nodes that the leader knew to have saved the write when it committed it.
+   */
+  judgeWrite(answer, prefix = "") {
+    const [write] = this.events("asked");
+    if (!write) return null;
+    const { node: leader, index } = write;
+    const commit = this.events("commit").find((event) => event.node === leader && event.index >= index);
+    if (!commit || commit.term !== write.term) return null;
+    const ownSaves = this.events("saved").filter((save) =>
+      save.node === leader && save.last >= index && save.at <= commit.at);
+    // A successful response is labelled with the follower's last index, as in "has 7".
+    const acknowledgements = this.messages("has").filter((response) =>
+      response.to === leader && Number(response.words.split("has ")[1]) >= index && response.end <= commit.at);
+    const savedBy = new Set([...ownSaves.map(({ node }) => node), ...acknowledgements.map(({ from }) => from)]);
+    const timing = `It took ${duration(commit.at - write.at)}, and ${list(savedBy)} had it on disk by then.`;
+    const remark = savedBy.has(leader) ? "" : " The leader did not wait for its own disk.";
+    return [answer(savedBy), `${prefix}${timing}${remark}`];
   }
 
+  /** Show the current question, or its answer once that is known. */
   draw(status, now) {
     this.now = now;
     const question = questions[this.step];
-    if (!question) return this.finish();
     // Until the user has guessed, the question follows the cluster's current state.
-    const about = `${this.step} ${status.leader} ${status.members.map((one) => one.state)}`;
-    if (!this.said && this.shown !== about) {
-      Object.assign(this, { shown: about, leader: status.leader });
-      if (!status.leader) return this.say("The next question appears once a leader is elected.", []);
-      this.victim = (question.who ?? leaderOfMany)(status, this);
-      if (!this.victim) return this.next();
-      const choices = question.choices?.(status) ?? ["yes", "no"];
-      const words = `${this.step + 1} of ${questions.length}. ${question.ask(this, status)}`;
-      return this.say(words, [...choices.map((one) => [one, () => this.guess(one)]), ["Skip", () => this.next()]]);
+    const signature = `${this.step} ${status.leader} ${status.members.map((member) => member.state)}`;
+    if (!question) {
+      this.showEnd();
+    } else if (!this.guess && this.signature !== signature) {
+      this.signature = signature;
+      this.showQuestion(question, status);
+    } else if (this.startedAt) {
+      const result = question.judge(this, status);
+      if (result) this.showAnswer(...result);
     }
-    const found = this.begun && question.judge(this, status);
-    if (!found) return undefined;
-    this.begun = null;
+  }
+
+  /** Ask a question, or skip it if it does not apply to this cluster. */
+  showQuestion(question, status) {
+    this.leader = status.leader;
+    if (!status.leader) return this.show("The next question appears once a leader is elected.", []);
+    const { pickTarget = replaceableLeader } = question;
+    this.target = pickTarget(status, this);
+    if (!this.target) return this.next();
+    const choices = question.choices?.(status) ?? ["yes", "no"];
+    const buttons = choices.map((choice) => [choice, () => this.startExperiment(choice)]);
+    const text = `${this.step + 1} of ${questions.length}. ${question.ask(this, status)}`;
+    return this.show(text, [...buttons, ["Skip", () => this.next()]]);
+  }
+
+  showAnswer(answer, explanation) {
+    this.startedAt = null;
     const label = this.step + 1 < questions.length ? "Next question" : "Finish";
-    return this.say(verdict(this.said, ...found), [[label, () => this.next()]]);
+    this.show(verdict(this.guess, answer, explanation), [[label, () => this.next()]]);
   }
 
-  finish() {
-    if (this.shown === "end") return;
-    this.shown = "end";
-    const words = "That is the end of the tour. Now experiment freely: click a node or a link.";
-    this.say(words, [["Start again", () => this.next(0)]]);
+  showEnd() {
+    if (this.signature === "end") return;
+    this.signature = "end";
+    const text = "That is the end of the tour. Now experiment freely: click a node or a link.";
+    this.show(text, [["Start again", () => this.next(0)]]);
   }
 
-  guess(choice) {
+  /** Record the user's guess, and run the current question's experiment. */
+  startExperiment(guess) {
     const status = this.history.status(Infinity);
     // The page lags a little, and is about to ask the same question about the next leader.
     if (status.leader !== this.leader) return;
-    Object.assign(this, { said: choice, begun: status.at, isWoken: false });
-    this.say(`You say ${choice}. Watch the nodes …`, [["Skip", () => this.next()]]);
-    questions[this.step].act(this, status);
+    Object.assign(this, { guess, startedAt: status.at, hasResumed: false });
+    this.show(`You say ${guess}. Watch the nodes …`, [["Skip", () => this.next()]]);
+    questions[this.step].run(this, status);
   }
 
+  /** Go to the next question, or to the one with the given index. */
   next(step = this.step + 1) {
-    Object.assign(this, { step, begun: null, said: null, shown: null });
+    Object.assign(this, { step, startedAt: null, guess: null, signature: null });
   }
 
-  say(text, choices) {
+  /** Show a text, with a button for each pair of a label and a click handler. */
+  show(text, choices) {
     const hadFocus = this.buttons.contains(document.activeElement);
-    const buttons = choices.map(([words, onclick]) => h("button", { type: "button", onclick }, words));
+    const buttons = choices.map(([label, onclick]) => h("button", { type: "button", onclick }, label));
     say(this.text, text);
     this.buttons.replaceChildren(...buttons);
     if (hadFocus) buttons[0]?.focus();

@@ -1,4 +1,4 @@
-/** The laboratory: one moment of a live or recorded cluster, as a ring, as logs and in the time diagram. */
+/** The laboratory: a live or recorded cluster at one time, as a ring, as logs and in the time diagram. */
 import { get, h, say } from "./dom.js";
 import { Film } from "./film.js";
 import { History } from "./history.js";
@@ -8,82 +8,91 @@ import { Tour, verdict } from "./questions.js";
 import { Ring } from "./ring.js";
 import { failure, time, tolerance } from "./words.js";
 
-const FRAME = 50;
+/** Milliseconds between frames. */
+const FRAME_TIME = 50;
 /** The page runs this many milliseconds behind, so that every node's report has arrived. */
-const BEHIND = 200;
+const DISPLAY_LAG = 200;
 /** How many pixels of the time diagram a replay advances per frame. */
-const REPLAY = 1.6;
+const REPLAY_SPEED = 1.6;
 /** How many events can be saved: enough for a lesson. */
-const SAVED = 30_000;
+const MAX_SAVED_EVENTS = 30_000;
 
 /** A saved page contains its events. */
-const recorded = JSON.parse(get("content")?.textContent ?? "null");
-const history = new History(recorded ? Infinity : undefined);
+const recording = JSON.parse(get("content")?.textContent ?? "null");
+const history = new History(recording ? Infinity : undefined);
 const source = new Node();
 const events = [];
 
 /** The actions on the cluster, as requests to `hraftd dev`. */
-const act = {
+const actions = {
   process: (node, state) => post("process", { node, state }),
   wires: (node, others, state) => post("wires", { node, others, state }),
   disk: (node, state) => post("disk", { node, state }),
   speed: (times) => post("speed", { times }),
   /** Write x, optionally at a given node, even one that only believes that it leads. */
-  write: (value, at) => post(at ? `nodes/${at}/txn` : "txn?forward", { then: [{ set: "x", value }] }),
+  write: (value, node) => post(node ? `nodes/${node}/txn` : "txn?forward", { then: [{ set: "x", value }] }),
 };
 
+/** Send an action, return to the present, and show the error if the action fails. */
 async function post(path, content) {
-  say(get("trouble"), "");
+  say(get("error"), "");
   film.held = null;
-  await source.post(path, content).catch((error) => say(get("trouble"), failure(error, "done")));
+  await source.post(path, content).catch((error) => say(get("error"), failure(error, "done")));
 }
 
 const film = new Film(document.querySelector("#film canvas"), history, () => draw());
-const ring = new Ring(get("ring"), recorded ? null : act);
+const ring = new Ring(get("ring"), recording ? null : actions);
 const logs = new Logs(document.querySelector("#logs table"));
-const tour = new Tour(get("caption"), history, act);
-const [play, now] = document.querySelectorAll("#film button");
-const [speed, save] = document.querySelectorAll("header :is(input, button)");
+const tour = new Tour(get("caption"), history, actions);
+const [playButton, nowButton] = document.querySelectorAll("#film button");
+const [speedInput, saveButton] = document.querySelectorAll("header :is(input, button)");
 let isPlaying = false;
 
+/** Draw the whole page, for the present or for the time that is selected in the diagram. */
 function draw() {
   if (!history.statuses.length) return;
-  const present = recorded?.end ?? Date.now() - BEHIND;
+  const present = recording?.end ?? Date.now() - DISPLAY_LAG;
   const at = film.held ?? present;
   const isPast = film.held != null;
   const status = history.status(at);
   const { leader, term, tolerates, times = 1 } = status;
   film.draw(present);
   logs.draw(status);
-  if (!recorded) tour.draw(history.status(present), present);
+  if (!recording) tour.draw(history.status(present), present);
   document.body.classList.toggle("past", isPast);
-  const words = leader
+  const headline = leader
     ? `${leader} leads term ${term}. ${tolerance(tolerates)}`
     : "There is no leader, so writes are not possible.";
-  say(get("headline"), words);
-  say(get("pace"), recorded ? time(at) : isPast ? `${((present - at) / 1000).toFixed(1)} s ago` : "");
-  if (speed !== document.activeElement) speed.value = times;
+  say(get("headline"), headline);
+  const age = isPast ? `${((present - at) / 1000).toFixed(1)} s ago` : "";
+  say(get("time"), recording ? time(at) : age);
+  if (speedInput !== document.activeElement) speedInput.value = times;
   isPlaying &&= isPast;
-  say(play, isPlaying ? "Stop" : "Replay");
-  play.disabled = now.disabled = !isPast;
+  say(playButton, isPlaying ? "Stop" : "Replay");
+  playButton.disabled = nowButton.disabled = !isPast;
   // Last, because the ring fills whatever space the texts above it leave.
   ring.draw(history, at, !isPast);
 }
 
-function take(event) {
-  const { kind, members, state } = event;
-  if (kind === "connection") film.held = state === "lost" ? event.at - BEHIND : null;
-  if (kind === "connection") return say(get("trouble"), state === "lost" ? "hraftd dev is not responding." : "");
-  if (members?.every((one) => one.role === "unknown")) return null;
-  history.keep(events, event, SAVED);
+/** Add a live or recorded event to the history. */
+function handleEvent(event) {
+  if (event.kind === "connection") {
+    const isLost = event.state === "lost";
+    film.held = isLost ? event.at - DISPLAY_LAG : null;
+    say(get("error"), isLost ? "hraftd dev is not responding." : "");
+    return;
+  }
+  // Skip a status from before any node has reported.
+  if (event.members?.every((member) => member.role === "unknown")) return;
+  history.keep(events, event, MAX_SAVED_EVENTS);
   history.take(event);
-  return film.take(event);
+  film.take(event);
 }
 
 /** Download the events so far as a self-contained page. */
 async function download() {
   const text = `Saved on ${new Date().toLocaleString("en-GB")}.`;
-  const content = { text, begin: events[0].at, end: Date.now() - BEHIND, events };
+  const content = { text, begin: events[0].at, end: Date.now() - DISPLAY_LAG, events };
   const data = JSON.stringify(content).replaceAll("<", "\\u003c");
   const page = await (await fetch("save")).text();
   const file = new Blob([page.replace(">null<", () => `>${data}<`)], { type: "text/html" });
@@ -91,30 +100,32 @@ async function download() {
 }
 
 /** Show a recording's description, and its question if it has one. */
-function pose({ text, choices = [], answer, why, at }) {
-  const judge = (said) => {
-    tour.say(verdict(`“${said}”`, `“${answer}”`, why), []);
+function showPuzzle({ text, choices = [], answer, why, at }) {
+  const judge = (guess) => {
+    tour.show(verdict(`“${guess}”`, `“${answer}”`, why), []);
     film.held = at;
   };
-  tour.say(text, choices.map((one) => [one, () => judge(one)]));
+  tour.show(text, choices.map((choice) => [choice, () => judge(choice)]));
 }
 
-play.addEventListener("click", () => (isPlaying = !isPlaying));
-now.addEventListener("click", () => film.hold(Infinity));
-speed.addEventListener("change", () => act.speed(Number(speed.value)));
-save.addEventListener("click", download);
+playButton.addEventListener("click", () => (isPlaying = !isPlaying));
+nowButton.addEventListener("click", () => film.hold(Infinity));
+speedInput.addEventListener("change", () => actions.speed(Number(speedInput.value)));
+saveButton.addEventListener("click", download);
 get("logs").querySelector("form").addEventListener("submit", (event) => {
   event.preventDefault();
-  act.write(event.target.value.value);
+  actions.write(event.target.value.value);
 });
-if (recorded) {
-  recorded.events.forEach(take);
-  film.held = recorded.begin;
+if (recording) {
+  recording.events.forEach(handleEvent);
+  film.held = recording.begin;
   isPlaying = !matchMedia("(prefers-reduced-motion: reduce)").matches;
-  say(now, "End");
-  pose(recorded);
-} else source.start(take);
+  say(nowButton, "End");
+  showPuzzle(recording);
+} else {
+  source.start(handleEvent);
+}
 setInterval(() => {
-  if (isPlaying) film.hold(film.x(film.held) + REPLAY);
+  if (isPlaying) film.hold(film.x(film.held) + REPLAY_SPEED);
   else if (!document.hidden) draw();
-}, FRAME);
+}, FRAME_TIME);

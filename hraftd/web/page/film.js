@@ -126,7 +126,7 @@ export class Film {
   lane(id, y, { place, shown, first }) {
     const { paint } = this;
     const spans = [{ at: -Infinity, state: "up" }];
-    for (const one of this.history.moments)
+    for (const one of this.history.events)
       if (one.node === id && (one.kind === "role" || one.kind === "process") && one.at <= shown)
         spans.push({ ...spans.at(-1), ...one, state: one.state ?? spans.at(-1).state });
     spans.forEach(({ at, state, role, term }, index) => {
@@ -171,7 +171,7 @@ export class Film {
   /** Label events at their position or a little to the left, newest first, as far as space allows. */
   words(lanes, { place, shown, first }, top) {
     const starts = Array(ROWS).fill(this.canvas.clientWidth);
-    for (const moment of this.history.moments.toReversed()) {
+    for (const moment of this.history.events.toReversed()) {
       const words = moment.at >= first && moment.at <= shown && tone(moment) && sentence(moment);
       if (!words) continue;
       const [at, { width }] = [place(moment.at), this.paint.measureText(words)];

@@ -12,7 +12,7 @@ export class History {
   /** Messages, from when they were sent to when they arrived, or should have. */
   flights = [];
   /** All other events: changes of roles, processes, wires and disks, and commits. */
-  moments = [];
+  events = [];
 
   constructor(most = KEPT) {
     this.most = most;
@@ -23,7 +23,7 @@ export class History {
   }
 
   take(event) {
-    const { statuses, flights, moments } = this;
+    const { statuses, flights, events } = this;
     if (event.kind === "status") this.keep(statuses, event);
     else if (event.kind === "state") {
       // A recording has only the changes at one node.
@@ -32,9 +32,9 @@ export class History {
       this.keep(statuses, { ...last, at: event.at, members: now });
     } else if (event.kind === "sent") this.keep(flights, { ...event, start: event.at, end: event.at + event.takes });
     else if (event.kind === "message") this.land(event);
-    else if (event.kind !== "connection") this.keep(moments, event);
+    else if (event.kind !== "connection") this.keep(events, event);
     // While a node does not answer its own page, its state is unknown.
-    else this.keep(moments, { ...event, kind: "process", node: statuses.at(-1)?.me, before: null });
+    else this.keep(events, { ...event, kind: "process", node: statuses.at(-1)?.me, before: null });
   }
 
   land(message) {
@@ -48,7 +48,7 @@ export class History {
   status(at) {
     const report = this.statuses.findLast((one) => one.at <= at) ?? this.statuses[0];
     const members = report.members.map((member) => {
-      const change = this.moments.findLast((one) => one.kind === "role" && one.node === member.id && one.at <= at);
+      const change = this.events.findLast((one) => one.kind === "role" && one.node === member.id && one.at <= at);
       if (!(change?.term >= member.term)) return member;
       // Its vote in a term that has just begun has not been reported yet.
       return { ...member, vote: change.term > member.term ? "" : member.vote, role: change.role, term: change.term };
@@ -60,7 +60,7 @@ export class History {
 
   /** Return the state of each wire that was ever changed, by the names of its ends. */
   wires(at) {
-    const changes = this.moments.filter((one) => one.kind === "wires" && one.at <= at);
+    const changes = this.events.filter((one) => one.kind === "wires" && one.at <= at);
     return new Map(changes.flatMap(({ node, others, state }) =>
       others.map((other) => [[node, other].sort().join(" "), state])));
   }
