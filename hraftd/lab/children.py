@@ -43,20 +43,22 @@ _MAX_LINES = 1_000
 _MAX_REPORTS = 20_000
 
 #: The maximum length of a line in bytes; longer ones are split.
-_LINE_BYTES = 8_192
+_MAX_LINE_BYTES = 8_192
 
 
 def shell_command() -> str:
     """Return the shell command that runs hraftd from any terminal and directory."""
-    found = shutil.which("hraftd")
-    program = shutil.which("hraftd", path=str(Path(sys.executable).parent))
-    if program is not None and (found is None or not Path(program).samefile(found)):
-        # From a virtual environment that is not activated.
-        return quoted(program)
-    return "hraftd" if found is not None else quoted(sys.executable, "-m", "hraftd")
+    on_path = shutil.which("hraftd")
+    installed = shutil.which("hraftd", path=str(Path(sys.executable).parent))
+    if installed is None:
+        return "hraftd" if on_path else quoted(sys.executable, "-m", "hraftd")
+    if on_path and Path(installed).samefile(on_path):
+        return "hraftd"
+    # From a virtual environment that is not activated.
+    return quoted(installed)
 
 
-def environment() -> dict[str, str]:
+def child_environment() -> dict[str, str]:
     """Return environment variables that give a child process our import path."""
     return {
         **os.environ,
@@ -66,36 +68,36 @@ def environment() -> dict[str, str]:
 
 
 @frozen
-class Line:
+class LogLine:
     """A node's log line, or a final line that says how the node exited."""
 
-    name: str
+    node_id: str
     text: str
     is_last: bool = False
 
 
-class Events:
+class LogQueue:
     """A queue of the log lines from all child processes, in order of arrival."""
 
     def __init__(self) -> None:
-        self._queue: Queue[Line] = Queue()
+        self._queue: Queue[LogLine] = Queue()
         self._dropped: Counter[str] = Counter()
 
-    def said(self, name: str, text: str) -> None:
+    def add(self, name: str, text: str) -> None:
         """Queue a node's log line, or drop it if the queue is full."""
         if self._queue.qsize() >= _MAX_LINES:
             self._dropped[name] += 1
             return
         if dropped := self._dropped.pop(name, 0):
-            self._queue.put(Line(name, f"({dropped} log lines dropped)"))
-        self._queue.put(Line(name, text))
+            self._queue.put(LogLine(name, f"({dropped} log lines dropped)"))
+        self._queue.put(LogLine(name, text))
 
-    def ended(self, name: str, status: int) -> None:
+    def add_exit(self, name: str, status: int) -> None:
         """Queue a line that reports a child's exit, even if the queue is full."""
-        how = f"by signal {-status}" if status < 0 else f"with status {status}"
-        self._queue.put(Line(name, f"exited {how}", is_last=True))
+        cause = f"by signal {-status}" if status < 0 else f"with status {status}"
+        self._queue.put(LogLine(name, f"exited {cause}", is_last=True))
 
-    def take(self, seconds: float) -> Iterator[Line]:
+    def drain(self, seconds: float) -> Iterator[LogLine]:
         """
         Yield the queued lines, waiting for the first one if there are none.
 
@@ -121,7 +123,7 @@ class Child:
         self,
         name: str,
         arguments: Sequence[str],
-        events: Events,
+        log: LogQueue,
         on_report: Callable[[dict[str, Any]], object],
     ) -> None:
         """
@@ -134,7 +136,7 @@ class Child:
         self.name = name
         self.state: dict[str, Any] | None = None
         self.is_paused = False
-        self._events = events
+        self._log = log
         self._on_report = on_report
         own_group: dict[str, Any] = (
             {"creationflags": getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)}
@@ -144,7 +146,7 @@ class Child:
         process = subprocess.Popen(
             # -P: do not import modules from the current directory.
             [sys.executable, "-P", "-m", "hraftd.lab.node.child", *arguments],
-            env=environment(),
+            env=child_environment(),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -155,19 +157,21 @@ class Child:
         if sys.platform != "win32":
             # A paused node does not read its input, and writing to it must not block.
             os.set_blocking(self._process.stdin.fileno(), False)
-        for read in (self._read, self._read_reports):
+        for read in (self._read_log, self._read_reports):
             threading.Thread(target=read, daemon=True).start()
 
-    def _read(self) -> None:
-        while line := self._process.stdout.readline(_LINE_BYTES):
-            self._events.said(self.name, line.decode("utf-8", "replace").rstrip())
-        self._events.ended(self.name, self._process.wait())
+    def _read_log(self) -> None:
+        """Queue the node's log lines until it exits, and then its exit status."""
+        while line := self._process.stdout.readline(_MAX_LINE_BYTES):
+            self._log.add(self.name, line.decode("utf-8", "replace").rstrip())
+        self._log.add_exit(self.name, self._process.wait())
 
     def _read_reports(self) -> None:
+        """Keep the node's latest state report, and pass on its other reports."""
         for line in self._process.stderr:
             if not line.startswith(b'{"kind":'):
                 # Python itself writes there if the program cannot be started.
-                self._events.said(self.name, line.decode("utf-8", "replace").rstrip())
+                self._log.add(self.name, line.decode("utf-8", "replace").rstrip())
                 continue
             report = json.loads(line)
             if report["kind"] == "state":
@@ -183,16 +187,16 @@ class Child:
     def is_running(self) -> bool:
         return self._process.poll() is None
 
-    def order(self, **wanted: object) -> None:
+    def send_change(self, **change: object) -> None:
         """
         Tell the node to simulate a disk or network condition, or to change speed.
 
-        :param wanted: the change to make. Pass ``other`` (a peer's id) and ``state`` to
+        :param change: the change to make. Pass ``other`` (a peer's id) and ``state`` to
             set the state of the connection to that peer, ``disk`` to set the disk's
-            state, or ``times`` to set the slow-motion factor.
+            state, or ``slowdown`` to set the slow-motion factor.
         :raises BlockingIOError: if the pipe is full because the node is paused.
         """
-        line = json.dumps(wanted) + "\n"
+        line = json.dumps(change) + "\n"
         # A line this short is written atomically.
         with suppress(BrokenPipeError):
             os.write(self._process.stdin.fileno(), line.encode("ascii"))
@@ -211,10 +215,10 @@ class Child:
             # Wait until the child has stopped. When this process exits, the system
             # resumes children that are already stopped, but a child that is only about
             # to stop would stay stopped forever.
-            still = os.WSTOPPED | os.WEXITED | os.WNOWAIT
+            flags = os.WSTOPPED | os.WEXITED | os.WNOWAIT
             # It may have ended by itself.
             with suppress(ChildProcessError):
-                os.waitid(os.P_PID, self._process.pid, still)
+                os.waitid(os.P_PID, self._process.pid, flags)
 
     def resume(self) -> None:
         """Resume a paused process."""
@@ -239,13 +243,13 @@ class Child:
 class Nodes:
     """The nodes of one cluster, with the most recent child process of each node."""
 
-    places: tuple[NodePlan, ...]
+    plans: tuple[NodePlan, ...]
     directory: Path
     #: The cluster's security directory, if it has one.
     security: Path | None
     #: Whether the data is kept after the nodes have stopped.
-    is_kept: bool
-    events: Events = field(factory=Events)
+    keeps_data: bool
+    log: LogQueue = field(factory=LogQueue)
     #: The nodes' reports, except state reports.
     reports: deque[dict[str, Any]] = field(factory=lambda: deque(maxlen=_MAX_REPORTS))
     children: dict[str, Child] = field(factory=dict)
@@ -261,20 +265,22 @@ class Nodes:
     def running(self) -> list[Child]:
         return [child for child in self.children.values() if child.is_running]
 
-    def arguments(self, place: NodePlan) -> list[str]:
+    def arguments(self, plan: NodePlan) -> list[str]:
         """Return the ``hraftd`` command-line arguments for running a node."""
-        return place.arguments(self.directory, self.places[0], self.security)
+        return plan.arguments(self.directory, self.plans[0], self.security)
 
-    def start(self, place: NodePlan) -> None:
+    def start(self, plan: NodePlan) -> None:
         """
         Start or restart a node; a restarted node keeps its data.
 
         :raises OSError: if the system cannot start a process.
         """
-        arguments = [*([] if self.is_kept else [TEMPORARY]), *self.arguments(place)]
+        arguments = self.arguments(plan)
+        if not self.keeps_data:
+            arguments.insert(0, TEMPORARY)
         on_report = self.reports.append
-        self.children[place.id] = Child(place.id, arguments, self.events, on_report)
-        self.killed.discard(place.id)
+        self.children[plan.id] = Child(plan.id, arguments, self.log, on_report)
+        self.killed.discard(plan.id)
 
     def kill(self, name: str) -> None:
         """Kill a node; it stays down until the user restarts it from the web page."""

@@ -23,10 +23,10 @@ from attrs import define, field
 from hraftd.cli.command_names import quoted
 from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.common.paths import exists
-from hraftd.lab.browser import can_show_browser, open_browser, play
+from hraftd.lab.browser import can_show_browser, open_browser, open_puzzle
 from hraftd.lab.children import Nodes, shell_command
 from hraftd.lab.page_server import PageServer
-from hraftd.lab.plan import SECURITY, choose
+from hraftd.lab.plan import SECURITY_DIRECTORY, choose_plan
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -43,7 +43,7 @@ _POLL_SECONDS = 0.2
 _READY_TIMEOUT = 60.0
 
 #: Timeout in seconds for the nodes to stop.
-STOPPED = 15.0
+STOP_TIMEOUT = 15.0
 
 _COLOURS = ("cyan", "yellow", "magenta", "green", "blue", "red")
 
@@ -68,27 +68,28 @@ the leader, for example, run this in another terminal:
 
     {hraftd} {start}
 
-The data is in {directory}{how_long}.
+The data is in {directory}{retention}.
 Ctrl-C stops it.
 
 """
 
 
-def run(wanted: DevOptions, screen: Screen) -> int:
+def run(options: DevOptions, screen: Screen) -> int:
     """
     Run a cluster until Ctrl-C.
 
     :raises CommandError: if the cluster cannot be started, or all nodes have exited.
     """
-    is_seen = can_show_browser(os.environ, is_terminal=screen.is_terminal)
-    in_browser = wanted.browser and is_seen
-    if wanted.puzzle is not None:
-        return play(wanted.puzzle, screen, in_browser)
-    plan = choose(wanted)
-    with _directory(wanted) as name, _caught_signals() as signals:
-        security = _security(Path(name), wanted)
-        nodes = Nodes(plan.places(), Path(name), security, wanted.data_dir is not None)
-        cluster = DevCluster(nodes, screen, signals, wanted)
+    can_show = can_show_browser(os.environ, is_terminal=screen.is_terminal)
+    in_browser = options.browser and can_show
+    if options.puzzle is not None:
+        return open_puzzle(options.puzzle, screen, in_browser)
+    plan = choose_plan(options)
+    with _directory(options) as name, _caught_signals() as signals:
+        security = _security(Path(name), options)
+        keeps_data = options.data_dir is not None
+        nodes = Nodes(plan.node_plans(), Path(name), security, keeps_data)
+        cluster = DevCluster(nodes, screen, signals, options)
         cluster.open_page(in_browser)
         try:
             return cluster.run()
@@ -96,10 +97,11 @@ def run(wanted: DevOptions, screen: Screen) -> int:
             cluster.stop()
 
 
-def _directory(wanted: DevOptions) -> AbstractContextManager[str]:
-    if wanted.data_dir is not None:
+def _directory(options: DevOptions) -> AbstractContextManager[str]:
+    """Return a context that provides ``--data-dir``, or a temporary directory."""
+    if options.data_dir is not None:
         # Absolute, since it is printed for use in another directory.
-        return nullcontext(str(wanted.data_dir.resolve()))
+        return nullcontext(str(options.data_dir.resolve()))
     # On Windows a file may stay open for a moment after its process has ended.
     return tempfile.TemporaryDirectory(prefix="hraftd-dev-", ignore_cleanup_errors=True)
 
@@ -109,28 +111,28 @@ def _caught_signals() -> Iterator[list[int]]:
     """Catch termination signals, and yield the list in which they are recorded."""
     signals: list[int] = []
     numbers = [getattr(signal, name) for name in _SIGNALS if hasattr(signal, name)]
-    before = {
+    previous_handlers = {
         number: signal.signal(number, lambda number, _: signals.append(number))
         for number in numbers
     }
     try:
         yield signals
     finally:
-        for number, disposition in before.items():
-            signal.signal(number, disposition)
+        for number, handler in previous_handlers.items():
+            signal.signal(number, handler)
 
 
-def _security(directory: Path, wanted: DevOptions) -> Path | None:
+def _security(directory: Path, options: DevOptions) -> Path | None:
     """
     Return the cluster's security directory, or ``None`` if it is not secure.
 
     The directory is created if needed. A cluster that was secure in an earlier run
     stays secure.
     """
-    security = directory / SECURITY
+    security = directory / SECURITY_DIRECTORY
     if exists(security):
         return security
-    if not wanted.secure:
+    if not options.secure:
         return None
     from hraftd.security.directory import make_directory
     from hraftd.security.errors import SecurityError
@@ -150,7 +152,7 @@ class DevCluster:
     screen: Screen
     #: The signals that this process has received.
     signals: list[int]
-    wanted: DevOptions
+    options: DevOptions
     _page: PageServer = field(init=False)
     _is_stopping: bool = False
 
@@ -160,11 +162,11 @@ class DevCluster:
 
         The URL comes before any other output.
         """
-        self._page = PageServer(self.nodes, self.wanted.slow)
-        self._line("Open this page to watch the cluster and try to break it:")
-        self._line("")
-        self._line(f"    {self._page.address}")
-        self._line("")
+        self._page = PageServer(self.nodes, self.options.slow)
+        self._print("Open this page to watch the cluster and try to break it:")
+        self._print("")
+        self._print(f"    {self._page.address}")
+        self._print("")
         if in_browser:
             open_browser(self._page.address)
 
@@ -175,37 +177,38 @@ class DevCluster:
         :raises CommandError: if the nodes do not form a cluster, or all of them have
             exited.
         """
-        for place in self.nodes.places:
+        for plan in self.nodes.plans:
             try:
-                self.nodes.start(place)
+                self.nodes.start(plan)
             except OSError as error:
-                raise CommandError(
-                    FAILED, f"cannot start a process: {error}"
-                ) from error
+                message = f"cannot start a process: {error}"
+                raise CommandError(FAILED, message) from error
         self._page.start()
-        ready_by = time.monotonic() + _READY_TIMEOUT
-        is_ready = False
+        self._wait_until_ready()
         while not self.signals:
-            ended = self._show_lines()
-            if is_ready:
-                if not self.nodes.running and not self.nodes.killed:
-                    raise CommandError(
-                        FAILED, "all nodes have exited; run hraftd dev again"
-                    )
-            elif ended:
-                why = f"{ended[0]} has exited; see its log lines above"
-                raise CommandError(FAILED, why)
-            elif (leader := self._leader()) is not None:
-                is_ready = True
+            self._print_log_lines()
+            if not self.nodes.running and not self.nodes.killed:
+                message = "all nodes have exited; run hraftd dev again"
+                raise CommandError(FAILED, message)
+        return DONE
+
+    def _wait_until_ready(self) -> None:
+        """Print log lines until the nodes have formed a cluster, or until Ctrl-C."""
+        deadline = time.monotonic() + _READY_TIMEOUT
+        while not self.signals:
+            if exited := self._print_log_lines():
+                message = f"{exited[0]} has exited; see its log lines above"
+                raise CommandError(FAILED, message)
+            if (leader := self._agreed_leader()) is not None:
                 self._page.is_ready = True
                 self._print_instructions(leader)
-            elif time.monotonic() > ready_by:
-                why = (
+                return
+            if time.monotonic() > deadline:
+                message = (
                     f"the nodes did not form a cluster within {_READY_TIMEOUT:g} "
                     "seconds; see the log lines above"
                 )
-                raise CommandError(FAILED, why)
-        return DONE
+                raise CommandError(FAILED, message)
 
     def stop(self) -> None:
         """
@@ -216,45 +219,51 @@ class DevCluster:
         self._is_stopping = True
         self._page.stop()
         signal_count = len(self.signals)
-        self._line(
+        self._print(
             "stopping; press Ctrl-C again to kill the nodes"
             if signal_count
             else "stopping"
         )
         for child in self.nodes.children.values():
             child.stop()
-        deadline = time.monotonic() + STOPPED
+        deadline = time.monotonic() + STOP_TIMEOUT
         while self.nodes.running and time.monotonic() < deadline:
-            self._show_lines()
+            self._print_log_lines()
             if len(self.signals) > signal_count:
                 break
         for child in self.nodes.running:
             child.kill()
-            self._line(f"{child.name} was killed")
-        self._show_lines()
-        if self.nodes.is_kept:
-            self._line(f"all nodes stopped; the data is kept in {self.nodes.directory}")
+            self._print(f"{child.name} was killed")
+        self._print_log_lines()
+        if self.nodes.keeps_data:
+            self._print(
+                f"all nodes stopped; the data is kept in {self.nodes.directory}"
+            )
         else:
-            self._line("all nodes stopped; their data was removed")
+            self._print("all nodes stopped; their data was removed")
 
-    def _leader(self) -> NodePlan | None:
+    def _agreed_leader(self) -> NodePlan | None:
         """Return the leader, if all nodes agree on it and list all nodes as voters."""
-        names = frozenset(place.id for place in self.nodes.places)
-        states = [child.state for child in self.nodes.children.values()]
-        views = {one and (frozenset(one["voters"]), one["leader"]) for one in states}
-        leads = (one for one in self.nodes.places if views == {(names, one.id)})
-        return next(leads, None)
+        plans = {plan.id: plan for plan in self.nodes.plans}
+        leaders = set()
+        for child in self.nodes.children.values():
+            state = child.state
+            if state is None or set(state["voters"]) != set(plans):
+                return None
+            leaders.add(state["leader"])
+        return plans.get(leaders.pop()) if len(leaders) == 1 else None
 
     # Output.
 
-    def _line(self, text: str, name: str = "") -> None:
+    def _print(self, text: str, name: str = "") -> None:
         """Print a line, prefixed with the name of the node that logged it."""
-        prefix = name and f"{name} | "
+        prefix = f"{name} | " if name else ""
         try:
-            if self.wanted.json:
+            if self.options.json:
                 self.screen.error(prefix + text)
             elif name:
-                colour = _COLOURS[list(self.nodes.children).index(name) % len(_COLOURS)]
+                number = list(self.nodes.children).index(name)
+                colour = _COLOURS[number % len(_COLOURS)]
                 self.screen.prefixed(prefix, colour, text)
             else:
                 self.screen.line(text)
@@ -263,23 +272,23 @@ class DevCluster:
             if not self._is_stopping:
                 raise
 
-    def _show_lines(self) -> list[str]:
+    def _print_log_lines(self) -> list[str]:
         """Print the nodes' log lines, and return the nodes that have exited."""
-        ended = []
-        for line in self.nodes.events.take(_POLL_SECONDS):
-            self._line(line.text, line.name)
+        exited = []
+        for line in self.nodes.log.drain(_POLL_SECONDS):
+            self._print(line.text, line.node_id)
             if line.is_last:
-                ended.append(line.name)
-        return ended
+                exited.append(line.node_id)
+        return exited
 
     def _print_instructions(self, leader: NodePlan) -> None:
         """Print the list of nodes, and some example commands to try."""
-        if self.wanted.json:
-            self.screen.json(self._document(leader))
+        if self.options.json:
+            self.screen.json(self._as_json(leader))
             return
         nodes, security = self.nodes, self.nodes.security
-        first, *others = nodes.places
-        settings = {"HRAFTD_ENDPOINTS": ",".join(one.http for one in nodes.places)}
+        first, *others = nodes.plans
+        settings = {"HRAFTD_ENDPOINTS": ",".join(plan.http for plan in nodes.plans)}
         curl, scheme = "curl", ""
         if security is not None:
             settings["HRAFTD_SECURE"] = str(security)
@@ -289,35 +298,40 @@ class DevCluster:
         lines = [f"export {name}={quoted(value)}" for name, value in settings.items()]
         if sys.platform == "win32":
             lines = [f"set {name}={value}" for name, value in settings.items()]
+        node_lines = [
+            f"{plan.id}  {nodes.scheme}//{plan.http}  "
+            f"process {nodes.children[plan.id].pid}"
+            for plan in nodes.plans
+        ]
+        is_kept = nodes.keeps_data
         text = _INTRODUCTION.format(
-            count=len(nodes.places),
+            count=len(nodes.plans),
             leader=leader,
-            other=next((place for place in others if place != leader), first),
-            nodes="\n".join(
-                f"    {place.id}  {nodes.scheme}//{place.http}  "
-                f"process {nodes.children[place.id].pid}"
-                for place in nodes.places
-            ),
+            other=next((plan for plan in others if plan != leader), first),
+            nodes="\n".join(f"    {line}" for line in node_lines),
             settings="\n".join(f"    {line}" for line in lines),
             curl=curl,
             scheme=scheme,
             hraftd=shell_command(),
             start=quoted(*nodes.arguments(leader)),
             directory=nodes.directory,
-            how_long=", and is kept after it stops"
-            if nodes.is_kept
-            else " until it stops",
+            retention=", and is kept after it stops" if is_kept else " until it stops",
         )
         for line in text.splitlines():
-            self._line(line)
+            self._print(line)
 
-    def _document(self, leader: NodePlan) -> dict[str, Any]:
-        pids = {name: child.pid for name, child in self.nodes.children.items()}
+    def _as_json(self, leader: NodePlan) -> dict[str, Any]:
+        """Return the description of the cluster that ``--json`` prints."""
         return {
             "leader": leader.id,
             "nodes": [
-                {"id": one.id, "http": one.http, "raft": one.raft, "pid": pids[one.id]}
-                for one in self.nodes.places
+                {
+                    "id": plan.id,
+                    "http": plan.http,
+                    "raft": plan.raft,
+                    "pid": self.nodes.children[plan.id].pid,
+                }
+                for plan in self.nodes.plans
             ],
             "data_dir": str(self.nodes.directory),
         }

@@ -15,9 +15,10 @@ if TYPE_CHECKING:
     from hraftd.cli.output import Screen
 
 
-def chosen_options(typed: Namespace) -> DevOptions:
-    names = [one.name for one in fields(DevOptions)]
-    return DevOptions(**{name: getattr(typed, name) for name in names})
+def chosen_options(parsed: Namespace) -> DevOptions:
+    """Extract the options of ``hraftd dev`` from the parsed command line."""
+    names = [field.name for field in fields(DevOptions)]
+    return DevOptions(**{name: getattr(parsed, name) for name in names})
 
 
 def run_dev(options: Namespace, screen: Screen) -> int:

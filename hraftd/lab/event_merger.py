@@ -9,66 +9,72 @@ the two reports are combined into one event.
 
 from __future__ import annotations
 
-from bisect import insort
+from bisect import bisect_right, insort
 from collections import defaultdict, deque
 from operator import itemgetter
 from typing import Any, TypeAlias
 
 from attrs import define, field
 
-#: How long a report is held back, in milliseconds.
-HELD_BACK = 80.0
+from hraftd.lab.states import ProcessState, WireState
+
+#: How long a report is buffered, so that earlier ones can arrive, in milliseconds.
+REORDER_DELAY = 80.0
 
 #: How many events are kept in each of two groups: lasting changes of state, and details
 #: such as messages, disk writes and commits.
-_REMEMBERED = 1_000
+_MAX_KEPT = 1_000
 
 #: How many in-flight messages are tracked from one node to another.
 _MAX_IN_FLIGHT = 200
 
-_at = itemgetter("at")
+#: The kinds of event that change the state of the cluster.
+_STATE_CHANGES = ("role", "process", "wires", "disk")
+
+_timestamp = itemgetter("at")
 
 #: An event for the page, as JSON.
-Moment: TypeAlias = dict[str, Any]
+Event: TypeAlias = dict[str, Any]
 
 
 @define
 class EventMerger:
     """Sorts the nodes' reports by time, and keeps the most recent events."""
 
-    _held: list[Moment] = field(factory=list)
-    _lasting: deque[Moment] = field(factory=lambda: deque(maxlen=_REMEMBERED))
-    _details: deque[Moment] = field(factory=lambda: deque(maxlen=_REMEMBERED))
+    _buffer: list[Event] = field(factory=list)
+    _state_changes: deque[Event] = field(factory=lambda: deque(maxlen=_MAX_KEPT))
+    _details: deque[Event] = field(factory=lambda: deque(maxlen=_MAX_KEPT))
     #: Messages that have not arrived yet, by sender and receiver.
-    _sent: dict[tuple[str, str], deque[Moment]] = field(
+    _in_flight: dict[tuple[str, str], deque[Event]] = field(
         factory=lambda: defaultdict(lambda: deque(maxlen=_MAX_IN_FLIGHT))
     )
 
-    def add(self, report: Moment) -> None:
-        insort(self._held, report, key=_at)
+    def add(self, report: Event) -> None:
+        """Buffer a report, in order of its timestamp."""
+        insort(self._buffer, report, key=_timestamp)
 
-    def take(self, now: float) -> list[Moment]:
+    def pop_ready(self, now: float) -> list[Event]:
         """
         Remove and return the events that have been buffered for long enough.
 
         :param now: the current time in milliseconds, on the same clock as the reports'
             timestamps.
         """
-        count = sum(one["at"] <= now - HELD_BACK for one in self._held)
-        reports, self._held = self._held[:count], self._held[count:]
-        moments = [
-            found for one in reports if (found := self._to_event(one)) is not None
-        ]
-        for one in moments:
-            is_lasting = one["kind"] in ("role", "process", "wires", "disk")
-            (self._lasting if is_lasting else self._details).append(one)
-        return moments
+        count = bisect_right(self._buffer, now - REORDER_DELAY, key=_timestamp)
+        reports, self._buffer = self._buffer[:count], self._buffer[count:]
+        events = [event for event in map(self._to_event, reports) if event is not None]
+        for event in events:
+            if event["kind"] in _STATE_CHANGES:
+                self._state_changes.append(event)
+            else:
+                self._details.append(event)
+        return events
 
-    def past(self) -> list[Moment]:
+    def history(self) -> list[Event]:
         """Return all the events that are still kept, oldest first."""
-        return sorted([*self._lasting, *self._details], key=_at)
+        return sorted([*self._state_changes, *self._details], key=_timestamp)
 
-    def _to_event(self, report: Moment) -> Moment | None:
+    def _to_event(self, report: Event) -> Event | None:
         """
         Convert a report to an event; return ``None`` if the event is incomplete.
 
@@ -76,37 +82,39 @@ class EventMerger:
         """
         match report["kind"]:
             case "sent":
-                self._sent[report["from"], report["to"]].append(report)
+                self._in_flight[report["from"], report["to"]].append(report)
                 # In slow motion the page shows the message in flight.
                 return report if report.get("takes") else None
             case "arrived":
-                return {**self._as_sent(report), **report, "kind": "message"}
+                return {**self._find_sent(report), **report, "kind": "message"}
             case "lost":
                 lost = {"kind": "message", "sent": report["at"], "lost": True}
                 return {**report, **lost}
-            case "wires" | "process" if report["state"] in ("cut", "down"):
-                # Messages that were in flight will never arrive.
-                for ends, sent in self._sent.items():
-                    is_affected = set(ends) & set(report.get("others", ends))
-                    if report["node"] in ends and is_affected:
-                        sent.clear()
-                return report
-            case _:
-                return report
+            case "wires" if report["state"] == WireState.CUT:
+                self._drop_in_flight(report["node"], report["others"])
+            case "process" if report["state"] == ProcessState.STOPPED:
+                self._drop_in_flight(report["node"])
+        return report
 
-    def _as_sent(self, arrived: Moment) -> Moment:
+    def _drop_in_flight(self, node: str, peers: list[str] | None = None) -> None:
+        """Forget the messages between a node and ``peers``, or all its peers."""
+        for ends, messages in self._in_flight.items():
+            if node in ends and (peers is None or any(peer in ends for peer in peers)):
+                messages.clear()
+
+    def _find_sent(self, arrived: Event) -> Event:
         """
         Find the sender's report for a message that has arrived.
 
         The result includes the time at which the message was sent.
         """
-        sent = self._sent[arrived["from"], arrived["to"]]
-        same = ("what", "term", "words")
-        for position, one in enumerate(sent):
-            if all(one[name] == arrived[name] for name in same):
+        in_flight = self._in_flight[arrived["from"], arrived["to"]]
+        identity = itemgetter("what", "term", "words")
+        for position, sent in enumerate(in_flight):
+            if identity(sent) == identity(arrived):
                 # Any earlier messages were lost.
                 for _ in range(position + 1):
-                    sent.popleft()
-                return {**one, "sent": one["at"]}
+                    in_flight.popleft()
+                return {**sent, "sent": sent["at"]}
         # This is a heartbeat, which the sender does not report.
         return {"sent": arrived["at"]}

@@ -15,21 +15,19 @@ from attrs import define, field
 
 from hraftd.cli.dev_options import SLOWEST
 from hraftd.lab.event_merger import EventMerger
+from hraftd.lab.states import DiskState, ProcessState, WireState
 
 if TYPE_CHECKING:
     from hraftd.lab.children import Nodes
-    from hraftd.lab.event_merger import Moment
+    from hraftd.lab.event_merger import Event
     from hraftd.lab.plan import NodePlan
 
 #: Milliseconds without a state report after which a node counts as paused, even if it
 #: was paused from outside. A node reports ten times a second.
-_SILENCE = 2_000.0
-
-_WIRES = ("whole", "slow", "cut")
-_DISKS = ("healthy", "slow", "hung")
+_SILENCE_TIMEOUT = 2_000.0
 
 #: The placeholder state of a node that has not reported yet.
-_NOTHING: dict[str, Any] = {
+_UNKNOWN_STATE: dict[str, Any] = {
     "at": 0,
     "role": "unknown",
     "term": 0,
@@ -60,172 +58,189 @@ class Laboratory:
 
     nodes: Nodes
     #: Slow motion: how many times slower than usual everything is.
-    times: int
+    slowdown: int
     #: The cluster's recent events.
-    moments: EventMerger = field(factory=EventMerger)
+    events: EventMerger = field(factory=EventMerger)
     #: The state of each wire that was ever changed, stored for both directions.
-    _wires: dict[tuple[str, str], str] = field(factory=dict)
+    _wires: dict[tuple[str, str], WireState] = field(factory=dict)
     #: The state of each disk that was ever changed. It outlasts the node's process.
-    _disks: dict[str, str] = field(factory=dict)
+    _disks: dict[str, DiskState] = field(factory=dict)
     #: The state of each process that was last sent to the page.
-    _announced: dict[str, str] = field(factory=dict)
+    _announced: dict[str, ProcessState] = field(factory=dict)
     #: Each node's latest state report.
     _latest: dict[str, dict[str, Any]] = field(factory=dict)
 
-    def poll(self) -> list[Moment]:
+    def poll(self) -> list[Event]:
         """Return the events since the last call. Call this frequently."""
         while self.nodes.reports:
-            self.moments.add(self.nodes.reports.popleft())
-        for place in self.nodes.places:
-            state = self._state_of(place.id)
-            before = self._announced.get(place.id)
-            # A node that has not started for the first time yet needs no event.
-            if state != before and (state, before) != ("down", None):
-                self._announced[place.id] = state
-                self._add("process", node=place.id, state=state, before=before)
-        return self.moments.take(now())
+            self.events.add(self.nodes.reports.popleft())
+        for plan in self.nodes.plans:
+            state = self._process_state(plan.id)
+            before = self._announced.get(plan.id)
+            has_never_run = state is ProcessState.STOPPED and before is None
+            if state != before and not has_never_run:
+                self._announced[plan.id] = state
+                self._add_event("process", node=plan.id, state=state, before=before)
+        return self.events.pop_ready(now())
 
-    def _add(self, kind: str, **content: object) -> None:
-        self.moments.add({"kind": kind, "at": now(), **content})
+    def _add_event(self, kind: str, **content: object) -> None:
+        self.events.add({"kind": kind, "at": now(), **content})
 
-    def _state_of(self, name: str) -> str:
+    def _process_state(self, name: str) -> ProcessState:
         child = self.nodes.children[name]
         if child.state is None or not child.is_running:
-            return "down"
-        is_silent = now() - child.state["at"] > _SILENCE
-        return "still" if child.is_paused or is_silent else "up"
+            return ProcessState.STOPPED
+        is_silent = now() - child.state["at"] > _SILENCE_TIMEOUT
+        if child.is_paused or is_silent:
+            return ProcessState.PAUSED
+        return ProcessState.RUNNING
 
-    def _disk_of(self, name: str) -> str:
-        return self._disks.get(name, "healthy")
+    def _disk_state(self, name: str) -> DiskState:
+        return self._disks.get(name, DiskState.HEALTHY)
 
-    def _report(self, name: str) -> dict[str, Any]:
+    def _latest_report(self, name: str) -> dict[str, Any]:
         """Return a node's latest state report, even if it has restarted since."""
         state = self.nodes.children[name].state
         if state is not None:
             self._latest[name] = state
-        return self._latest.get(name, _NOTHING)
+        return self._latest.get(name, _UNKNOWN_STATE)
 
-    def status(self) -> Moment:
+    def status(self) -> Event:
         """Return the state of the cluster, in the format that the web page expects."""
         at = now()
         return {
             "kind": "status",
             "at": at,
-            "times": self.times,
+            "times": self.slowdown,
             "pauses": sys.platform != "win32",
-            "members": [self._member(place, at) for place in self.nodes.places],
+            "members": [self._member_status(plan, at) for plan in self.nodes.plans],
         }
 
-    def _member(self, place: NodePlan, at: float) -> dict[str, Any]:
-        report = self._report(place.id)
+    def _member_status(self, plan: NodePlan, at: float) -> dict[str, Any]:
+        """Return one node's part of the status at the time ``at``."""
+        report = self._latest_report(plan.id)
         timer = report.get("timer")
+        if timer:
+            # The election timer has kept running since the report.
+            timer = max(0, timer - (at - report["at"]))
         return {
             **report,
-            "id": place.id,
-            "http": place.http,
+            "id": plan.id,
+            "http": plan.http,
             "scheme": self.nodes.scheme,
-            "state": self._announced.get(place.id, "down"),
-            "disk": self._disk_of(place.id),
-            "votes": place.id in report["voters"],
-            "timer": timer and max(0, timer - (at - report["at"])),
+            "state": self._announced.get(plan.id, ProcessState.STOPPED),
+            "disk": self._disk_state(plan.id),
+            "votes": plan.id in report["voters"],
+            "timer": timer,
         }
 
-    # Operations.
+    # Operations. The parameters of change_* are the fields of the page's requests.
 
     def change_speed(self, times: object) -> None:
         """Set the slow-motion factor of all nodes."""
         if type(times) is not int or not 1 <= times <= SLOWEST:
             raise LabError(f"the slow-motion factor must be between 1 and {SLOWEST}")
-        self.times = times
-        for place in self.nodes.places:
-            self._order(place.id, times=times)
+        self.slowdown = times
+        for plan in self.nodes.plans:
+            self._send_change(plan.id, slowdown=times)
 
-    def place(self, name: object) -> NodePlan:
+    def find_node(self, name: object) -> NodePlan:
         """Return a node by its name."""
-        for place in self.nodes.places:
-            if place.id == name:
-                return place
+        for plan in self.nodes.plans:
+            if plan.id == name:
+                return plan
         raise LabError(f"unknown node {name!r}")
 
-    def any_node(self) -> NodePlan:
+    def best_node(self) -> NodePlan:
         """
         Return the leader, or any running node if there is no leader.
 
         If several nodes claim to be the leader, return the one with the highest term.
         """
-        up = [one for one in self.nodes.places if self._state_of(one.id) == "up"]
-        if not up:
+        running = [
+            plan
+            for plan in self.nodes.plans
+            if self._process_state(plan.id) is ProcessState.RUNNING
+        ]
+        if not running:
             raise LabError("no node is running")
-        reports = {one: self._report(one.id) for one in up}
-        is_leader = {one: report["role"] == "leader" for one, report in reports.items()}
-        return max(up, key=lambda one: (is_leader[one], reports[one]["term"]))
+
+        def rank(plan: NodePlan) -> tuple[bool, int]:
+            report = self._latest_report(plan.id)
+            return report["role"] == "leader", report["term"]
+
+        return max(running, key=rank)
 
     def change_process(self, node: object, state: object) -> None:
-        """Kill (``down``), pause (``still``), or start or resume (``up``) a node."""
-        place = self.place(node)
-        child = self.nodes.children[place.id]
+        """Kill, pause, resume or restart a node, to put it in a ``ProcessState``."""
+        plan = self.find_node(node)
+        child = self.nodes.children[plan.id]
         try:
             match state:
-                case "down":
-                    self.nodes.kill(place.id)
-                case "still" if child.is_running:
+                case ProcessState.STOPPED:
+                    self.nodes.kill(plan.id)
+                case ProcessState.PAUSED if child.is_running:
                     child.pause()
-                case "still":
-                    raise LabError(f"{place.id} is not running")
-                case "up" if child.is_running:
+                case ProcessState.PAUSED:
+                    raise LabError(f"{plan.id} is not running")
+                case ProcessState.RUNNING if child.is_running:
                     child.resume()
-                case "up":
-                    self.nodes.start(place)
-                    self._order(place.id, disk=self._disk_of(place.id))
-                    self._order(place.id, times=self.times)
-                    for (one, other), wire in self._wires.items():
-                        if one == place.id:
-                            self._order(one, other=other, state=wire)
+                case ProcessState.RUNNING:
+                    self._restart(plan)
                 case _:
                     raise LabError(
                         'invalid process state; expected "up" (running), "still" '
                         '(paused) or "down" (killed)'
                     )
         except (NotImplementedError, OSError) as error:
-            raise LabError(f"{place.id}: {error}") from error
+            raise LabError(f"{plan.id}: {error}") from error
+
+    def _restart(self, plan: NodePlan) -> None:
+        """Start a node's process again, with the current faults and speed."""
+        self.nodes.start(plan)
+        self._send_change(plan.id, disk=self._disk_state(plan.id))
+        self._send_change(plan.id, slowdown=self.slowdown)
+        for (sender, receiver), state in self._wires.items():
+            if sender == plan.id:
+                self._send_change(sender, other=receiver, state=state)
 
     def change_wires(self, node: object, others: object, state: object) -> None:
         """Cut, slow down or restore a node's simulated connections to other nodes."""
-        place = self.place(node)
-        if state not in _WIRES:
+        name = self.find_node(node).id
+        if state not in list(WireState):
             raise LabError(
                 'invalid connection state; expected "whole" (healthy), "slow" or "cut"'
             )
         if not isinstance(others, list):
             raise LabError('"others" must be a list of node ids')
-        ends = [self.place(other).id for other in others]
-        if place.id in ends:
-            raise LabError(f"cannot change a connection from {place.id} to itself")
+        peers = [self.find_node(other).id for other in others]
+        if name in peers:
+            raise LabError(f"cannot change a connection from {name} to itself")
         changed = [
-            other
-            for other in ends
-            if self._wires.get((place.id, other), "whole") != state
+            peer
+            for peer in peers
+            if self._wires.get((name, peer), WireState.HEALTHY) != state
         ]
-        for other in changed:
-            for one, end in ((place.id, other), (other, place.id)):
-                self._wires[one, end] = str(state)
-                self._order(one, other=end, state=state)
+        for peer in changed:
+            for sender, receiver in ((name, peer), (peer, name)):
+                self._wires[sender, receiver] = WireState(str(state))
+                self._send_change(sender, other=receiver, state=state)
         if changed:
-            self._add("wires", node=place.id, others=changed, state=state)
+            self._add_event("wires", node=name, others=changed, state=state)
 
     def change_disk(self, node: object, state: object) -> None:
         """Make a node's disk ``slow``, ``hung`` or ``healthy``."""
-        place = self.place(node)
-        if state not in _DISKS:
+        plan = self.find_node(node)
+        if state not in list(DiskState):
             raise LabError('the disk state must be "healthy", "slow" or "hung"')
-        if state != self._disk_of(place.id):
-            self._order(place.id, disk=state)
-            self._disks[place.id] = str(state)
-            self._add("disk", node=place.id, state=state)
+        if state != self._disk_state(plan.id):
+            self._send_change(plan.id, disk=state)
+            self._disks[plan.id] = DiskState(str(state))
+            self._add_event("disk", node=plan.id, state=state)
 
-    def _order(self, name: str, **wanted: object) -> None:
+    def _send_change(self, name: str, **change: object) -> None:
         try:
-            self.nodes.children[name].order(**wanted)
+            self.nodes.children[name].send_change(**change)
         except BlockingIOError:
             raise LabError(
                 f"{name} is paused; resume it before making more changes"

@@ -27,11 +27,11 @@ _STOP_TIMEOUT = 5.0
 class PageServer:
     """Serves the ``hraftd dev`` page at a URL that contains a secret access token."""
 
-    def __init__(self, nodes: Nodes, times: int) -> None:
+    def __init__(self, nodes: Nodes, slowdown: int) -> None:
         """
         Bind a free port on the loopback interface.
 
-        :param times: the initial slow-motion factor.
+        :param slowdown: the initial slow-motion factor.
         """
         self._socket = socket.create_server(("127.0.0.1", 0))
         self._socket.setblocking(False)
@@ -39,7 +39,7 @@ class PageServer:
         self._secret = secrets.token_urlsafe(18)
         #: The URL to open in a browser, including the secret.
         self.address = f"http://127.0.0.1:{self._port}/{self._secret}/"
-        self._laboratory = Laboratory(nodes, times)
+        self._laboratory = Laboratory(nodes, slowdown)
         self._security = nodes.security
         #: Whether to show the cluster. Until then, the page says that it is waiting.
         self.is_ready = False
@@ -47,6 +47,7 @@ class PageServer:
         self._thread = threading.Thread(target=self._run, daemon=True)
 
     def start(self) -> None:
+        """Start serving the page from a new thread."""
         self._thread.start()
 
     def stop(self) -> None:
@@ -57,6 +58,7 @@ class PageServer:
         self._socket.close()
 
     def _run(self) -> None:
+        """Run a reactor that serves the routes, until :meth:`stop` is called."""
         from twisted.internet.selectreactor import SelectReactor
         from twisted.internet.task import LoopingCall
         from twisted.web.server import Site
@@ -79,8 +81,8 @@ class PageServer:
             if self._is_stopping:
                 reactor.stop()
             elif self.is_ready and not routes.is_ready:
-                self._laboratory.change_speed(self._laboratory.times)
-                routes.begin()
+                self._laboratory.change_speed(self._laboratory.slowdown)
+                routes.mark_ready()
             routes.poll()
 
         polling = LoopingCall(poll)

@@ -26,16 +26,16 @@ if TYPE_CHECKING:
 
 
 #: The default HTTP port of the first node.
-_PORT = 11_000
+_DEFAULT_PORT = 11_000
 
 #: The offset from a node's HTTP port to its Raft port.
 _RAFT_OFFSET = 1_000
 
 #: The name of the file that stores the ports.
-NOTE = "hraftd-dev.json"
+PLAN_FILE = "hraftd-dev.json"
 
 #: The name of the cluster's security directory.
-SECURITY = "secure"
+SECURITY_DIRECTORY = "secure"
 
 
 @frozen
@@ -46,11 +46,11 @@ class Plan:
         default=3, validator=and_(instance_of(int), ge(1), le(MAX_NODES))
     )
     port: int = field(
-        default=_PORT,
+        default=_DEFAULT_PORT,
         validator=and_(instance_of(int), ge(1), le(65_535 - _RAFT_OFFSET - MAX_NODES)),
     )
 
-    def places(self) -> tuple[NodePlan, ...]:
+    def node_plans(self) -> tuple[NodePlan, ...]:
         """Return the id and ports of each node."""
         return tuple(
             NodePlan(
@@ -138,7 +138,7 @@ def is_free(port: int) -> bool:
     return True
 
 
-def choose(wanted: DevOptions, is_free: Callable[[int], bool] = is_free) -> Plan:
+def choose_plan(options: DevOptions, is_free: Callable[[int], bool] = is_free) -> Plan:
     """
     Return a plan for a cluster whose ports are free.
 
@@ -147,55 +147,61 @@ def choose(wanted: DevOptions, is_free: Callable[[int], bool] = is_free) -> Plan
     :raises CommandError: if a port is taken, or the directory cannot be used with these
         options.
     """
-    saved = None if wanted.data_dir is None else _read_plan(wanted.data_dir)
+    saved = None if options.data_dir is None else _read_plan(options.data_dir)
     if saved is None:
-        plan = Plan(wanted.nodes or 3, wanted.port or _PORT)
-        if wanted.free_ports:
+        plan = Plan(options.nodes or 3, options.port or _DEFAULT_PORT)
+        if options.free_ports:
             plan = _first_free(plan, is_free)
     else:
         plan = saved
-        _check_matches_saved(wanted, saved)
+        _check_matches_saved(options, saved)
     for port in _ports(plan):
-        if not is_free(port):
-            raise CommandError(
-                FAILED,
+        if is_free(port):
+            continue
+        if saved is None:
+            message = (
                 f"port {port} is already in use; stop the process that is using it, "
                 "or use --free-ports or another --port"
-                if saved is None
-                else f"port {port} is already in use, but the cluster in "
-                f"{wanted.data_dir} requires it; stop the process that is using "
-                "it, or use another --data-dir",
             )
-    if wanted.data_dir is not None and saved is None:
-        _write_plan(wanted.data_dir, plan)
+        else:
+            message = (
+                f"port {port} is already in use, but the cluster in "
+                f"{options.data_dir} requires it; stop the process that is using "
+                "it, or use another --data-dir"
+            )
+        raise CommandError(FAILED, message)
+    if options.data_dir is not None and saved is None:
+        _write_plan(options.data_dir, plan)
     return plan
 
 
 def _ports(plan: Plan) -> list[int]:
-    places = plan.places()
-    return [place.http_port for place in places] + [place.raft_port for place in places]
+    nodes = plan.node_plans()
+    return [node.http_port for node in nodes] + [node.raft_port for node in nodes]
 
 
 def _first_free(plan: Plan, is_free: Callable[[int], bool]) -> Plan:
+    """Return the first plan with as many nodes whose ports are all free."""
     # In steps of ten, so that the last digit still shows the number of the node.
-    for port in range(_PORT, _PORT + _RAFT_OFFSET, 10):
+    for port in range(_DEFAULT_PORT, _DEFAULT_PORT + _RAFT_OFFSET, 10):
         plan = Plan(plan.nodes, port)
         if all(is_free(each) for each in _ports(plan)):
             return plan
     raise CommandError(
-        FAILED, f"no free ports found at or above {_PORT}; use another --port"
+        FAILED, f"no free ports found at or above {_DEFAULT_PORT}; use another --port"
     )
 
 
-def _check_matches_saved(wanted: DevOptions, saved: Plan) -> None:
+def _check_matches_saved(options: DevOptions, saved: Plan) -> None:
+    """Refuse options that contradict the plan in the data directory."""
     for option, requested, actual in (
-        ("--nodes", wanted.nodes, saved.nodes),
-        ("--port", wanted.port, saved.port),
+        ("--nodes", options.nodes, saved.nodes),
+        ("--port", options.port, saved.port),
     ):
         if requested not in (None, actual):
             raise CommandError(
                 USAGE,
-                f"{wanted.data_dir} contains a cluster created with {option} "
+                f"{options.data_dir} contains a cluster created with {option} "
                 f"{actual}; omit the option, or use another --data-dir",
             )
 
@@ -207,7 +213,7 @@ def _read_plan(directory: Path) -> Plan | None:
     :return: ``None`` if the directory is missing or empty.
     """
     try:
-        text = (directory / NOTE).read_text("utf-8")
+        text = (directory / PLAN_FILE).read_text("utf-8")
     except FileNotFoundError:
         if is_dir(directory) and any(directory.iterdir()):
             raise CommandError(
@@ -223,15 +229,15 @@ def _read_plan(directory: Path) -> Plan | None:
     except (RecursionError, TypeError, ValueError) as error:
         raise CommandError(
             FAILED,
-            f"{directory / NOTE} is corrupt; rewrite it with the cluster's node count "
-            f'and first port, as in {{"nodes": 3, "port": {_PORT}}}',
+            f"{directory / PLAN_FILE} is corrupt; rewrite it with the cluster's node "
+            f'count and first port, as in {{"nodes": 3, "port": {_DEFAULT_PORT}}}',
         ) from error
 
 
 def _write_plan(directory: Path, plan: Plan) -> None:
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        (directory / NOTE).write_text(json.dumps(asdict(plan)) + "\n", "utf-8")
+        (directory / PLAN_FILE).write_text(json.dumps(asdict(plan)) + "\n", "utf-8")
     except OSError as error:
         raise _data_dir_error(directory, error) from error
 

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.client.responses import Reply
-    from hraftd.lab.event_merger import Moment
+    from hraftd.lab.event_merger import Event
     from hraftd.lab.laboratory import Laboratory
     from hraftd.lab.plan import NodePlan
     from hraftd.security.access import Latest
@@ -54,22 +54,26 @@ if TYPE_CHECKING:
 _TIMEOUT = 15.0
 
 #: The maximum size of a request body, in bytes.
-_BODY_BYTES = 8 << 20
+_MAX_BODY_BYTES = 8 << 20
 
 #: How many bytes of events are buffered for a browser that is not reading.
 _MAX_BUFFER_BYTES = 4 << 20
 
-#: Seconds between status events while the cluster is busy, and while it is idle.
-_SHORT, _LONG = 0.1, 0.2
+#: Seconds between status events while the cluster is busy.
+_BUSY_INTERVAL = 0.1
+
+#: Seconds between status events while the nodes exchange only heartbeats.
+_IDLE_INTERVAL = 0.2
 
 #: A twisted.web request. Much of the API used here has no type annotations.
 Request: TypeAlias = Any
 
-_encode = json.JSONEncoder(separators=(",", ":")).encode
+_encode_json = json.JSONEncoder(separators=(",", ":")).encode
 
 
-def _event(moment: Moment) -> bytes:
-    return f"data: {_encode(moment)}\n\n".encode("ascii")
+def _encode_event(event: Event) -> bytes:
+    """Encode an event as a server-sent event."""
+    return f"data: {_encode_json(event)}\n\n".encode("ascii")
 
 
 class Guard(Resource):
@@ -86,7 +90,7 @@ class Guard(Resource):
         Resource.__init__(self)
         self._secret = secret.encode("ascii")
         self._hosts = {b"127.0.0.1:%d" % port, b"localhost:%d" % port}
-        self._inside: Any = routes.app.resource()
+        self._resource: Any = routes.app.resource()
 
     def render(self, request: Request) -> Any:
         """Check a request's origin and secret, and then pass it to the routes."""
@@ -113,7 +117,7 @@ class Guard(Resource):
             (b"Referrer-Policy", b"no-referrer"),
         ):
             request.setHeader(name, value)
-        return self._inside.render(request)
+        return self._resource.render(request)
 
 
 @implementer(IPushProducer)
@@ -140,8 +144,8 @@ class _EventStream:
 
     def resumeProducing(self) -> None:
         self._is_paused = False
-        waiting, self._buffer = self._buffer, b""
-        self._request.write(waiting)
+        buffered, self._buffer = self._buffer, b""
+        self._request.write(buffered)
 
     def stopProducing(self) -> None:
         """Do nothing: ``request.notifyFinish()`` already reports a lost connection."""
@@ -166,10 +170,11 @@ class Routes:
         self._streams: dict[_EventStream, None] = {}
         #: Whether the cluster has become ready. Until then there is nothing to show.
         self.is_ready = False
-        self._has_news = False
+        #: Whether anything but heartbeats has happened since the last status event.
+        self._is_busy = False
         self._status_sent_at = 0.0
         #: Events that have not been sent to the pages yet.
-        self._unsent: list[Moment] = []
+        self._unsent: list[Event] = []
 
     # The page.
 
@@ -195,19 +200,20 @@ class Routes:
         begin_events(request)
         stream = _EventStream(request)
         if self.is_ready:
-            stream.send(self._past())
+            stream.send(self._encoded_history())
         self._streams[stream] = None
         request.notifyFinish().addBoth(lambda _: self._streams.pop(stream))
         return Deferred()
 
-    def _past(self) -> bytes:
-        past = [*self._laboratory.moments.past(), self._laboratory.status()]
-        return b"".join(map(_event, past))
+    def _encoded_history(self) -> bytes:
+        """Return the events that are still kept, followed by the current status."""
+        events = [*self._laboratory.events.history(), self._laboratory.status()]
+        return b"".join(map(_encode_event, events))
 
-    def begin(self) -> None:
+    def mark_ready(self) -> None:
         """Mark the cluster as ready, and send the events so far to all open pages."""
         self.is_ready = True
-        self._broadcast(self._past())
+        self._broadcast(self._encoded_history())
 
     def _broadcast(self, events: bytes) -> None:
         for stream in list(self._streams):
@@ -215,20 +221,22 @@ class Routes:
 
     def poll(self) -> None:
         """Send new events to the open pages. Call this frequently."""
-        found, now = self._laboratory.poll(), self._reactor.seconds()
-        self._unsent += found
-        is_news = any(one.get("words") != "" for one in found)
-        self._has_news |= is_news
-        is_time = now - self._status_sent_at >= (_SHORT if self._has_news else _LONG)
-        if not is_news and not is_time:
+        new_events, now = self._laboratory.poll(), self._reactor.seconds()
+        self._unsent += new_events
+        # Only heartbeats have an empty label.
+        has_activity = any(event.get("words") != "" for event in new_events)
+        self._is_busy |= has_activity
+        interval = _BUSY_INTERVAL if self._is_busy else _IDLE_INTERVAL
+        is_status_due = now - self._status_sent_at >= interval
+        if not has_activity and not is_status_due:
             # Batch heartbeats, because every update costs the browser time.
             return
         events, self._unsent = self._unsent, []
-        if is_time:
-            self._status_sent_at, self._has_news = now, False
+        if is_status_due:
+            self._status_sent_at, self._is_busy = now, False
             events.append(self._laboratory.status())
         if self.is_ready:
-            self._broadcast(b"".join(map(_event, events)))
+            self._broadcast(b"".join(map(_encode_event, events)))
         else:
             # An SSE comment keeps the connection open.
             self._broadcast(b": not yet\n\n")
@@ -243,7 +251,7 @@ class Routes:
         change = getattr(self._laboratory, f"change_{what}")
         names = list(signature(change).parameters)
         try:
-            arguments = json.loads(_body(request))
+            arguments = json.loads(_read_body(request))
         except (RecursionError, ValueError):
             arguments = None
         if not isinstance(arguments, dict) or set(arguments) != set(names):
@@ -269,40 +277,42 @@ class Routes:
         error.
         """
         try:
-            place = self._laboratory.place(name)
+            node = self._laboratory.find_node(name)
         except LabError as error:
             raise Refusal(ErrorCode.MEMBER_NOT_FOUND, str(error)) from error
-        reply = await self._forward(request, place)
+        reply = await self._forward(request, node)
         return answer(request, 200, {"status": reply.status, "answer": reply.content})
 
     @app.route("/txn", methods=["POST"])
     async def write(self, request: Request) -> bytes:
         """Send a write to the leader, or to any running node if there is none."""
         try:
-            place = self._laboratory.any_node()
+            node = self._laboratory.best_node()
         except LabError as error:
             raise Refusal(ErrorCode.NOT_READY, str(error)) from error
-        reply = await self._forward(request, place)
+        reply = await self._forward(request, node)
         return answer(request, reply.status, reply.content)
 
-    async def _forward(self, request: Request, place: NodePlan) -> Reply:
+    async def _forward(self, request: Request, node: NodePlan) -> Reply:
         """Forward a write to a node, and return its response."""
         query = {"forward": "true"} if request.uri.endswith(b"?forward") else {}
-        ask = NodeRequest(
-            RequestKind.CHANGE, "POST", "/txn", query, body=_body(request)
+        forwarded = NodeRequest(
+            RequestKind.CHANGE, "POST", "/txn", query, body=_read_body(request)
         )
         try:
-            return await self._connections.ask(place.http, ask, _TIMEOUT)
+            return await self._connections.ask(node.http, forwarded, _TIMEOUT)
         except (NotSent, ResponseLost) as error:
             raise Refusal(
-                ErrorCode.OUTCOME_UNKNOWN, f"{place.id}: {error}", status=502
+                ErrorCode.OUTCOME_UNKNOWN, f"{node.id}: {error}", status=502
             ) from error
 
 
-def _body(request: Request) -> bytes:
-    read: bytes = request.content.read(_BODY_BYTES + 1)
-    if len(read) > _BODY_BYTES:
+def _read_body(request: Request) -> bytes:
+    """Return a request's body, or refuse the request if the body is too large."""
+    body: bytes = request.content.read(_MAX_BODY_BYTES + 1)
+    if len(body) > _MAX_BODY_BYTES:
         raise Refusal(
-            ErrorCode.TOO_LARGE, f"the request body must not exceed {_BODY_BYTES} bytes"
+            ErrorCode.TOO_LARGE,
+            f"the request body must not exceed {_MAX_BODY_BYTES} bytes",
         )
-    return read
+    return body

@@ -38,7 +38,7 @@ def as_one_file(content: object) -> str:
     :param content: the recording to play, as JSON-serializable data. If this is
         ``None``, the document contains ``null`` as a placeholder for a recording.
     """
-    script = "".join(_modules("stage", {}))
+    script = "".join(_bundle("stage", set()))
     style = "".join(
         FILES[name].read_text("utf-8") for name in ("page.css", "stage.css")
     )
@@ -59,25 +59,31 @@ def as_one_file(content: object) -> str:
 
 
 def _hash(text: str) -> str:
-    return f"'sha256-{b64encode(sha256(text.encode('utf-8')).digest()).decode()}'"
+    """Return the Content-Security-Policy source that allows this inline text."""
+    digest = sha256(text.encode("utf-8")).digest()
+    return f"'sha256-{b64encode(digest).decode()}'"
 
 
-def _modules(name: str, done: dict[str, None]) -> list[str]:
+def _bundle(name: str, included: set[str]) -> list[str]:
     """
     Return the source of a JavaScript module and of the modules that it imports.
 
     Each module is wrapped in a function, and comes after the modules that it imports.
+
+    :param included: the modules that are already in the bundle; this call adds to it.
     """
-    if name in done:
+    if name in included:
         return []
-    done[name] = None
+    included.add(name)
     text = FILES[f"{name}.js"].read_text("utf-8")
     imports = _IMPORT.findall(text)
-    before = [part for _, other in imports for part in _modules(other, done)]
-    names = ", ".join(_EXPORT.findall(text))
-    text = _IMPORT.sub(lambda found: f"const {{{found[1]}}} = module_{found[2]};", text)
+    dependencies = []
+    for _, module in imports:
+        dependencies += _bundle(module, included)
+    exports = ", ".join(_EXPORT.findall(text))
+    text = _IMPORT.sub(lambda match: f"const {{{match[1]}}} = module_{match[2]};", text)
     body = _EXPORT.sub("", text)
     return [
-        *before,
-        f"const module_{name} = (() => {{\n{body}\nreturn {{ {names} }};\n}})();\n",
+        *dependencies,
+        f"const module_{name} = (() => {{\n{body}\nreturn {{ {exports} }};\n}})();\n",
     ]

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define, evolve, field, frozen
 
-from hraftd.lab.node.labels import seen
+from hraftd.lab.node.labels import server_state
 from hraftd.server.timers import TICK
 from hraftd.testbed.network import Connection
 
@@ -56,7 +56,8 @@ class State:
     campaigns: int | None = None
     #: The same deadline in seconds. Servers do not all tick at the same instant.
     due: float = field(default=0.0, eq=False)
-    #: The result of :func:`~hraftd.lab.node.labels.seen`; empty if the server is down.
+    #: The result of :func:`~hraftd.lab.node.labels.server_state`; empty if the server
+    #: is down.
     seen: dict[str, Any] = field(factory=dict)
 
 
@@ -149,7 +150,11 @@ class Recording:
         core = self.cores.get(server_id)
         if core is None:
             return
-        now, left, shown = self.schedule.world.now, core.ticks_to_election, seen(core)
+        now, left, shown = (
+            self.schedule.world.now,
+            core.ticks_to_election,
+            server_state(core),
+        )
         campaigns = None if left is None else core.now + left
         due = now + (left or 0) * TICK
         state = State(now, shown["role"], core.current_term, campaigns, due, shown)

@@ -43,7 +43,7 @@ def free_base() -> int:
         plan = Plan(3, random.SystemRandom().choice(ports))
         if all(
             is_free(place.http_port) and is_free(place.raft_port)
-            for place in plan.places()
+            for place in plan.node_plans()
         ):
             return plan.port
 

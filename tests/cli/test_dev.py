@@ -23,7 +23,7 @@ from hraftd.cli.closed_pipe import BROKEN_PIPE
 from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, INTERRUPTED, UNKNOWN, USAGE
 from hraftd.cli.parsing import read_options
 from hraftd.lab.browser import can_show_browser
-from hraftd.lab.children import Child, Events
+from hraftd.lab.children import Child, LogQueue
 from hraftd.lab.command import chosen_options
 from tests.other_processes import OWN_CONSOLE, ctrl_c, is_running, kill
 
@@ -264,8 +264,8 @@ def test_second_ctrl_c_kills_a_node_that_does_not_stop(
 ) -> None:
     """The command's own timeout is raised to an hour, so only Ctrl-C can end it."""
     patient = (
-        "from hraftd.lab import cluster; assert cluster.STOPPED\n"
-        "cluster.STOPPED = 3600\n"
+        "from hraftd.lab import cluster; assert cluster.STOP_TIMEOUT\n"
+        "cluster.STOP_TIMEOUT = 3600\n"
         "from hraftd.__main__ import main; main()"
     )
     line = sys.executable, "-c", patient
@@ -420,7 +420,7 @@ def test_commands_run_from_cmd_exe_preserve_quotes_paths_and_unicode(
 @needs_signals
 def test_pausing_a_process_that_has_exited_is_not_an_error() -> None:
     """The process may exit by itself just before it is paused."""
-    child = Child("node0", ["--no-such-option"], Events(), lambda report: None)
+    child = Child("node0", ["--no-such-option"], LogQueue(), lambda report: None)
     until(lambda: not child.is_running, "it has ended")
     child.pause()
     assert not child.is_running

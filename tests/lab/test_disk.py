@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.lab.node.disk import SLOW_SECONDS, Disk, DiskState
+from hraftd.lab.node.disk import SLOW_SECONDS, Disk
+from hraftd.lab.states import DiskState
 from tests.processes import DEADLINE, until
 
 if TYPE_CHECKING:

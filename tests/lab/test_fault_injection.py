@@ -11,9 +11,10 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.lab.node.fault_injection import SLOW_SECONDS, Wire, Wires
+from hraftd.lab.node.fault_injection import SLOW_SECONDS, Wires
 from hraftd.lab.node.instrumentation import Instrumentation, _RoundTripTimes
 from hraftd.lab.node.reports import Reports
+from hraftd.lab.states import WireState
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,13 +33,13 @@ class TestWires(SynchronousTestCase):
             self.sent += 1
             return succeed("yes") if answer is None else answer
 
-        return self.wires.carry("b", send, 2.0, ConnectionError("silence"))
+        return self.wires.send_request("b", send, 2.0, ConnectionError("silence"))
 
     def test_healthy_link_adds_no_delay(self) -> None:
         assert self.successResultOf(self.carry()) == "yes"
 
     def test_slow_link_adds_the_same_delay_in_both_directions(self) -> None:
-        self.wires.change("b", Wire.SLOW)
+        self.wires.change("b", WireState.SLOW)
         answer = self.carry()
         self.assertNoResult(answer)
         assert self.sent == 0
@@ -49,7 +50,7 @@ class TestWires(SynchronousTestCase):
         assert self.successResultOf(answer) == "yes"
 
     def test_partitioned_link_sends_nothing_and_requests_time_out(self) -> None:
-        self.wires.change("b", Wire.CUT)
+        self.wires.change("b", WireState.CUT)
         answer = self.carry()
         self.clock.advance(1.9)
         self.assertNoResult(answer)
@@ -63,10 +64,10 @@ class TestWires(SynchronousTestCase):
         """Once the link is restored, the sender may retry."""
         coming: Deferred[str] = Deferred()
         answer = self.carry(coming)
-        self.wires.change("b", Wire.CUT)
+        self.wires.change("b", WireState.CUT)
         coming.callback("yes")
         self.assertNoResult(answer)
-        self.wires.change("b", Wire.WHOLE)
+        self.wires.change("b", WireState.HEALTHY)
         self.failureResultOf(answer, ConnectionError)
         assert self.successResultOf(self.carry()) == "yes"
         assert self.clock.getDelayedCalls() == []
@@ -84,7 +85,7 @@ def test_link_can_be_cut_before_the_node_has_finished_starting() -> None:
     parent.start()
     wires = bench.connect(Reactor())
     parent.join(60)
-    assert wires["b"] is Wire.CUT
+    assert wires["b"] is WireState.CUT
 
 
 def test_node_does_not_block_if_its_parent_process_stops_reading_reports() -> None:
@@ -105,7 +106,7 @@ def test_node_does_not_block_if_its_parent_process_stops_reading_reports() -> No
 def test_round_trip_times_are_corrected_for_slow_motion() -> None:
     """Otherwise every leader in slow motion would ask for a longer election timeout."""
     clock, bench = Clock(), Instrumentation(Mock(Reports))
-    bench.connect(clock).times = 20
+    bench.connect(clock).slowdown = 20
     round_trips = _RoundTripTimes(bench, Mock(), clock)
     assert round_trips.round_trip("b") is None
     response = round_trips.measure("b", Deferred())

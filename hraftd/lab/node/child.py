@@ -38,15 +38,15 @@ def main() -> None:
     instrumentation = Instrumentation(Reports(os.dup(2)))
     os.dup2(1, 2)
     instrumentation.instrument()
-    pipe_ended = threading.Event()
+    pipe_closed = threading.Event()
     threading.Thread(
-        target=_read_commands, args=[instrumentation, pipe_ended], daemon=True
+        target=_read_commands, args=[instrumentation, pipe_closed], daemon=True
     ).start()
     sys.argv[0] = "hraftd"
     is_temporary = sys.argv[1] == TEMPORARY
     options = sys.argv[2:] if is_temporary else sys.argv[1:]
     run_node(options)
-    if is_temporary and pipe_ended.is_set():
+    if is_temporary and pipe_closed.is_set():
         directory = Path(options[-1])
         shutil.rmtree(directory, ignore_errors=True)
         # The last node to stop finds the directory of the cluster empty, and removes
@@ -55,15 +55,15 @@ def main() -> None:
             directory.parent.rmdir()
 
 
-def _read_commands(instrumentation: Instrumentation, ended: threading.Event) -> None:
+def _read_commands(instrumentation: Instrumentation, closed: threading.Event) -> None:
     """Apply the parent's commands, and stop the node when the pipe is closed."""
     # Avoid sys.stdin: read() would hold its lock, which Python waits for at exit.
-    text = b""
-    while read := os.read(0, 1024):
-        *lines, text = (text + read).split(b"\n")
+    partial_line = b""
+    while data := os.read(0, 1024):
+        *lines, partial_line = (partial_line + data).split(b"\n")
         for line in lines:
             instrumentation.apply_change(**json.loads(line))
-    ended.set()
+    closed.set()
     stop_node()
     threading.Event().wait(_EXIT_TIMEOUT)
     os._exit(1)

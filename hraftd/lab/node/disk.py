@@ -10,24 +10,17 @@ from __future__ import annotations
 
 import threading
 import time
-from enum import Enum
 
 from attrs import define, field
+
+from hraftd.lab.states import DiskState
 
 #: The extra time that a save takes on a slow disk, without slow motion.
 SLOW_SECONDS = 0.3
 
 #: The maximum delay in slow motion. Timeouts between nodes are not slowed down, and a
 #: longer save would make the leader drop its connection.
-SLOWEST_SECONDS = 9.0
-
-
-class DiskState(Enum):
-    """The simulated condition of a disk: healthy, slow or hung."""
-
-    HEALTHY = "healthy"
-    SLOW = "slow"
-    HUNG = "hung"
+_MAX_DELAY_SECONDS = 9.0
 
 
 @define(eq=False)
@@ -39,19 +32,20 @@ class Disk:
     """
 
     _state: DiskState = DiskState.HEALTHY
-    _times: int = 1
+    _slowdown: int = 1
     _is_released: bool = False
     _changed: threading.Condition = field(factory=threading.Condition)
 
     def change(self, state: DiskState) -> None:
+        """Make the disk healthy, slow or hung."""
         with self._changed:
             self._state = state
             self._changed.notify_all()
 
-    def change_speed(self, times: int) -> None:
+    def change_speed(self, slowdown: int) -> None:
         """Scale a slow disk's delay by the slow-motion factor."""
         with self._changed:
-            self._times = times
+            self._slowdown = slowdown
             self._changed.notify_all()
 
     def release(self) -> None:
@@ -67,15 +61,17 @@ class Disk:
             return 0.0
         if self._state is DiskState.HUNG:
             return None
-        return min(SLOW_SECONDS * self._times, SLOWEST_SECONDS)
+        return min(SLOW_SECONDS * self._slowdown, _MAX_DELAY_SECONDS)
 
     def wait(self) -> None:
         """Block the calling thread for as long as the disk delays a save."""
-        began = time.monotonic()
+        started = time.monotonic()
         with self._changed:
             while True:
                 delay = self.delay
-                remaining = None if delay is None else began + delay - time.monotonic()
+                remaining = (
+                    None if delay is None else started + delay - time.monotonic()
+                )
                 if remaining is not None and remaining <= 0:
                     return
                 self._changed.wait(remaining)

@@ -15,14 +15,15 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from twisted.internet.defer import succeed
 
 from hraftd.errors import LeaderUnreachable, Stopped
-from hraftd.lab.node.disk import Disk, DiskState
-from hraftd.lab.node.fault_injection import Wire, Wires
+from hraftd.lab.node.disk import Disk
+from hraftd.lab.node.fault_injection import Wires
 from hraftd.lab.node.labels import (
     entry_label,
     request_label,
     response_label,
-    seen,
+    server_state,
 )
+from hraftd.lab.states import DiskState, WireState
 from hraftd.node import node
 from hraftd.node.system import System
 from hraftd.peers.links import PROBE_SECONDS, PeerLinks, ProbeFailed
@@ -49,7 +50,10 @@ if TYPE_CHECKING:
     from hraftd.raft.messages import Call, Entry, Request, Response
 
 #: Ticks between two reports of a node's state: a tenth of a second.
-_TICKS = 4
+_REPORT_TICKS = 4
+
+#: The minimum seconds between the state reports that commits trigger.
+_MIN_STATE_INTERVAL = 0.01
 
 _T = TypeVar("_T")
 
@@ -80,7 +84,11 @@ class Instrumentation:
         cast("Any", raft_server).RoundTripTimes = partial(_RoundTripTimes, self)
 
     def apply_change(
-        self, other: str = "", state: str = "", times: int | None = None, disk: str = ""
+        self,
+        other: str = "",
+        state: str = "",
+        slowdown: int | None = None,
+        disk: str = "",
     ) -> None:
         """
         Change the disk state, a connection's state or the slow-motion factor.
@@ -91,18 +99,18 @@ class Instrumentation:
         Do not call this from the reactor thread.
 
         :param other: the id of the member at the other end of the connection to change.
-        :param times: the slow-motion factor for ticks and messages.
+        :param slowdown: the slow-motion factor for ticks and messages.
         :param disk: the new :class:`DiskState`.
         """
         if disk:
             self.disk.change(DiskState(disk))
             return
         self._has_wires.wait()
-        if times is None:
-            self._clock.callFromThread(self.wires.change, other, Wire(state))
+        if slowdown is None:
+            self._clock.callFromThread(self.wires.change, other, WireState(state))
         else:
-            self.disk.change_speed(times)
-            self._clock.callFromThread(setattr, self.wires, "times", times)
+            self.disk.change_speed(slowdown)
+            self._clock.callFromThread(setattr, self.wires, "slowdown", slowdown)
 
     # Called by the instrumented components.
 
@@ -118,16 +126,16 @@ class Instrumentation:
         self._server = server
         self._commit = server.consensus.commit_index
         self._reported_index = server.consensus.log.last_index
-        server.on_change(self._check_role)
-        self._check_role()
+        server.on_change(self._report_role)
+        self._report_role()
 
-    def message(
+    def report_message(
         self,
         kind: str,
         sender: str,
         receiver: str,
         term: int,
-        shown: tuple[str, str],
+        label: tuple[str, str],
         **more: object,
     ) -> None:
         """
@@ -136,23 +144,27 @@ class Instrumentation:
         Messages without a label are not reported, except for heartbeats. A received
         heartbeat is always reported. A sent heartbeat is reported only if it is
         delayed, as in slow motion, so that the web page can show it in flight.
-        """
-        what, words = shown
-        if kind != "arrived":
-            more["takes"] = round(1000 * self.wires.seconds(receiver))
-        if words or (what == "append" and (kind == "arrived" or more["takes"])):
-            more.update({"from": sender, "to": receiver})
-            self.reports.detail(kind, **more, what=what, term=term, words=words)
 
-    def appended(self, entries: Sequence[Entry]) -> None:
+        :param kind: ``sent``, ``arrived`` or ``lost``.
+        :param label: the arrow's style and text, from :mod:`~hraftd.lab.node.labels`.
+        """
+        style, text = label
+        if kind != "arrived":
+            more["takes"] = round(1000 * self.wires.delay(receiver))
+        is_heartbeat = style == "append" and not text
+        is_visible = kind == "arrived" or more["takes"]
+        if text or (is_heartbeat and is_visible):
+            more.update({"from": sender, "to": receiver})
+            self.reports.send_throttled(kind, **more, what=style, term=term, words=text)
+
+    def report_appended(self, entries: Sequence[Entry]) -> None:
         """Report the writes that a leader has just appended to its log."""
         core = self._consensus
         if not entries or core.led_term != entries[-1].term:
             return
         for entry in entries:
-            if entry.index <= self._reported_index or not isinstance(
-                entry.payload, bytes
-            ):
+            is_write = isinstance(entry.payload, bytes)
+            if entry.index <= self._reported_index or not is_write:
                 continue
             self._reported_index = entry.index
             fields = {
@@ -160,7 +172,7 @@ class Instrumentation:
                 "term": entry.term,
                 "entry": entry_label(entry),
             }
-            self.reports.detail("asked", node=core.server_id, **fields)
+            self.reports.send_throttled("asked", node=core.server_id, **fields)
 
     def poll_soon(self) -> None:
         """Schedule a check that reports the commit index if it has advanced."""
@@ -176,8 +188,10 @@ class Instrumentation:
         if core.commit_index > self._commit:
             index = self._commit = core.commit_index
             term = core.log.term_at(index)
-            self.reports.detail("commit", node=core.server_id, index=index, term=term)
-            if self._clock.seconds() > self._state_reported_at + 0.01:
+            self.reports.send_throttled(
+                "commit", node=core.server_id, index=index, term=term
+            )
+            if self._clock.seconds() > self._state_reported_at + _MIN_STATE_INTERVAL:
                 # The node may be killed before its next periodic report.
                 self.report_state()
 
@@ -185,29 +199,32 @@ class Instrumentation:
     def _consensus(self) -> ConsensusModule:
         return self._server.consensus
 
-    def _check_role(self) -> None:
+    def _report_role(self) -> None:
+        """Report the server's role and term if either has changed."""
         status = self._server.status()
-        now = {"role": status.role, "term": status.term}
-        if now != self._role:
-            before, self._role = self._role.get("role"), now
-            self.reports.send("role", node=status.server_id, **now, before=before)
+        current = {"role": status.role, "term": status.term}
+        if current != self._role:
+            before = self._role.get("role")
+            self._role = current
+            self.reports.send("role", node=status.server_id, **current, before=before)
 
     def report_state(self) -> None:
         """Report the server's role, log and timers."""
         # Becoming a voter does not trigger a change notification.
-        self._check_role()
+        self._report_role()
         status, core = self._server.status(), self._consensus
-        left, tick = core.ticks_to_election, 1000 * TICK * self.wires.times
+        ticks_left = core.ticks_to_election
+        tick_ms = 1000 * TICK * self.wires.slowdown
         self._state_reported_at = self._clock.seconds()
         self.reports.send(
             "state",
             node=status.server_id,
             leader=status.leader and status.leader.id,
             voters=[voter.id for voter in status.configuration.voters],
-            timer=None if left is None else left * tick,
-            patience=2 * core.timing.election_timeout * tick,
+            timer=None if ticks_left is None else ticks_left * tick_ms,
+            patience=2 * core.timing.election_timeout * tick_ms,
             stable=core.stable_index,
-            **seen(core),
+            **server_state(core),
         )
 
 
@@ -229,40 +246,42 @@ class _Links(PeerLinks):
         return self._wires.appears_connected(server_id) and super().is_linked(server_id)
 
     def call(self, call: Call) -> Deferred[Response]:
-        request, me, other = call.request, self._server_id, call.to
-        is_lost = self._wires[other] is Wire.CUT or not self.is_linked(other)
+        request, own_id, other = call.request, self._server_id, call.to
+        is_lost = self._wires[other] is WireState.CUT or not self.is_linked(other)
         kind = "lost" if is_lost else "sent"
-        self._lab.appended(getattr(request, "entries", ()))
-        self._lab.message(kind, me, other, request.term, request_label(request))
+        self._lab.report_appended(getattr(request, "entries", ()))
+        self._lab.report_message(
+            kind, own_id, other, request.term, request_label(request)
+        )
 
-        def answered(response: Response) -> Response:
-            words = response_label(request, response)
-            self._lab.message("arrived", other, me, response.term, words)
+        def report_response(response: Response) -> Response:
+            label = response_label(request, response)
+            self._lab.report_message("arrived", other, own_id, response.term, label)
             self._lab.poll_soon()
             return response
 
-        answer = self._wires.carry(
+        response = self._wires.send_request(
             other,
             partial(super().call, call),
             ANSWER_SECONDS,
             NotConnected(f"{other} did not respond within {ANSWER_SECONDS:g} s"),
         )
-        return answer.addCallback(answered)
+        return response.addCallback(report_response)
 
     def ask(
         self, server_id: str, request: LeaderRequest, seconds: float
     ) -> Deferred[Applied | int]:
         if not self._wires.appears_connected(server_id):
             error: Exception = LeaderUnreachable(f"not connected to {server_id}")
-            return self._wires.lose(server_id, 0, error)
+            return self._wires.time_out(server_id, 0, error)
         send = partial(super().ask, server_id, request, seconds)
         error = NotConnected(f"{server_id} did not respond within {seconds:g} s")
-        return self._wires.carry(server_id, send, seconds, error)
+        return self._wires.send_request(server_id, send, seconds, error)
 
     def probe(self, server: Server) -> Deferred[Server | None]:
         send = partial(super().probe, server)
         error = ProbeFailed(f"{server.id} is not responding at {server.raft}")
-        return self._wires.carry(server.id, send, PROBE_SECONDS, error)
+        return self._wires.send_request(server.id, send, PROBE_SECONDS, error)
 
 
 class _RoundTripTimes(RoundTripTimes):
@@ -274,7 +293,7 @@ class _RoundTripTimes(RoundTripTimes):
 
     def round_trip(self, server_id: str) -> float | None:
         seconds = super().round_trip(server_id)
-        return None if seconds is None else seconds / self._lab.wires.times
+        return None if seconds is None else seconds / self._lab.wires.slowdown
 
 
 class _DiskThread(DiskThread):
@@ -313,13 +332,13 @@ class _Storage(SqliteStorage):
     def save(
         self, hard_state: Any, entries: Sequence[Entry], *rest: Any, **more: Any
     ) -> Deferred[None]:
-        self._lab.appended(entries)
+        self._lab.report_appended(entries)
         saving = super().save(hard_state, entries, *rest, **more)
 
         def saved(_: None) -> None:
             if entries:
                 last = {"last": entries[-1].index, "term": entries[-1].term}
-                self._lab.reports.detail("saved", node=self._node, **last)
+                self._lab.reports.send_throttled("saved", node=self._node, **last)
             self._lab.poll_soon()
 
         return saving.addCallback(saved)
@@ -346,33 +365,34 @@ class _Server(RaftServer):
         # In slow motion the algorithm sees only some of the ticks. Leases are measured
         # in seconds, so they merely expire earlier than necessary.
         self._ticks += 1
-        if self._ticks % self._lab.wires.times == 0:
+        if self._ticks % self._lab.wires.slowdown == 0:
             super()._tick()
-        if self._ticks % _TICKS == 0:
-            self._lab.reports.renew()
+        if self._ticks % _REPORT_TICKS == 0:
+            self._lab.reports.reset_throttle()
             self._lab.report_state()
 
     def handle(self, request: Request) -> Deferred[Response]:
-        lab, me = self._lab, self.server_id
+        lab, own_id = self._lab, self.server_id
         sender = (
             request.candidate_id
             if isinstance(request, RequestVote)
             else request.leader_id
         )
-        if lab.wires[sender] is Wire.CUT:
+        if lab.wires[sender] is WireState.CUT:
             # The message was sent before the wire was cut, or before the sender knew.
             error = Stopped(f"the simulated connection to {sender} is cut")
-            return lab.wires.lose(sender, ANSWER_SECONDS, error)
-        shown = request_label(request)
-        lab.message("arrived", sender, me, request.term, shown)
-        why = {}
+            return lab.wires.time_out(sender, ANSWER_SECONDS, error)
+        lab.report_message(
+            "arrived", sender, own_id, request.term, request_label(request)
+        )
+        details = {}
         if isinstance(request, RequestVote):
-            why["why"] = self.consensus.why_no_vote(request)
+            details["why"] = self.consensus.why_no_vote(request)
 
-        def answer(response: Response) -> Response:
-            words = response_label(request, response)
-            lab.message("sent", me, sender, response.term, words, **why)
+        def report_response(response: Response) -> Response:
+            label = response_label(request, response)
+            lab.report_message("sent", own_id, sender, response.term, label, **details)
             return response
 
         lab.poll_soon()
-        return super().handle(request).addCallback(answer)
+        return super().handle(request).addCallback(report_response)

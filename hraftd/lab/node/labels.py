@@ -28,17 +28,22 @@ if TYPE_CHECKING:
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.messages import Entry, Request, Response
 
-#: How many entries at the end of the log are shown, and how many characters of each.
-_TAIL, _TEXT = 16, 24
+#: How many entries at the end of the log are shown.
+_TAIL_ENTRIES = 16
+
+#: The maximum length of an entry's label, in characters.
+_MAX_LABEL = 24
 
 
-def seen(core: ConsensusModule) -> dict[str, Any]:
+def server_state(core: ConsensusModule) -> dict[str, Any]:
     """Return the server state that figures 2 and 6 of the Raft paper describe."""
     log = core.log
-    first = max(log.first_index, log.last_index - _TAIL + 1)
+    first = max(log.first_index, log.last_index - _TAIL_ENTRIES + 1)
     # Older entries are only on the disk.
-    known = log.between(max(first, log.memory_index + 1), log.last_index)
-    texts = [entry_label(entry) for entry in known]
+    in_memory = log.between(max(first, log.memory_index + 1), log.last_index)
+    labels = [entry_label(entry) for entry in in_memory]
+    indexes = range(first, log.last_index + 1)
+    blank_labels = [""] * (len(indexes) - len(labels))
     role = core.role
     progress = role.progress if isinstance(role, Leader) else {}
     votes = role.votes if isinstance(role, PreCandidate | Candidate) else ()
@@ -49,10 +54,10 @@ def seen(core: ConsensusModule) -> dict[str, Any]:
         "yes": sorted(votes),
         "last": log.last_index,
         "commit": core.commit_index,
-        "tail": [log.term_at(index) for index in range(first, log.last_index + 1)],
-        "texts": [""] * (log.last_index + 1 - first - len(texts)) + texts,
-        "next": {name: one.next_index for name, one in progress.items()},
-        "match": {name: one.match_index for name, one in progress.items()},
+        "tail": [log.term_at(index) for index in indexes],
+        "texts": blank_labels + labels,
+        "next": {name: peer.next_index for name, peer in progress.items()},
+        "match": {name: peer.match_index for name, peer in progress.items()},
         "tolerates": failures_tolerated(core),
     }
 
@@ -66,11 +71,11 @@ def entry_label(entry: Entry) -> str:
     command = decode_command(entry.payload)
     if isinstance(command, Timestamped) and command.command is None:
         return "clock"
-    text = next((f"{key}={value}" for key, value in _pairs(command)), "write")
-    return text if len(text) <= _TEXT else text[: _TEXT - 1] + "…"
+    text = next((f"{key}={value}" for key, value in _written_pairs(command)), "write")
+    return text if len(text) <= _MAX_LABEL else text[: _MAX_LABEL - 1] + "…"
 
 
-def _pairs(command: Command | None) -> Iterator[tuple[str, str]]:
+def _written_pairs(command: Command | None) -> Iterator[tuple[str, str]]:
     """Yield the keys that a command sets, with their values."""
     while isinstance(command, Timestamped | Idempotent):
         command = command.command
@@ -78,9 +83,10 @@ def _pairs(command: Command | None) -> Iterator[tuple[str, str]]:
     if isinstance(command, Batch):
         writes = [each.write for each in command.writes]
     for write in writes:
-        for one in write.then if isinstance(write, Transaction) else (write,):
-            if isinstance(one, Set):
-                yield from one.pairs
+        operations = write.then if isinstance(write, Transaction) else (write,)
+        for operation in operations:
+            if isinstance(operation, Set):
+                yield from operation.pairs
 
 
 def request_label(request: Request) -> tuple[str, str]:

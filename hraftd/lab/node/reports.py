@@ -18,9 +18,9 @@ from queue import Full, Queue
 #: The maximum number of queued reports.
 _MAX_QUEUED = 1_000
 
-#: How many details are reported per tenth of a second. The rest are dropped, so that a
-#: busy cluster does not spend its time on reports.
-_DETAILS = 100
+#: How many frequent events are reported per tenth of a second. The rest are dropped, so
+#: that a busy cluster does not spend its time on reports.
+_RATE_LIMIT = 100
 
 
 class Reports:
@@ -34,7 +34,7 @@ class Reports:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._queue: Queue[dict[str, object]] = Queue(_MAX_QUEUED)
-        self._left = _DETAILS
+        self._allowance = _RATE_LIMIT
         threading.Thread(target=self._write, daemon=True).start()
 
     def send(self, kind: str, **content: object) -> None:
@@ -43,23 +43,25 @@ class Reports:
         with suppress(Full):
             self._queue.put_nowait({"kind": kind, "at": at, **content})
 
-    def detail(self, kind: str, **content: object) -> None:
+    def send_throttled(self, kind: str, **content: object) -> None:
         """Report a frequent event, or drop it if the rate limit has been reached."""
-        if self._left:
-            self._left -= 1
+        if self._allowance:
+            self._allowance -= 1
             self.send(kind, **content)
 
-    def renew(self) -> None:
+    def reset_throttle(self) -> None:
         """Reset the rate limit for frequent events. Call this ten times a second."""
-        self._left = _DETAILS
+        self._allowance = _RATE_LIMIT
 
     def _write(self) -> None:
+        """Write the queued reports to the pipe, until the parent exits."""
         while True:
             line = json.dumps(self._queue.get(), separators=(",", ":")) + "\n"
-            rest = line.encode("ascii")
+            unwritten = line.encode("ascii")
             try:
-                while rest:
-                    rest = rest[os.write(self._descriptor, rest) :]
+                while unwritten:
+                    written = os.write(self._descriptor, unwritten)
+                    unwritten = unwritten[written:]
             except OSError:
                 # The parent has exited, and this node is about to exit too.
                 return

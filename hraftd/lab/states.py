@@ -1,0 +1,31 @@
+"""
+The states that the user can give to a process, a wire or a disk.
+
+The values appear in the page's requests and events, and in saved recordings.
+"""
+
+from enum import StrEnum
+
+
+class ProcessState(StrEnum):
+    """The state of a node's process."""
+
+    RUNNING = "up"
+    PAUSED = "still"
+    STOPPED = "down"
+
+
+class WireState(StrEnum):
+    """The state of the simulated connection ("wire") between two nodes."""
+
+    HEALTHY = "whole"
+    SLOW = "slow"
+    CUT = "cut"
+
+
+class DiskState(StrEnum):
+    """The state of a node's simulated disk."""
+
+    HEALTHY = "healthy"
+    SLOW = "slow"
+    HUNG = "hung"
