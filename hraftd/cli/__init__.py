@@ -32,6 +32,11 @@ Without a command, ``hraftd`` runs a node (:mod:`hraftd.node`).
 validates them, :mod:`~hraftd.cli.tap` is the ``twistd`` plugin, and
 :mod:`~hraftd.cli.run_node` runs that plugin in the foreground.
 
+:mod:`~hraftd.cli.command_names` finds the command in a command line, and
+:mod:`~hraftd.cli.survey` finds the cluster that its endpoints belong to.
+:mod:`~hraftd.cli.unix` does what Unix expects of a process. :mod:`~hraftd.cli.etcd` is
+the separate command ``hraftd-etcd``.
+
 A short command spends most of its time on imports, so modules that only some commands
 need are imported inside their functions.
 

@@ -13,5 +13,11 @@ everything else:
 4. :mod:`.grpc` translates gRPC calls into the same requests.
 5. :mod:`.snapshots` writes and reads the files of etcd's backup tools.
 
+:mod:`.members` changes the membership, :mod:`.queues` and :mod:`.waiters` implement
+locks and elections, and :mod:`.probes` serves ``/livez`` and ``/readyz``.
+:mod:`.reading` and :mod:`.response_sizes` keep large reads within the output budget.
+:mod:`.unsupported` explains what hraftd lacks, and :mod:`.fallbacks` supports older
+releases.
+
 A node imports most of this when it receives its first etcd request (:mod:`.loading`).
 """

@@ -18,4 +18,11 @@ cluster's clock, :mod:`~hraftd.gateway.backups` backs up and restores the whole 
 :mod:`~hraftd.gateway.attempts` keeps a late retry from running twice,
 :mod:`~hraftd.gateway.pending` is the result of a request in progress, and
 :mod:`~hraftd.gateway.fallbacks` supports older releases.
+
+:mod:`~hraftd.gateway.backup_file`, :mod:`~hraftd.gateway.restore_quota` and
+:mod:`~hraftd.gateway.stale_uploads` support backups and restores.
+:mod:`~hraftd.gateway.roster` and :mod:`~hraftd.gateway.roster_keeper` hold what etcd's
+API records about members, and :mod:`~hraftd.gateway.timeline` holds the cluster's
+recent events. :mod:`~hraftd.gateway.outcomes` converts the results of commands, and
+:mod:`~hraftd.gateway.application` is the interface to a replicated class.
 """

@@ -20,6 +20,13 @@ A good order in which to read the modules:
    has lost its majority; :mod:`hraftd.cli.recover` is the command-line interface for
    it.
 
+:mod:`~hraftd.node.memory` and :mod:`~hraftd.node.budgets` adapt a node to its memory,
+and :mod:`~hraftd.node.system` is what it takes from the operating system.
+:mod:`~hraftd.node.quota_monitor` and :mod:`~hraftd.node.replica_monitor` warn about a
+full quota and differing replicas. :mod:`~hraftd.node.etcd_ports`,
+:mod:`~hraftd.node.data_directory`, :mod:`~hraftd.node.etcd_import` and
+:mod:`~hraftd.node.undone_restore` let a node start with etcd's flags and data.
+
 ``hraftd/README.rst`` explains how to add an option.
 """
 

@@ -15,5 +15,12 @@ Read the modules in this order:
 - :mod:`hraftd.security.access`: what a client needs to talk to a secure cluster.
 - :mod:`hraftd.security.fairness`: protects a node from a flood of clients.
 
+:mod:`~hraftd.security.contexts` has the TLS settings,
+:mod:`~hraftd.security.private_files` reads and writes secrets, and
+:mod:`~hraftd.security.errors` has the package's exception.
+:mod:`~hraftd.security.own_certificates`, :mod:`~hraftd.security.diagnosis` and
+:mod:`~hraftd.security.foreign_certificates` deal with certificates that come from
+elsewhere.
+
 Nothing here depends on Raft or HTTP.
 """

@@ -22,6 +22,12 @@ From a :mod:`~hraftd.simulator.recording`, :mod:`hraftd.simulator.diagram` draws
 diagram and :mod:`hraftd.simulator.page` builds an interactive page. See
 ``docs/learning/simulator.rst`` for how to use them.
 
+:mod:`~hraftd.simulator.runs` runs many schedules, :mod:`~hraftd.simulator.summary`
+totals them, and :mod:`~hraftd.simulator.failures` and :mod:`~hraftd.simulator.version`
+say how to reproduce a failure. :mod:`~hraftd.simulator.story` describes a recording in
+words, :mod:`~hraftd.simulator.puzzles` plants bugs for students to find, and
+:mod:`~hraftd.simulator.specification` records traces for the TLA+ specification.
+
 With ``--whole``, the command runs :mod:`hraftd.simulator.whole` instead: complete nodes
 and clients on a simulated operating system. That level covers SQLite, AMP, HTTP and
 joining. The first level does not simulate:

@@ -9,6 +9,7 @@ separate process, it is not affected by the suite's reactor, event loop, mocks o
 clock.
 
 A client that is created at import needs one address for the whole run. For such
-programs :mod:`~hraftd.testing.store` keeps a single node and empties it, and
-:mod:`~hraftd.testing.shared_store` offers that node to pytest.
+programs :mod:`~hraftd.testing.store` keeps a single node,
+:mod:`~hraftd.testing.clearing` empties it, and :mod:`~hraftd.testing.shared_store`
+offers that node to pytest.
 """

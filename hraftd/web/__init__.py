@@ -20,6 +20,10 @@ clients, :mod:`~hraftd.web.monitoring` collects metrics for Prometheus, and
 :mod:`~hraftd.web.openapi` provides a machine-readable description of the API.
 :mod:`hraftd.etcd_api` adds etcd's API to the same port.
 
+:mod:`~hraftd.web.app`, :mod:`~hraftd.web.context` and :mod:`~hraftd.web.any_request`
+are what the routes have in common. :mod:`~hraftd.web.page_files` locates the status
+page, and :mod:`~hraftd.web.restricted` serves a few routes on other ports.
+
 Read :mod:`~hraftd.web.fast_path` last. It dispatches simple key requests to the same
 routes without going through twisted.web, which is faster and gives identical responses.
 ``HttpSite(..., fast_path=False)`` turns it off.

@@ -9,7 +9,8 @@ consistent view of its state.
 1. :mod:`.requests` defines the requests, and :mod:`.checks` rejects malformed ones.
 2. :mod:`.layout` describes how etcd keys and leases are stored as hraftd keys.
 3. :mod:`.view` is the state as one request sees it, with its changes and its limits.
-4. :mod:`.keys` and :mod:`.leases` execute the requests.
+   :mod:`.read_view` is its variant for read-only requests.
+4. :mod:`.keys` and :mod:`.leases` execute the requests, and raise :mod:`.errors`.
 5. :mod:`.commands` is the entry point, and :mod:`.state` connects it to the store.
 6. :mod:`.past_ranges` lets a transaction that writes also read earlier revisions.
 7. :mod:`.shortcuts` evaluates the most common writes more quickly.

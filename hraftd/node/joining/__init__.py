@@ -9,4 +9,5 @@ Three services act on what :mod:`.joining.survey` learns from other nodes:
 - :mod:`.joining.other_clusters` notices a second cluster.
 
 The survey loads the whole client, so a node imports it only when it has to ask.
+:mod:`.joining.contact` says where the node sends its HTTP requests.
 """

@@ -13,6 +13,7 @@ Suggested reading order:
 3. :mod:`.faults` and :mod:`.operations`: what happens to the nodes.
 4. :mod:`.users`: the programs that use the cluster.
 5. :mod:`.checks`: the manual's promises, and how each is checked.
+6. :mod:`.situations` and :mod:`.probes`: the rare cases that schedules must reach.
 
 What is not simulated: TLS, authentication, the blocking and asyncio clients, the
 command line, signals, forks, and races between threads.

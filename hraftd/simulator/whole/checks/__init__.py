@@ -12,4 +12,8 @@ a request, by the rules in :mod:`.transitions`, or by the models in :mod:`.resto
 :mod:`.idempotency` how long they remember writes. :mod:`.staleness` bounds what a read
 may miss. :mod:`.acknowledgements` compares what nodes tell each other with what their
 disks have synced.
+
+:mod:`.storage`, :mod:`.synced_log` and :mod:`.damage` examine the nodes' files, and
+:mod:`.quota` the size of their data. :mod:`.comparisons` and :mod:`.flaws` judge the
+nodes' own checks of their replicas.
 """
