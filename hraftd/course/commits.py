@@ -1,15 +1,35 @@
 """
-Checks that each commit and each read follows from what its server has been told.
+Checks that commits and reads follow from what a server has been told (Raft 5.4, 8).
 
 A guess is usually right, so waiting for it to do harm would take too many histories.
 """
 
-from collections import defaultdict
+from attrs import Factory, define, frozen
 
 from hraftd.course.host import Saved
-from hraftd.course.rules import Broken
-from hraftd.course.turns import Message, Turn, end_of, has, label
+from hraftd.course.rules import COMMIT_RULE_STEP, Broken
+from hraftd.course.turns import COMMAND_PREFIX, Message, Turn, has_entry, label, log_end
 from hraftd.raft.messages import Entry
+
+
+@define
+class _Responses:
+    """What a leader has learned from each of its peers in one term."""
+
+    #: The last index that the peer has confirmed.
+    match_index: dict[str, int] = Factory(dict)
+    #: The latest event that sent a request to which the peer has responded.
+    asked_in: dict[str, int] = Factory(dict)
+
+
+@frozen
+class _Read:
+    """A client's read, and the state of the cluster when it arrived."""
+
+    server: str
+    #: The index of the last write that had been applied, which the read must see.
+    last_write: int
+    peer_disks: list[Saved]
 
 
 class Commits:
@@ -18,127 +38,165 @@ class Commits:
     def __init__(self, disks: dict[str, Saved], step: int, is_strict: bool) -> None:
         """:param is_strict: whether a guess fails even where it does no harm."""
         self._disks, self._step, self._is_strict = disks, step, is_strict
+        #: The entries that any server has applied.
         self.log: list[Entry] = []
-        self.applied = dict.fromkeys(disks, 0)
+        self.last_applied = dict.fromkeys(disks, 0)
         #: For each server, the highest index that it can know to be committed.
         self._proven = dict.fromkeys(disks, 0)
-        #: By server, term and peer: the last index confirmed, and the latest event in
-        #: which a request was sent that the peer has answered in that term.
-        self.confirmed = defaultdict[str, dict[int, dict[str, int]]](dict)
-        self._heard = defaultdict[str, dict[int, dict[str, int]]](dict)
-        #: By the event of a waiting read: its server, the last write that it must see,
-        #: and the disks at that time.
-        self.reads: dict[int, tuple[str, int, list[Saved]]] = {}
+        #: By leader, and then by term.
+        self._responses: dict[str, dict[int, _Responses]] = {name: {} for name in disks}
+        #: The reads that wait for an answer, by the number of their event.
+        self.reads: dict[int, _Read] = {}
+
+    def highest_match_index(self, leader: str) -> int:
+        """Return the highest index that any peer has ever confirmed to a leader."""
+        terms = self._responses[leader].values()
+        indexes = [index for term in terms for index in term.match_index.values()]
+        return max(indexes, default=0)
 
     def check(self, turn: Turn) -> None:
-        me, kind, message = turn.event.server, turn.event.kind, turn.message
+        """Check what a server applies, announces as committed, and answers."""
+        me = turn.event.server
+        self._record_event(me, turn)
+        applied_before = self.last_applied[me]
+        for entry in turn.applied:
+            self._check_apply(me, entry, is_follower=turn.event.kind == "AppendEntries")
+        for sent in turn.sent:
+            if sent.kind == "AppendEntries":
+                # A leader may announce a commit before it applies the entry.
+                commit_index = sent.request.leader_commit
+                for entry in turn.disk.log[self.last_applied[me] : commit_index]:
+                    self._check_commit(me, entry, is_follower=False)
+        for read_event, applied_in_turn in turn.answered.items():
+            if read_event in self.reads:
+                self._check_read(read_event, applied_before + applied_in_turn)
+
+    def _record_event(self, me: str, turn: Turn) -> None:
+        """Record what an event tells its server, or makes it forget."""
+        kind, message = turn.event.kind, turn.message
         if kind == "crash":
-            self.applied[me] = 0
+            self.last_applied[me] = 0
         elif kind == "read":
-            writes = [each.index for each in self.log if _is_write(each)]
-            others = [disk for name, disk in self._disks.items() if name != me]
-            self.reads[turn.event.number] = me, max(writes, default=0), others
+            writes = [entry.index for entry in self.log if _is_write(entry)]
+            disks = [disk for name, disk in self._disks.items() if name != me]
+            self.reads[turn.event.number] = _Read(me, max(writes, default=0), disks)
         elif message and kind == "AppendEntries":
             self._proven[me] = max(self._proven[me], message.request.leader_commit)
         elif message and kind == "AppendEntriesResponse":
             self._record_response(me, message)
-        applied_before = self.applied[me]
-        for entry in turn.applied:
-            self.applied[me] += 1
-            if entry.index != (index := self.applied[me]):
-                what = f"{me} applies {label(entry)}, but entry {index} is next."
-                raise Broken("order", what, "commit")
-            self._check_commit(me, entry, is_follower=kind == "AppendEntries")
-            if entry.index > len(self.log):
-                self.log.append(entry)
-        for sent in turn.sent:
-            if sent.kind == "AppendEntries":
-                for entry in turn.disk.log[
-                    self.applied[me] : sent.request.leader_commit
-                ]:
-                    self._check_commit(me, entry, is_follower=False)
-        for number, count in turn.answered.items():
-            if number in self.reads:
-                self._check_read(number, applied_before + count)
-
-    def _of_majority(self, numbers: dict[str, int]) -> int:
-        """Return the highest number that enough peers have reached for a majority."""
-        ranked, needed = sorted(numbers.values()), len(self._disks) // 2
-        return ranked[-needed] if len(ranked) >= needed else 0
 
     def _record_response(self, me: str, message: Message) -> None:
+        """Work out what a leader may now commit (figure 2, Leaders, last rule)."""
         request, peer = message.request, message.sender
         if message.response.term != request.term:
             return
-        heard = self._heard[me].setdefault(request.term, {})
-        heard[peer] = max(heard.get(peer, 0), message.asked_in)
-        if message.response.success:
-            known = self.confirmed[me].setdefault(request.term, {})
-            last = request.prev_log_index + len(request.entries)
-            known[peer] = max(known.get(peer, 0), last)
-            index = self._of_majority(known)
-            inherited = sum(each.term < request.term for each in self._disks[me].log)
-            if index <= inherited and self._step >= 4:
-                # An older entry counts only if every server has it (5.4.2).
-                index = min(known.get(name, 0) for name in self._disks if name != me)
-            self._proven[me] = max(self._proven[me], index)
+        responses = self._responses[me].setdefault(request.term, _Responses())
+        asked_in, match_index = responses.asked_in, responses.match_index
+        asked_in[peer] = max(asked_in.get(peer, 0), message.asked_in)
+        if not message.response.success:
+            return
+        last_sent = request.prev_log_index + len(request.entries)
+        match_index[peer] = max(match_index.get(peer, 0), last_sent)
+        proven = self._reached_by_majority(match_index)
+        older = [entry for entry in self._disks[me].log if entry.term < request.term]
+        if proven <= len(older) and self._step >= COMMIT_RULE_STEP:
+            # An entry of an older term counts only if every server has it (5.4.2).
+            proven = min(match_index.get(name, 0) for name in self._disks if name != me)
+        self._proven[me] = max(self._proven[me], proven)
+
+    def _reached_by_majority(self, by_peer: dict[str, int]) -> int:
+        """Return the highest number that a majority has reached, with the leader."""
+        peers_needed = len(self._disks) // 2
+        if len(by_peer) < peers_needed:
+            return 0
+        return sorted(by_peer.values())[-peers_needed]
+
+    def _check_apply(self, me: str, entry: Entry, is_follower: bool) -> None:
+        """Check that an entry is next, and is committed (figure 2, All Servers)."""
+        self.last_applied[me] += 1
+        expected = self.last_applied[me]
+        if entry.index != expected:
+            reason = f"{me} applies {label(entry)}, but entry {expected} is next."
+            raise Broken("order", reason, "commit")
+        self._check_commit(me, entry, is_follower)
+        if entry.index > len(self.log):
+            self.log.append(entry)
 
     def _check_commit(self, me: str, entry: Entry, is_follower: bool) -> None:
-        disks, term = self._disks, self._disks[me].current_term
-        if not (harm := self._harm(entry)):
+        """Check that a commit is safe and proven (5.4), or blame the likeliest rule."""
+        harm = self._harm_of_commit(entry)
+        if not harm:
             if entry.index <= self._proven[me] or not self._is_strict:
                 return
             harm = "nothing that it has been told proves that this entry is committed"
-        what = f"{me} commits {label(entry)}, but {harm}."
+        reason = f"{me} commits {label(entry)}, but {harm}."
         if is_follower:
-            raise Broken("follow", what, "commit")
-        if not has(disks[me], entry):
-            raise Broken("save", what, "on_command")
-        is_replicated = entry.index <= self._of_majority(
-            self.confirmed[me].get(term, {})
-        )
-        if is_replicated and entry.term < term:
-            raise Broken("figure 8", what, "count_replicas")
-        raise Broken(
-            "replicas", what, "count_replicas", "on_vote_response", "replicate"
-        )
+            raise Broken("follow", reason, "commit")
+        disk = self._disks[me]
+        if not has_entry(disk, entry):
+            raise Broken("save", reason, "on_command")
+        responses = self._responses[me].get(disk.current_term, _Responses())
+        is_replicated = entry.index <= self._reached_by_majority(responses.match_index)
+        if is_replicated and entry.term < disk.current_term:
+            raise Broken("figure 8", reason, "count_replicas")
+        suspects = "count_replicas", "on_vote_response", "replicate"
+        raise Broken("replicas", reason, *suspects)
 
-    def _harm(self, entry: Entry) -> str:
-        """Say why an entry must not be committed; return nothing if it may be."""
+    def _harm_of_commit(self, entry: Entry) -> str | None:
+        """Say how a commit violates State Machine Safety or Leader Completeness."""
         if entry.index <= len(self.log):
             other = self.log[entry.index - 1]
-            return (
-                "" if entry == other else f"another server has applied {label(other)}"
-            )
-        if _is_write(entry) and any(each.payload == entry.payload for each in self.log):
+            if entry == other:
+                return None
+            return f"another server has applied {label(other)}"
+        if _is_write(entry) and any(old.payload == entry.payload for old in self.log):
             return "the same command has been applied before"
-        ends = {name: end_of(disk) for name, disk in self._disks.items()}
+        ends = {name: log_end(disk) for name, disk in self._disks.items()}
         for rival, disk in self._disks.items():
             voters = [name for name in ends if ends[name] <= ends[rival]]
-            if 2 * len(voters) > len(ends) and not has(disk, entry):
+            is_electable = len(voters) > len(self._disks) // 2
+            if is_electable and not has_entry(disk, entry):
                 return f"{', '.join(voters)} could elect {rival}, which lacks it"
-        return ""
+        return None
 
-    def _check_read(self, number: int, applied: int) -> None:
-        me, needed, disks = self.reads.pop(number)
-        heard = self._heard[me]
-        terms = [term for term in heard if self._of_majority(heard[term]) >= number]
-        unapplied = [*filter(_is_write, self._disks[me].log[applied:])]
-        # An entry that has spread only since the read is proof too, whoever leads now.
-        latest = self.log[: min(applied + 1, self.applied[me])][-1:]
-        has_news = latest and not any(has(disk, latest[0]) for disk in disks)
-        if applied < needed:
-            what = f"without {label(self.log[needed - 1])}, which was applied before it"
-        elif has_news or not self._is_strict:
+    def _check_read(self, read_event: int, last_applied: int) -> None:
+        """Check that a read, answered at ``last_applied``, is linearizable (8)."""
+        read = self.reads.pop(read_event)
+        me = read.server
+        # The terms in which it has proved that it still leads (dissertation 6.4).
+        terms = [
+            term
+            for term, responses in self._responses[me].items()
+            if self._reached_by_majority(responses.asked_in) >= read_event
+        ]
+        unapplied = list(filter(_is_write, self._disks[me].log[last_applied:]))
+        if last_applied < read.last_write:
+            write = self.log[read.last_write - 1]
+            flaw = f"without {label(write)}, which was applied before it"
+        elif not self._is_strict or self._has_applied_newer_entry(read, last_applied):
             return
         elif not terms:
-            what = "before a majority has responded to a request that was sent after it"
+            flaw = "before a majority has responded to a request that was sent after it"
         elif unapplied and unapplied[0].term < min(terms):
-            what = f"without {label(unapplied[0])}, which may have been committed"
+            flaw = f"without {label(unapplied[0])}, which may have been committed"
         else:
             return
-        raise Broken("read", f"{me} answers a read {what}.", "on_read", "commit")
+        raise Broken("read", f"{me} answers a read {flaw}.", "on_read", "commit")
+
+    def _has_applied_newer_entry(self, read: _Read, last_applied: int) -> bool:
+        """
+        Return whether a server has applied an entry that no peer had before a read.
+
+        That entry was committed after the read arrived, so the server's state is recent
+        enough, whoever leads now. The answer may come just before the entry is applied.
+        """
+        index = min(last_applied + 1, self.last_applied[read.server])
+        if index == 0:
+            return False
+        entry = self.log[index - 1]
+        return not any(has_entry(disk, entry) for disk in read.peer_disks)
 
 
 def _is_write(entry: Entry) -> bool:
-    return isinstance(entry.payload, bytes) and entry.payload.startswith(b"x=")
+    """Return whether an entry holds a client's command, rather than a no-op."""
+    return isinstance(entry.payload, bytes) and entry.payload.startswith(COMMAND_PREFIX)

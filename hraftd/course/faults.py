@@ -6,11 +6,54 @@ phases help one server to be elected, and let it reach only some of its peers. O
 messages, reads and crashes interrupt every phase.
 """
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
 from random import Random
 
+from msgspec import Struct
+
 from hraftd.course.cluster import Cluster
-from hraftd.course.turns import Event, Message, common_length, end_of
+from hraftd.course.rules import CRASH_STEP, READ_STEP, REPLICATION_STEP
+from hraftd.course.turns import Event, Message, common_length, log_end
+
+# One value is drawn from each of these tuples, so a repeated value is more likely.
+_NOISE_LEVELS = (0, 0, 0, 0.1, 0.4)
+_ROUNDS_PER_PHASE = (1, 1, 2, 3)
+_COMMANDS_PER_ROUND = (0, 0, 1, 1, 2, 4)
+_FOCUS_WEIGHTS = (0, 9)
+_DELIVERY_LIMITS = (4, 30, 30)
+
+# The chance of each event, whenever it is possible.
+_RIVAL_TIMEOUT_CHANCE = 0.2
+_LOST_MESSAGES_CHANCE = 0.7
+_HEARTBEAT_CHANCE = 0.3
+_NEW_PARTITION_CHANCE = 0.5
+_FOCUS_IS_REACHABLE_CHANCE = 0.7
+_LOST_ENTRIES_CHANCE = 0.25
+_READ_CHANCE = 0.4
+
+_RECENT_LEADERS, _ELECTABLE_WEIGHT, _ELECTION_ATTEMPTS = 3, 3, 3
+#: How many old messages may arrive in a row: of any kind, and those that say yes.
+_OLD_MESSAGES, _OLD_YESES = 4, 12
+#: A server may count this many short timeouts before it acts.
+_MAX_TICKS = 50
+
+
+class Phase(Struct, frozen=True):
+    seed: int
+    focus: str | None  #: A server that is likely to take part.
+
+
+class Situation(Struct, frozen=True):
+    """A coarse description of a server, by which the marker seeks rare states."""
+
+    cluster_size: int
+    has_won: bool
+    is_electable: bool
+    #: Peers have confirmed several entries that another leader could overwrite.
+    has_unsafe_match_index: bool
+    has_match_index_beyond_log: bool
+    conflicts_with_committed_log: bool
+    has_waiting_read: bool
 
 
 class Faults:
@@ -22,137 +65,167 @@ class Faults:
         self._random = Random()
         #: Every message so far, and those of this phase that are still on their way.
         self._sent: list[Message] = []
-        self._waiting: list[Message] = []
+        self._in_flight: list[Message] = []
         #: The servers that can reach each other.
-        self._group = self._names
-        self._focus = ""
+        self._connected = set(self._names)
+        self._focus: str | None = None
         #: The chance of an interruption before each message.
         self._noise = 0.0
 
-    def play_phase(self, seed: int, focus: str) -> None:
-        """Play one phase, in which the server ``focus`` is likely to take part."""
-        self._focus = focus
-        random, self._waiting = self._random, []
-        random.seed(seed)
-        self._noise = random.choice((0, 0, 0, 0.1, 0.4))
-        leaders = [*self._judge.leaders.values()][-3:]
-        # Step 2 has a single leader, so that no log needs repair.
-        likely = [*self._names, *leaders, *focus * random.choice((0, 9))]
-        names = [*self._names, *filter(self._is_electable, likely * 3)]
-        name = "a" if self._step == 2 else random.choice(names)
-        if self._step != 2 and random.random() < 0.2:
+    def play_phase(self, phase: Phase) -> None:
+        """Try to elect a server, and then let it lead for a few rounds."""
+        self._random.seed(phase.seed)
+        self._focus = phase.focus
+        self._in_flight.clear()
+        self._noise = self._random.choice(_NOISE_LEVELS)
+        leader = self._choose_leader()
+        if self._step != REPLICATION_STEP and self._happens(_RIVAL_TIMEOUT_CHANCE):
             # A contested election, or the heartbeats of a rival leader.
-            self._time_out(random.choice(self._names))
-        for attempt in range(3):
-            is_latest = self._judge.terms[name] == max(self._judge.terms.values())
-            if is_latest and self._judge.has_won(name):
-                break
-            self._time_out(name)
-            self._interrupt(name)
-            self._partition(name, least=len(self._names) // 2 + attempt * 2)
-            self._deliver(name, only_votes=not self._judge.has_won(name))
-        self._partition(name)
-        for _ in range(random.choice((1, 1, 2, 3))):
-            self._lead(name)
-            for other in filter(self._judge.has_won, self._names.replace(name, "")):
-                self._interrupt(other)
+            self._time_out(self._random.choice(self._names))
+        self._elect(leader)
+        self._partition(leader)
+        for _ in range(self._random.choice(_ROUNDS_PER_PHASE)):
+            self._lead(leader)
+            for rival in self._cluster.machines[leader].peers:
+                if self._judge.has_won(rival):
+                    self._interrupt(rival)
+
+    def _happens(self, chance: float) -> bool:
+        return self._random.random() < chance
+
+    def _choose_leader(self) -> str:
+        """Draw any server, but favour recent leaders and the focus if they can win."""
+        recent_leaders = list(self._judge.leaders.values())[-_RECENT_LEADERS:]
+        favourites = [*self._names, *recent_leaders]
+        focus_weight = self._random.choice(_FOCUS_WEIGHTS)
+        if self._step == REPLICATION_STEP:
+            return "a"  # With a single leader, no log needs repair.
+        if self._focus:
+            favourites += [self._focus] * focus_weight
+        electable = [name for name in favourites if self._is_electable(name)]
+        return self._random.choice(self._names + electable * _ELECTABLE_WEIGHT)
 
     def _is_electable(self, name: str) -> bool:
-        ends = sorted(map(end_of, self._judge.disks.values()))
-        return end_of(self._judge.disks[name]) >= ends[len(ends) // 2]
+        """Return whether a server's log is as up-to-date as a majority's (5.4.1)."""
+        ends = sorted(map(log_end, self._judge.disks.values()))
+        median = ends[len(ends) // 2]
+        return log_end(self._judge.disks[name]) >= median
 
-    def _lead(self, name: str) -> None:
-        """Give a server some work, and let it talk to some of its peers."""
-        random = self._random
-        for _ in range(random.choice((0, 0, 1, 1, 2, 4)) if self._step >= 2 else 0):
-            if random.random() < 0.7:
-                self._waiting.clear()
-            self._play(Event("command", name))
-        self._interrupt(name)
-        if self._judge.has_won(name) and (not self._waiting or random.random() < 0.3):
-            self._time_out(name)
-        if random.random() < 0.5:
-            self._partition(name)
-        self._deliver(name)
+    def _elect(self, candidate: str) -> None:
+        """Hold elections, with more voters each time, until a candidate leads."""
+        judge = self._judge
+        for attempt in range(_ELECTION_ATTEMPTS):
+            has_latest_term = judge.terms[candidate] == max(judge.terms.values())
+            if has_latest_term and judge.has_won(candidate):
+                return
+            self._time_out(candidate)
+            self._interrupt(candidate)
+            self._partition(candidate, min_peers=len(self._names) // 2 + 2 * attempt)
+            self._deliver(candidate, only_votes=not judge.has_won(candidate))
 
-    def _partition(self, name: str, least: int = 0) -> None:
+    def _lead(self, leader: str) -> None:
+        """Play a round: give a server commands, and let it talk to some peers."""
+        if self._step >= REPLICATION_STEP:
+            for _ in range(self._random.choice(_COMMANDS_PER_ROUND)):
+                if self._happens(_LOST_MESSAGES_CHANCE):
+                    self._in_flight.clear()
+                self._play(Event("command", leader))
+        self._interrupt(leader)
+        has_won, is_idle = self._judge.has_won(leader), not self._in_flight
+        if has_won and (is_idle or self._happens(_HEARTBEAT_CHANCE)):
+            self._time_out(leader)
+        if self._happens(_NEW_PARTITION_CHANCE):
+            self._partition(leader)
+        self._deliver(leader)
+
+    def _partition(self, name: str, min_peers: int = 0) -> None:
         """Choose the peers that a server can reach: just enough or too few, mostly."""
-        peers, needed = self._names.replace(name, ""), len(self._names) // 2
-        count = self._random.choice((needed - 1, needed - 1, needed, len(peers)))
-        ranked = self._random.sample(peers, len(peers))
-        if self._random.random() < 0.7:
-            ranked.sort(key=lambda peer: peer != self._focus)
-        self._group = name + "".join(ranked[: max(count, least)])
+        peers = self._cluster.machines[name].peers
+        enough = len(self._names) // 2
+        count = self._random.choice((enough - 1, enough - 1, enough, len(peers)))
+        shuffled = self._random.sample(peers, len(peers))
+        if self._happens(_FOCUS_IS_REACHABLE_CHANCE):
+            shuffled.sort(key=lambda peer: peer == self._focus, reverse=True)
+        self._connected = {name, *shuffled[: max(count, min_peers)]}
 
     def _play(self, event: Event) -> list[Message]:
         sent = self._cluster.play(event)
         self._sent += sent
-        self._waiting += sent
+        self._in_flight += sent
         return sent
 
     def _time_out(self, name: str) -> None:
-        # A server may count many short timeouts before it acts.
-        for _ in range(50):
+        """Fire a server's timer until it sends something."""
+        for _ in range(_MAX_TICKS):
             if self._play(Event("timer", name)):
                 break
 
     def _deliver(self, name: str, only_votes: bool = False) -> None:
-        """Deliver messages within the group, until there are none or it is cut off."""
-        random, group = self._random, self._group
-        for _ in range(30 if only_votes else random.choice((4, 30, 30))):
-            if random.random() < self._noise:
+        """Deliver messages in random order, or only votes until a server has won."""
+        random, connected = self._random, self._connected
+        limit = max(_DELIVERY_LIMITS) if only_votes else random.choice(_DELIVERY_LIMITS)
+        for _ in range(limit):
+            if self._happens(self._noise):
                 self._interrupt(random.choice(self._names))
-            ready = [
+            deliverable = [
                 position
-                for position, each in enumerate(self._waiting)
-                if each.sender in group and each.receiver in group
-                if not only_votes or "Vote" in each.kind
+                for position, message in enumerate(self._in_flight)
+                if message.sender in connected and message.receiver in connected
+                if not only_votes or message.kind.startswith("RequestVote")
             ]
-            if not ready or (only_votes and self._judge.has_won(name)):
+            if not deliverable or (only_votes and self._judge.has_won(name)):
                 break
-            message = self._waiting.pop(random.choice(ready))
+            message = self._in_flight.pop(random.choice(deliverable))
             entries = message.request.entries if message.kind == "AppendEntries" else ()
-            if entries and random.random() < 0.25:
+            if entries and self._happens(_LOST_ENTRIES_CHANCE):
+                # A copy arrives first, without its last entry or without any.
                 self._play(message.arrival(random.choice((1, len(entries)))))
             self._play(message.arrival())
 
     def _interrupt(self, name: str) -> None:
         """Perhaps surprise a server with a crash, a client, or some old messages."""
-        random, step = self._random, self._step
-        if step >= 5 and random.random() < self._noise:
+        if self._step >= CRASH_STEP and self._happens(self._noise):
             self._play(Event("crash", name))
-        if step >= 2 and random.random() < self._noise / 2:
+        if self._step >= REPLICATION_STEP and self._happens(self._noise / 2):
             self._play(Event("command", name))
-        if step >= 6 and random.random() < 0.4:
+        if self._step >= READ_STEP and self._happens(_READ_CHANCE):
             self._play(Event("read", name))
-        old = [each for each in self._sent if each.receiver == name]
-        # Of each peer's replies in a term, the last yes claims the most.
-        yeses = {
-            (it.sender, it.request.term): it for it in old if it.response and it.is_yes
-        }
-        some = random.sample(old, min(len(old), 4))
-        claims = [*yeses.values()][-12:]
-        # Other messages would keep repairing the logs, so quiet phases have none.
-        choices = ([], claims, old[-4:], some) if self._noise else ([], claims)
-        for message in random.choice(choices):
+        for message in self._choose_old_messages(name):
             self._play(message.arrival())
 
-    def situations(self) -> Iterator[tuple[str, Hashable]]:
-        """Describe each server coarsely, so that the marker can seek rare states."""
-        judge, commits = self._judge, self._judge.commits
-        rivals = [judge.disks[name] for name in self._names if self._is_electable(name)]
-        for name, disk in judge.disks.items():
-            terms = commits.confirmed[name].values()
-            confirmed = max((max(peers.values()) for peers in terms), default=0)
+    def _choose_old_messages(self, receiver: str) -> list[Message]:
+        """Draw messages that arrive late or again, which may be none."""
+        old = [message for message in self._sent if message.receiver == receiver]
+        # Of each peer's responses in a term, the last yes claims the most.
+        last_yeses = {
+            (message.sender, message.request.term): message
+            for message in old
+            if message.response and message.is_yes
+        }
+        sample = self._random.sample(old, min(len(old), _OLD_MESSAGES))
+        choices = [[], list(last_yeses.values())[-_OLD_YESES:]]
+        # Other messages would keep repairing the logs, so quiet phases have none.
+        if self._noise:
+            choices += [old[-_OLD_MESSAGES:], sample]
+        return self._random.choice(choices)
+
+    def situations(self) -> Iterator[tuple[str, Situation]]:
+        """Yield each server's name and its present situation."""
+        disks, commits = self._judge.disks, self._judge.commits
+        electable = [name for name in self._names if self._is_electable(name)]
+        readers = {read.server for read in commits.reads.values()}
+        for name, disk in disks.items():
+            match_index = commits.highest_match_index(name)
             # No leader can overwrite this many of its entries.
-            safe = min(common_length(disk, rival) for rival in rivals)
-            situation = (
-                len(self._names),
-                judge.has_won(name),
-                self._is_electable(name),
-                confirmed > safe + 1,
-                confirmed > len(disk.log),
-                any(a != b for a, b in zip(disk.log, commits.log, strict=False)),
-                any(read[0] == name for read in commits.reads.values()),
+            safe = min(common_length(disk, disks[rival]) for rival in electable)
+            overlap = zip(disk.log, commits.log, strict=False)
+            situation = Situation(
+                cluster_size=len(self._names),
+                has_won=self._judge.has_won(name),
+                is_electable=name in electable,
+                has_unsafe_match_index=match_index > safe + 1,
+                has_match_index_beyond_log=match_index > len(disk.log),
+                conflicts_with_committed_log=any(a != b for a, b in overlap),
+                has_waiting_read=name in readers,
             )
             yield name, situation

@@ -1,12 +1,12 @@
 """
-Judges what servers receive, send, save and apply. It never looks inside a server.
+Judges what servers receive, send, save and apply (Raft figure 2, 5.1 to 5.4).
 
-Each check is made as early as possible: at the broken promise, and not at the lost
-write that might follow from it much later.
+The judge never looks inside a server. Each check is made as early as possible: at the
+broken promise, and not at the lost write that might follow from it much later.
 """
 
 from collections import defaultdict
-from typing import Any
+from itertools import filterfalse
 
 from hraftd.course.commits import Commits
 from hraftd.course.host import Saved
@@ -14,10 +14,12 @@ from hraftd.course.rules import Broken
 from hraftd.course.turns import (
     Message,
     Turn,
+    candidate_log_end,
     common_length,
-    end_of,
-    has,
+    has_entry,
     label,
+    label_request,
+    log_end,
     term_at,
 )
 from hraftd.raft.messages import AppendEntries, Entry, RequestVote
@@ -26,7 +28,7 @@ from hraftd.raft.messages import AppendEntries, Entry, RequestVote
 class Judge:
     """Checks the terms, votes and logs of one history, and remarks on its timers."""
 
-    def __init__(self, names: str, step: int, is_strict: bool) -> None:
+    def __init__(self, names: list[str], step: int, is_strict: bool) -> None:
         self.disks = dict.fromkeys(names, Saved())
         self.commits = Commits(self.disks, step, is_strict)
         #: The highest term that each server has used or has been told.
@@ -34,7 +36,7 @@ class Judge:
         #: By server and peer: the latest request, while its response surely matters.
         self._awaited = defaultdict[str, dict[str, object]](dict)
         #: By server and term: whom it voted for, and whose votes it has received.
-        self._votes: dict[tuple[str, int], str] = {}
+        self._voted_for: dict[tuple[str, int], str] = {}
         self._voters = defaultdict[tuple[str, int], set[str]](set)
         #: By term: its leader, and that leader's latest disk.
         self.leaders: dict[int, str] = {}
@@ -49,57 +51,68 @@ class Judge:
     def has_won(self, name: str, term: int | None = None) -> bool:
         """Return whether a server has a majority's votes, by default in its term."""
         voters = self._voters[name, self.terms[name] if term is None else term]
-        return 2 * (len(voters) + 1) > len(self.disks)
+        votes = len(voters) + 1  # A candidate votes for itself.
+        return votes > len(self.disks) // 2
 
     def check(self, turn: Turn) -> None:
         """Raise :exc:`Broken` if this turn, after all earlier ones, breaks a rule."""
         me, kind, message = turn.event.server, turn.event.kind, turn.message
-        before, self.disks[me] = self.disks[me], turn.disk
-        if message:
-            self._remark(me, turn, message.request, before)
-        if kind == "crash":
-            self.terms[me] = before.current_term
-            self._voters[me, before.current_term].clear()
-        elif kind in ("timer", "AppendEntries"):
-            self._awaited[me].clear()
-            self.counts_ticks |= not turn.sent
-        elif message and message.response and not _is_pre_vote(message):
-            self._record_response(me, message)
-        for sent in turn.sent:
-            if not _is_pre_vote(sent):
-                (self._check_response if sent.response else self._check_request)(sent)
-        if turn.disk is not before:
+        old_disk = self.disks[me]
+        self.disks[me] = turn.disk
+        self._record_event(me, turn, old_disk)
+        for sent in filterfalse(_is_pre_vote, turn.sent):
+            if sent.response:
+                self._check_response(me, sent)
+            else:
+                self._check_request(me, sent)
+        if turn.disk is not old_disk:
             request = message.request if message and kind == "AppendEntries" else None
-            self._check_save(me, before, turn.disk, request)
+            self._check_saved_term(me, old_disk, turn.disk)
+            self._check_saved_log(me, old_disk, turn.disk, request)
         self.commits.check(turn)
         if kind in ("start", "crash", "timer") and turn.timer is None:
-            what = f"{me} has set no timer, and may never act again."
-            raise Broken("timer", what, "reset_election_timer", "broadcast")
+            reason = f"{me} has set no timer, and may never act again."
+            raise Broken("timer", reason, "reset_election_timer", "broadcast")
 
-    def _remark(self, me: str, turn: Turn, request: Any, old: Saved) -> None:
-        kind, remark = turn.event.kind, self.remarks.add
-        is_new_term = turn.disk.current_term > self.terms[me]
-        response: Any = next((sent for sent in turn.sent if sent.response), None)
+    def _record_event(self, me: str, turn: Turn, old_disk: Saved) -> None:
+        """Record what an event tells its server, or makes it forget."""
+        kind, message = turn.event.kind, turn.message
+        if message and (remark := self._remark(me, turn, message, old_disk)):
+            self.remarks.add(remark)
+        if kind == "crash":
+            self.terms[me] = old_disk.current_term
+            self._voters[me, old_disk.current_term].clear()
+        elif kind in ("timer", "AppendEntries"):
+            self._awaited[me].clear()
+            if not turn.sent:
+                self.counts_ticks = True
+        elif message and message.response and not _is_pre_vote(message):
+            self._record_response(me, message)
+
+    def _remark(self, me: str, turn: Turn, message: Message, old: Saved) -> str | None:
+        """Return a mistake that is safe, but delays or disturbs elections (5.2)."""
+        request, is_new_term = message.request, turn.disk.current_term > self.terms[me]
         if is_new_term and self.has_won(me):
             if not turn.timer:
-                remark("a deposed leader keeps its heartbeat timer (observe_term)")
-        elif kind == "RequestVote" and not request.pre_vote:
-            is_fit = (request.last_log_term, request.last_log_index) >= end_of(old)
-            if is_new_term and is_fit and not response.is_yes:
-                remark("an up-to-date candidate is refused (on_request_vote)")
-            elif turn.timer and not response.is_yes:
-                remark("a refused vote resets the timer (on_request_vote)")
-            elif response.is_yes and not turn.timer and turn.disk != old:
-                remark("a granted vote does not reset the timer (on_request_vote)")
-        elif kind == "AppendEntries":
+                return "a deposed leader keeps its heartbeat timer (observe_term)"
+        elif turn.event.kind == "RequestVote" and not request.pre_vote:
+            is_granted = turn.reply.is_yes
+            is_up_to_date = candidate_log_end(request) >= log_end(old)
+            if is_new_term and is_up_to_date and not is_granted:
+                return "an up-to-date candidate is refused (on_request_vote)"
+            if turn.timer and not is_granted:
+                return "a refused vote resets the timer (on_request_vote)"
+            if is_granted and not turn.timer and turn.disk != old:
+                return "a granted vote does not reset the timer (on_request_vote)"
+        elif turn.event.kind == "AppendEntries":
             if turn.timer and request.term < old.current_term:
-                remark("an old leader resets the timer (on_append_entries)")
-            elif not turn.timer and request.term == response.response.term:
-                remark(
-                    "a heartbeat does not always reset the timer (on_append_entries)"
-                )
+                return "an old leader resets the timer (on_append_entries)"
+            if not turn.timer and request.term == turn.reply.response.term:
+                return "a heartbeat does not always reset the timer (on_append_entries)"
+        return None
 
     def _record_response(self, me: str, message: Message) -> None:
+        """Count a vote, and learn a term that the server cannot have overlooked."""
         request = message.request
         if isinstance(request, RequestVote) and message.is_yes:
             self._voters[me, request.term].add(message.sender)
@@ -111,109 +124,137 @@ class Judge:
             self.terms[me] = max(request.term, message.response.term)
 
     def _check_term(self, me: str, term: int) -> None:
-        if term < self.terms[me]:
-            what = f"{me} uses term {term}, although it knows of term {self.terms[me]}."
-            raise Broken("term", what, "observe_term")
+        """Check that a server uses the highest term that it knows of (5.1)."""
+        known = self.terms[me]
+        if term < known:
+            reason = f"{me} uses term {term}, although it knows of term {known}."
+            raise Broken("term", reason, "observe_term")
         self.terms[me] = term
 
-    def _check_response(self, message: Message) -> None:
-        me, request, is_yes = message.sender, message.request, message.is_yes
-        is_vote, disk = isinstance(request, RequestVote), self.disks[me]
-        if is_yes and request.term < self.terms[me]:
-            what = f"in term {self.terms[me]}, accepts a request of term {request.term}"
-            raise Broken("stale", f"{me}, {what}.")
+    def _check_response(self, me: str, message: Message) -> None:
+        """Check a response's term (5.1), and then whatever a yes promises."""
+        request, is_yes, known = message.request, message.is_yes, self.terms[me]
+        is_vote = isinstance(request, RequestVote)
+        if is_yes and request.term < known:
+            reason = f"{me}, in term {known}, accepts a request of term {request.term}."
+            raise Broken("stale", reason)
         # A server that has a leader may ignore a candidate (dissertation 4.2.3).
         if is_yes or not is_vote:
-            self.terms[me] = max(self.terms[me], request.term)
+            self.terms[me] = max(known, request.term)
         self._check_term(me, message.response.term)
-        # A late vote for a server that already leads changes nothing.
-        if is_yes and is_vote and self.leaders.get(request.term) != message.receiver:
-            is_behind = (request.last_log_term, request.last_log_index) < end_of(disk)
-            if is_behind and (me, request.term) not in self._votes:
-                what = (
-                    f"{me} votes for {message.receiver}, whose log is behind its own."
-                )
-                raise Broken("up-to-date", what)
-            self._check_vote(me, request.term, message.receiver)
-        elif is_yes and not is_vote:
-            if disk.current_term < request.term:
-                what = f"{me} says yes, but has not saved its term."
-                raise Broken("save", what, "observe_term")
-            what = f"{me} says yes, but its saved log lacks"
-            index, term = request.prev_log_index, request.prev_log_term
-            if term_at(disk, index) != term:
-                raise Broken("prev", f"{what} {index}t{term}.")
-            if missing := [each for each in request.entries if not has(disk, each)]:
-                raise Broken("conflict", f"{what} {label(*missing)}.")
+        if is_yes and is_vote:
+            self._check_ballot(me, message.receiver, request)
+        elif is_yes:
+            self._check_accepted_entries(me, request)
+
+    def _check_ballot(self, me: str, candidate: str, request: RequestVote) -> None:
+        """Check that a new vote goes to a candidate with an up-to-date log (5.4.1)."""
+        if self.leaders.get(request.term) == candidate:
+            return  # A late vote for a server that already leads changes nothing.
+        is_behind = candidate_log_end(request) < log_end(self.disks[me])
+        if is_behind and (me, request.term) not in self._voted_for:
+            reason = f"{me} votes for {candidate}, whose log is behind its own."
+            raise Broken("up-to-date", reason)
+        self._check_vote(me, request.term, candidate)
 
     def _check_vote(self, me: str, term: int, candidate: str) -> None:
-        disk, first = self.disks[me], self._votes.setdefault((me, term), candidate)
+        """Check that a vote is the server's only one in its term, and saved (5.2)."""
+        first = self._voted_for.setdefault((me, term), candidate)
         suspect = "on_timer" if me in (first, candidate) else "observe_term"
         if first != candidate:
-            what = f"{me} votes for {first} and for {candidate}, both in term {term}."
-            raise Broken("one vote", what, suspect)
-        if disk.current_term <= term and disk != Saved(term, candidate, disk.log):
-            what = f"{me} votes for {candidate} in term {term}, but has not saved that."
-            raise Broken("save", what, suspect)
+            reason = f"{me} votes for {first} and for {candidate}, both in term {term}."
+            raise Broken("one vote", reason, suspect)
+        disk = self.disks[me]
+        is_saved = disk.current_term == term and disk.voted_for == candidate
+        if not is_saved and disk.current_term <= term:
+            vote = f"{me} votes for {candidate} in term {term}"
+            raise Broken("save", f"{vote}, but has not saved that.", suspect)
+
+    def _check_accepted_entries(self, me: str, request: AppendEntries) -> None:
+        """Check that a follower has saved all that it confirms (5.3)."""
+        disk = self.disks[me]
+        if disk.current_term < request.term:
+            reason = f"{me} says yes, but has not saved its term."
+            raise Broken("save", reason, "observe_term")
+        lacks = f"{me} says yes, but its saved log lacks"
+        prev_index, prev_term = request.prev_log_index, request.prev_log_term
+        if term_at(disk, prev_index) != prev_term:
+            raise Broken("prev", f"{lacks} {prev_index}t{prev_term}.")
+        missing = [entry for entry in request.entries if not has_entry(disk, entry)]
+        if missing:
+            raise Broken("conflict", f"{lacks} {label(*missing)}.")
 
     def _check_leader(self, me: str, term: int) -> None:
+        """Check that a server that acts as a leader has been elected (5.2)."""
         if not self.has_won(me, term):
             votes = f"{len(self._voters[me, term]) + 1} of {len(self.disks)} votes"
-            what = f"{me} acts as leader of term {term}, with only {votes}."
-            raise Broken("majority", what, "on_timer", "observe_term")
+            reason = f"{me} acts as leader of term {term}, with only {votes}."
+            raise Broken("majority", reason, "on_timer", "observe_term")
         self._check_vote(me, term, me)
-        self.leaders[term], self._leader_disks[term] = me, self.disks[me]
+        self.leaders[term] = me
+        self._leader_disks[term] = self.disks[me]
 
-    def _check_request(self, message: Message) -> None:
-        me, request, disk = message.sender, message.request, self.disks[message.sender]
+    def _check_request(self, me: str, message: Message) -> None:
+        """Check that a request tells the truth about its sender's log (5.3, 5.4.1)."""
+        request, disk = message.request, self.disks[me]
         self._awaited[me][message.receiver] = request
         self._check_term(me, request.term)
         if isinstance(request, AppendEntries):
             self._check_leader(me, request.term)
-            if not _comes_from(disk, request):
-                prev = f"{request.prev_log_index}t{request.prev_log_term}"
-                what = f'{me} sends "after {prev}: {label(*request.entries) or "-"}"'
-                raise Broken("request", f"{what}, which is not its log.", "replicate")
-        else:
-            term, index = end = request.last_log_term, request.last_log_index
-            if disk.current_term == request.term and end != end_of(disk):
-                what = f"{me} says that its log ends with {index}t{term}. It does not."
-                raise Broken("up-to-date", what)
+            if not _matches_log(request, disk):
+                reason = f'{me} sends "{label_request(request)}", which is not its log.'
+                raise Broken("request", reason, "replicate")
+        elif disk.current_term == request.term:
+            end = candidate_log_end(request)
+            if end != log_end(disk):
+                claim = f"{me} says that its log ends with {end.index}t{end.term}"
+                raise Broken("up-to-date", f"{claim}. It does not.")
 
-    def _check_save(self, me: str, old: Saved, new: Saved, request: Any) -> None:
-        term, same = new.current_term, common_length(old, new)
+    def _check_saved_term(self, me: str, old: Saved, new: Saved) -> None:
+        """Check that a save keeps the term and its vote (figure 2, State)."""
+        term = new.current_term
         if term < old.current_term:
             raise Broken("save", f"{me} saves term {term} over {old.current_term}.")
-        if new.voted_for is None and (me, term) in self._votes:
-            what = f"{me} forgets its vote in term {term}."
-            raise Broken("one vote", what, "observe_term")
+        if new.voted_for is None and (me, term) in self._voted_for:
+            reason = f"{me} forgets its vote in term {term}."
+            raise Broken("one vote", reason, "observe_term")
         self.terms[me] = max(self.terms[me], term)
-        if gone := old.log[same:]:
-            what = f"{me} deletes {label(*gone)}"
-            if not request or request.term < term:
-                raise Broken("save", f"{what}, although no current leader asked it to.")
-            if has(self._leader_disks[request.term], gone[0]):
-                raise Broken("conflict", f"{what}, although the leader has it too.")
-        for entry in new.log[same:]:
-            pair = entry, term_at(new, entry.index - 1)
-            if self._entries.setdefault((entry.index, entry.term), pair) != pair:
-                what = f"{me} has {label(entry)} in a log that differs from the one"
-                raise Broken("conflict", f"{what} in which it was created.")
+
+    def _check_saved_log(
+        self, me: str, old: Saved, new: Saved, request: AppendEntries | None
+    ) -> None:
+        """Check that only a leader changes a log, and that all logs match (5.3)."""
+        unchanged = common_length(old, new)
+        if deleted := old.log[unchanged:]:
+            although = f"{me} deletes {label(*deleted)}, although"
+            if not request or request.term < new.current_term:
+                raise Broken("save", f"{although} no current leader asked it to.")
+            if has_entry(self._leader_disks[request.term], deleted[0]):
+                raise Broken("conflict", f"{although} the leader has it too.")
+        for entry in new.log[unchanged:]:
+            with_prev_term = entry, term_at(new, entry.index - 1)
+            original = self._entries.setdefault(
+                (entry.index, entry.term), with_prev_term
+            )
+            if with_prev_term != original:
+                where = "in a log that differs from the one in which it was created"
+                raise Broken("conflict", f"{me} has {label(entry)} {where}.")
             if not request or entry not in request.entries:
                 self._check_leader(me, entry.term)
 
 
 def _is_pre_vote(message: Message) -> bool:
+    """Return whether a message promises nothing (dissertation 9.6)."""
     return getattr(message.request, "pre_vote", False)
 
 
-def _comes_from(disk: Saved, request: AppendEntries) -> bool:
-    """Check a request, which may have unsaved entries too (dissertation 10.2.1)."""
+def _matches_log(request: AppendEntries, disk: Saved) -> bool:
+    """Compare a request, which may have unsaved entries too (dissertation 10.2.1)."""
     prev, entries = request.prev_log_index, request.entries
     saved = disk.log[prev : prev + len(entries)]
     return (
         prev >= 0
         and (prev > len(disk.log) or term_at(disk, prev) == request.prev_log_term)
         and entries[: len(saved)] == saved
-        and all(each.index == index for index, each in enumerate(entries, prev + 1))
+        and all(entry.index == index for index, entry in enumerate(entries, prev + 1))
     )

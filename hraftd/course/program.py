@@ -16,6 +16,9 @@ from unittest.mock import patch
 _NO_WAITING = "a server must not wait or start threads; call host.set_timer, and return"
 _DEBUGGING = "To use a debugger, call breakpoint() in your code, and add --debug."
 
+#: How many of the student's lines a traceback shows.
+_TRACEBACK_LINES = 3
+
 #: Seconds after which a method counts as stuck.
 _STUCK_SECONDS = 3
 _STUCK = f"""The marker waits only {_STUCK_SECONDS} s for a call. Is this loop endless?
@@ -53,7 +56,8 @@ class Program:
         """Return a new server. Like a process, it has its own copy of the module."""
         # Dataclasses, pickle and typing look for a class's globals in sys.modules.
         module = ModuleType(f"student_{me}")
-        module.__file__, sys.modules[module.__name__] = str(self.path), module
+        module.__file__ = str(self.path)
+        sys.modules[module.__name__] = module
         exec(self._code, vars(module))
         if not hasattr(module, "Server"):
             raise NameError(f"the class in {self.path.name} must be named Server")
@@ -63,8 +67,9 @@ class Program:
         """Yield the methods that have a task in this step, but no code."""
         for node in ast.walk(self._tree):
             if isinstance(node, ast.FunctionDef):
-                is_empty = {*map(ast.unparse, node.body[1:])} <= {"pass", "..."}
-                if is_empty and f"Step {step}:" in (ast.get_docstring(node) or ""):
+                has_task = f"Step {step}:" in (ast.get_docstring(node) or "")
+                statements = [ast.unparse(statement) for statement in node.body[1:]]
+                if has_task and all(text in ("pass", "...") for text in statements):
                     yield node.name
 
     def hints(self) -> Iterator[str]:
@@ -90,37 +95,40 @@ class Program:
 
     def explain(self, error: BaseException) -> str:
         """Describe an exception, after the student's lines that led to it."""
-        lines = self.own_lines(extract_tb(error.__traceback__))
+        lines = self._own_lines(extract_tb(error.__traceback__))
         return f"{lines}{type(error).__name__}: {error}"
 
-    def own_lines(self, stack: StackSummary) -> str:
+    def _own_lines(self, stack: StackSummary) -> str:
+        """Return the innermost lines of a stack that the student has written."""
         lines = [
             f"{file.name}, line {frame.lineno}, in {frame.name}: {frame.line}\n"
             for frame in stack
             if (file := Path(frame.filename)).parent == self.path.parent
         ]
-        return "".join(lines[-3:])
+        return "".join(lines[-_TRACEBACK_LINES:])
 
     @contextmanager
     def captured(self) -> Iterator[StringIO]:
         """Collect what the servers print or log."""
-        self._output.seek(self._output.truncate(0))
+        self._output.seek(0)
+        self._output.truncate()
         with redirect_stdout(self._output), redirect_stderr(self._output):
             yield self._output
 
     @contextmanager
     def supervised(self) -> Iterator[None]:
         """Skip breakpoints, refuse to wait, and end the process if a method hangs."""
-        done, marker, terminal = Event(), get_ident(), sys.stdout
+        done, marker_thread, terminal = Event(), get_ident(), sys.stdout
 
-        def watch() -> None:
+        def exit_if_stuck() -> None:
             turn, seconds = None, 0
             while not done.wait(1):
-                seconds = seconds + 1 if turn and turn is self.running else 0
+                is_same_turn = turn is not None and turn is self.running
+                seconds = seconds + 1 if is_same_turn else 0
                 turn = self.running
                 if seconds == _STUCK_SECONDS:
-                    lines = self.own_lines(extract_stack(sys._current_frames()[marker]))
-                    terminal.write(f"stuck.\n\n{lines}{_STUCK}")
+                    stack = extract_stack(sys._current_frames()[marker_thread])
+                    terminal.write(f"stuck.\n\n{self._own_lines(stack)}{_STUCK}")
                     terminal.flush()
                     os._exit(1)
 
@@ -133,7 +141,7 @@ class Program:
         def skip(*_: object, **__: object) -> None:
             pass
 
-        Thread(target=watch, daemon=True).start()
+        Thread(target=exit_if_stuck, daemon=True).start()
         try:
             with (
                 patch("sys.breakpointhook", skip),

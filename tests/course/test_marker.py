@@ -54,7 +54,7 @@ def test_mistake_is_told_in_a_short_story(marker_of, name):
     run = marker_of(with_mistake(name), step).mark()
     assert run.broken.rule in rules.split("|"), tell(run)
     assert len(run.events) < 50
-    if run.calm:
+    if run.calm_start:
         assert method in tell(run).splitlines()[-1]
 
 
@@ -143,7 +143,7 @@ def test_messages_that_multiply_are_a_mistake(marker_of):
     source = SOLUTION.read_text("utf-8")
     source = edited(source, "on_append_response", record, "self.broadcast()")
     run = marker_of(source, 1).mark()
-    assert "messages keep causing more messages" in run.broken.what
+    assert "messages keep causing more messages" in run.broken.reason
 
 
 def test_timer_out_of_range_is_called_a_limit_of_the_marker(marker_of):
