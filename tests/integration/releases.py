@@ -95,24 +95,10 @@ def unpack(name: str, commit: str, tmp_path_factory: pytest.TempPathFactory) -> 
     if launcher.exists():
         return launcher
     folder = tmp_path_factory.mktemp("unpacking")
-    archive = folder / "source.tar"
-    git = ["git", "-C", str(ROOT), "archive", f"--output={archive}"]
     try:
-        subprocess.run(
-            [*git, commit, "hraftd", "twisted"],
-            check=True,
-            capture_output=True,
-            timeout=60,
-        )
-    except (OSError, subprocess.CalledProcessError):
-        pytest.skip(
-            f"needs git and the commit {commit}, which a shallow clone has not: "
-            "git fetch --unshallow"
-        )
-    with tarfile.open(archive) as source:
-        # Python before 3.11.4, as in Debian 12, has no extraction filters.
-        source.extraction_filter = getattr(tarfile, "data_filter", None)
-        source.extractall(folder)
+        extract(commit, folder, "hraftd", "twisted")
+    except LookupError as error:
+        pytest.skip(str(error))
     (folder / launcher.name).write_text(LAUNCHER)
     launcher.parents[1].mkdir(exist_ok=True)
     try:
@@ -122,6 +108,29 @@ def unpack(name: str, commit: str, tmp_path_factory: pytest.TempPathFactory) -> 
         if not launcher.exists():
             raise
     return launcher
+
+
+def extract(commit: str, folder: Path, *paths: str) -> None:
+    """
+    Write the files of a commit into a folder: all of them, or those under some paths.
+
+    :raises LookupError: if git or the commit is missing.
+    """
+    archive = folder / "source.tar"
+    git = ["git", "-C", str(ROOT), "archive", f"--output={archive}"]
+    try:
+        subprocess.run(
+            [*git, commit, *paths], check=True, capture_output=True, timeout=60
+        )
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise LookupError(
+            f"needs git and the commit {commit}, which a shallow clone lacks: "
+            "git fetch --unshallow"
+        ) from error
+    with tarfile.open(archive) as source:
+        # Python before 3.11.4, as in Debian 12, has no extraction filters.
+        source.extraction_filter = getattr(tarfile, "data_filter", None)
+        source.extractall(folder)
 
 
 def speaks_wire_4(released: Path) -> bool:
