@@ -384,8 +384,10 @@ def test_node_that_lacks_a_majority_has_the_last_word(
 ) -> None:
     shell = Shell()
     shell.group.cut("node0")
-    server = shell.group.servers["node0"]
-    shell.group.until(lambda: server.status().leader is None)
+    # A node that has caught up since its start would accept the watch.
+    shell.lose(0)
+    server = shell.group.start("node0")
+    shell.serve("node0")
     server.condition.record_leaderless(Leaderless("do this", cause=cause))
     level = " --level linearizable" if command.startswith(("get", "backup")) else ""
     ran = shell.run(f"{command.format(tmp_path.as_posix())}{level} --timeout 9s")
