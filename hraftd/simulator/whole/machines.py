@@ -26,7 +26,7 @@ from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.snapshots import CheckedRestoration, checked_snapshot
 from hraftd.simulator.whole.checks.states import FLOOR, State
 from hraftd.simulator.whole.checks.storage import SavedData
-from hraftd.simulator.whole.checks.timeline import LOCKS, Cause, Step, cause_of
+from hraftd.simulator.whole.checks.timeline import ETCD, LOCKS, Cause, Step, cause_of
 from hraftd.simulator.whole.long_work import LongWork
 from hraftd.simulator.whole.probes import Probes, after, alongside, before
 from hraftd.simulator.whole.situations import Situation
@@ -610,7 +610,8 @@ class _ObservedStore(KeyValueStore):
         cluster, timeline = machine.cluster, machine.timeline
         index, now = self.client_index(log_index), cluster.network.world.now
         latest = timeline.latest
-        step = Step(index, now, cause, State.of(self), is_floor=FLOOR in command)
+        is_floor, is_fallback = FLOOR in command, ETCD.encode() in command
+        step = Step(index, now, cause, State.of(self), is_floor, is_fallback)
         known = timeline.add(log_index, step)
         machine.applied = known
         if index != known.index:

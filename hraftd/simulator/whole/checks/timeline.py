@@ -66,6 +66,9 @@ class Step:
     cause: Cause
     state: State
     is_floor: bool = False
+    #: Whether a node wrote one of etcd's keys with hraftd's own commands, as it does
+    #: while it does not know the version of every member.
+    is_fallback: bool = False
 
 
 class Timeline:

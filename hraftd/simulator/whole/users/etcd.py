@@ -337,6 +337,9 @@ class Memory:
         step, limits = user.history.timeline.at(index), user.cluster.options.limits
         is_kept = step.time > self._forgotten_at and step.state.version >= VERSION_4
         is_kept &= index >= user.history.timeline.compacted
+        # Such a write keeps no previous value.
+        later = user.history.timeline.since(step.time)
+        is_kept &= not any(it.is_fallback and it.index > index for it in later)
         if is_kept and _HISTORY_LIMITS.isdisjoint(limits.names):
             details = f"{host} has forgotten {index} for no reason"
             user.verdict.fail(Promise.PAST, details)
