@@ -106,7 +106,7 @@ class Operator:
         def is_promoted() -> bool:
             # This is refused until the learner has caught up.
             self._first.ask("POST", "/v3/cluster/member/promote", promotion)
-            return node.is_voter()
+            return self._is_voter(node)
 
         until(is_promoted, f"{node.id} is promoted")
 
@@ -130,7 +130,13 @@ class Operator:
 
     def _start(self, node: Node) -> None:
         node.start()
-        until(node.is_voter, f"{node.id} is a voter")
+        until(lambda: self._is_voter(node), f"{node.id} is a voter")
+
+    def _is_voter(self, node: Node) -> bool:
+        # A replacement's own view may come from a snapshot that lists its predecessor.
+        listed = self._first.status().get("members", ())
+        voters = [member["id"] for member in listed if member["suffrage"] == "voter"]
+        return node.id in voters and node.is_voter()
 
     def _ask(
         self, method: str, path: str, content: object = None, done_before: int = 200
