@@ -80,6 +80,18 @@ def test_story_has_the_students_output_and_is_the_one_in_the_manual(marker_of):
     assert "| &lt;b&gt;" in draw(run)
 
 
+def test_story_shows_a_set_in_a_fixed_order(marker_of):
+    names = [*"abcdefgh"]
+    source = edited(
+        with_mistake("counts late votes"),
+        "on_timer",
+        "if ",
+        f"if setattr(self, 'names', set({names})) or ",
+    )
+    story = " ".join(tell(marker_of(source, 1).mark()).split())
+    assert f"names={{{', '.join(map(repr, names))}}}" in story
+
+
 #: The marker's seventh history is the first that ends without faults.
 UNTIL_FIRST_CALM = 7
 
