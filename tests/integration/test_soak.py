@@ -7,19 +7,34 @@ import signal
 import sys
 from contextlib import closing
 from importlib.util import find_spec
+from itertools import count
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.nodes import Connection
+from tests.nodes import Connection, write
 from tests.processes import Program, until
+from tests.soak.monitor import Monitor, replica
 from tests.soak.record import IN_DOUBT_SECONDS, Record, Write
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+    from tests.nodes import Processes
+
 OLD, NEW, DELETE = Write("k", "old"), Write("k", "new"), Write("k", None)
+
+#: Runs a node that stores "wrong" in place of "right".
+FAULTY = (
+    sys.executable,
+    "-c",
+    "import sys; from hraftd.kv.records import OrderedRecords as Records; "
+    "put_all = Records.put_all; "
+    "Records.put_all = lambda self, keys, records: "
+    "put_all(self, keys, [each.replace(b'right', b'wrong') for each in records]); "
+    "from hraftd.__main__ import main; del sys.argv[0]; main()",
+)
 
 
 @pytest.mark.parametrize(
@@ -52,6 +67,39 @@ def test_write_in_doubt_may_take_effect_once_and_for_a_limited_time() -> None:
     record.acknowledge(NEW)
     assert record.check({"k": "old"}, now=IN_DOUBT_SECONDS)
     assert record.check({}, now=IN_DOUBT_SECONDS)
+
+
+def test_monitor_counts_alarms_and_fails_when_a_node_exits(
+    processes: Processes,
+) -> None:
+    node = processes.start("node0", options=("--quota", "1MB"))
+    until(node.leads, "it leads")
+    monitor, keys = Monitor([node]), map(str, count())
+    monitor.poll()
+    assert not monitor.alarms
+    value = "x" * 200_000
+    until(lambda: node.set(**{next(keys): value}).status != 200, "it is full")
+    monitor.poll()
+    assert any(alarm.startswith("node0: the quota") for alarm in monitor.alarms)
+    node.kill()
+    with pytest.raises(AssertionError, match="node0 has exited"):
+        monitor.poll()
+
+
+def test_monitor_fails_when_a_replica_differs(processes: Processes) -> None:
+    first, second = processes.cluster(2)
+    faulty = processes.start("node2", join=[first.http], prefix=FAULTY)
+    until(faulty.is_voter, "it has joined")
+    write([first, second], key="right")
+    second.learns("key", "right")
+    assert [value for _, value, _ in replica(second)] == ["right"]
+    until(lambda: "differs from the majority" in faulty.log, "it is outvoted", 120)
+    with pytest.raises(AssertionError, match=r"node2: .* differs from the majority"):
+        Monitor([faulty]).poll()
+    # Otherwise the fixture would fail the test for this difference.
+    for node in processes.nodes:
+        node.kill()
+        node.log_file.unlink()
 
 
 @pytest.fixture

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import mmap
 import re
-import resource
 from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -54,7 +54,7 @@ class Monitor:
 
 def resident_megabytes(node: Node) -> int:
     pages = Path(f"/proc/{node.pid}/statm").read_text().split()[1]
-    return int(pages) * resource.getpagesize() // 10**6
+    return int(pages) * mmap.PAGESIZE // 10**6
 
 
 def replica(node: Node) -> list[tuple[str, str, int]]:
