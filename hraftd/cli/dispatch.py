@@ -197,7 +197,8 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
 #: Advice on how to authenticate.
 _HOW_TO_AUTHENTICATE = (
     "use --secure DIR if you have the cluster's security directory, or set "
-    "HRAFTD_CA=ca.pem and HRAFTD_USER=NAME:PASSWORD"
+    "HRAFTD_CA=ca.pem and HRAFTD_USER=NAME:PASSWORD (for hraftd-etcd, set "
+    "HRAFTD_CLIENT_CERT and HRAFTD_CLIENT_KEY instead of the user)"
 )
 
 

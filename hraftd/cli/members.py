@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from hraftd.cli.exit_codes import DONE, UNAVAILABLE, CommandError
 from hraftd.cli.output import count_keys
 from hraftd.cli.survey import Survey, are_unrelated
+from hraftd.common.spelling import EITHER
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -61,7 +62,7 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
             for line in _leaderless_nodes(survey, seen["cluster"]):
                 screen.line(line)
         for other in others:
-            screen.line(f"second cluster: {other.describe(seen['cluster'])}")
+            screen.line(f"second cluster: {other.describe(seen['cluster'], EITHER)}")
     if named is None:
         raise CommandError(
             UNAVAILABLE, seen.get("leaderless") or _leaderless_advice(members)
@@ -344,7 +345,8 @@ async def remove(client: Client, options: Namespace, screen: Screen) -> int:
     else:
         screen.line(
             f"{options.id} is no longer a member; stop it if it is still running, "
-            "because restarting it with --join would add it again"
+            "because restarting it with --join would add it again, and so would "
+            "restarting it with hraftd-etcd"
         )
     return DONE
 

@@ -44,6 +44,8 @@ Before you continue:
   entry (see above) has the highest term, and among equal terms the highest index.
   Recover that node, and let the others join it with empty data directories. Or list it
   first in the file, and recover each of the others with this same file.
+- With hraftd-etcd, a node joins if it has all members in --initial-cluster, and
+  --initial-cluster-state existing. Without that, empty nodes can form a new cluster.
 - The cluster gets a new id, and will refuse every node that was not recovered until
   that node joins with an empty data directory. A majority of such nodes can still form
   a separate cluster, so stop them if you can."""

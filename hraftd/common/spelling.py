@@ -67,3 +67,6 @@ ETCD = Spelling(
     credentials="https peer URLs and the --peer-* flags for certificates",
     larger_quota="a larger --quota-backend-bytes and enough memory for it",
 )
+
+#: For the commands of ``hraftd``, which cannot know how a node was started.
+EITHER = Spelling(joining=f"--join (for hraftd-etcd, with {ETCD.joining()})")

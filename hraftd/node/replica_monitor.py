@@ -21,9 +21,11 @@ from twisted.logger import Logger
 from hraftd.common.markers import Marker
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from pathlib import Path
 
     from hraftd.kv.store import KeyValueStore
+    from hraftd.raft.configuration import Server
     from hraftd.raft.messages import Snapshot
     from hraftd.server.raft_server import RaftServer
 
@@ -63,6 +65,17 @@ def _name_of(snapshot: Snapshot) -> bytes:
     return f"{snapshot.last_index} {snapshot.digest.hex()}".encode()
 
 
+def endpoints_of_others(members: Sequence[Server], me: str) -> str:
+    """
+    Return a value for ``--endpoint`` that works after the member ``me`` has stopped.
+
+    Members with etcd's client URLs may have none yet, or share one with ``me``.
+    """
+    unusable = {"", *(one.http for one in members if one.id == me)}
+    addresses = [one.http for one in members if one.http not in unusable]
+    return ",".join(addresses) or "ADDRESS_OF_ANOTHER_MEMBER"
+
+
 class ReplicaMonitor:
     """Makes a node take part in comparisons, and reports their outcome."""
 
@@ -99,7 +112,7 @@ class ReplicaMonitor:
 
     def _advice(self) -> str:
         me, members = self._server.server_id, self._server.configuration.servers
-        others = ",".join(one.http for one in members if one.http and one.id != me)
+        others = endpoints_of_others(members, me)
         move = f"move {self._data_dir} aside, " if self._data_dir else ""
         return (
             f"the data of {me} differs from the majority's, so it refuses requests. To "

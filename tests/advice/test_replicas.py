@@ -10,8 +10,10 @@ from attrs import evolve
 
 from hraftd.kv.records import record_of
 from hraftd.node.recovery import stopped_node
+from hraftd.node.replica_monitor import endpoints_of_others
 from hraftd.server.replica_checks import OUTVOTED, ReplicaChecks
 from hraftd.server.slowness import LINK_SECONDS
+from tests.raft.one_server import member
 
 if TYPE_CHECKING:
     from hraftd.raft.messages import AppendEntriesResponse
@@ -76,6 +78,24 @@ def test_replace_an_outvoted_node(hosts: Hosts, position: int) -> None:
     hosts.until_healthy(*nodes)
     hosts.until(lambda: odd.node.server.replica_checks.completed, "it is compared")
     assert "differ" not in warnings_of(odd)
+
+
+@pytest.mark.parametrize(
+    ("addresses", "expected"),
+    [
+        (["a:1", "b:1", "c:1"], "b:1,c:1"),
+        (["a:1", "a:1", "c:1"], "c:1"),
+        (["a:1", "a:1", ""], "ADDRESS_OF_ANOTHER_MEMBER"),
+    ],
+)
+def test_advice_names_no_endpoint_that_stops_with_the_outvoted_node(
+    addresses: list[str], expected: str
+) -> None:
+    members = [
+        evolve(member(name), http=address)
+        for name, address in zip("abc", addresses, strict=True)
+    ]
+    assert endpoints_of_others(members, "a") == expected
 
 
 def test_lost_voter_is_replaced_before_an_outvoted_node(hosts: Hosts) -> None:

@@ -141,6 +141,7 @@ def test_status_reports_once_what_several_members_have_found() -> None:
         shell.group.servers[name].other_clusters = (OtherCluster("two", (address,)),)
     [line] = [one for one in shell.run("status").out.splitlines() if "two" in one]
     assert line.startswith("second cluster: cluster two responds at x:1, y:1 instead")
+    assert "with --join (for hraftd-etcd, with all members in --initial-cluster" in line
 
 
 def test_status_shows_an_unreachable_member_and_its_lag() -> None:

@@ -189,6 +189,23 @@ def test_cluster_with_certificates(cluster: Cluster) -> None:
     assert "Traceback" not in a.log + b.log + c.log
 
 
+def test_command_without_a_certificate_says_how_to_present_one(
+    cluster: Cluster,
+) -> None:
+    until_logged(READY, cluster.start("b", members="b"))
+    address = f"localhost:{cluster.client['b']}"
+    for variables in ({}, {"HRAFTD_CA": "client.ca", "HRAFTD_USER": "name:password"}):
+        refused = subprocess.run(
+            [command("hraftd"), "set", "k", "v", "--endpoint", address],
+            env=environment(variables),
+            cwd=cluster.directory,
+            capture_output=True,
+            text=True,
+        )
+        assert "HRAFTD_CLIENT_CERT" in refused.stderr
+    cluster.hraftd("set", "k", "v")
+
+
 def test_majority_forms_a_cluster_without_a_node_that_has_another_token(
     cluster: Cluster,
 ) -> None:

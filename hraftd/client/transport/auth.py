@@ -120,4 +120,10 @@ def advice(error: ssl.SSLError) -> str:
             "host name, or add this one to the 'names' file in the cluster's security "
             "directory"
         )
-    return f"TLS failed: {reason_of(error)}"
+    failure = f"TLS failed: {reason_of(error)}"
+    if getattr(error, "reason", None) == "TLSV13_ALERT_CERTIFICATE_REQUIRED":
+        return (
+            f"{failure}; set HRAFTD_CLIENT_CERT and HRAFTD_CLIENT_KEY instead of "
+            "HRAFTD_USER"
+        )
+    return failure
