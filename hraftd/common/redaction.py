@@ -16,11 +16,14 @@ GENERATED_PASSWORD = r"hraftd_(?=[a-z0-9_-]{0,31}[A-Z])[A-Za-z0-9_-]{32}"
 #: What follows the colon if ``admin`` is the name of a host.
 _PORT = r"\d{1,5}(?![\w-])"
 
+#: A URL that was read as a path has only one slash, which is a backslash on Windows.
+_AFTER_SCHEME = r"(?:(?<=://)|(?<=http:[/\\])|(?<=https:[/\\]))"
+
 _SECRETS = (
     # The name of a backup may look the same, but has an extension.
     rf"{GENERATED_PASSWORD}(?![\w-]*\.\w)",
-    # The user and the password in a URL, which loses a slash if it is read as a path.
-    r"(?:(?<=://)|(?<=http:/)|(?<=https:/))[^\s/:@\[]*:(?!\d{1,5}[/,])\S{0,512}(?=@)",
+    # The user and the password in a URL.
+    rf"{_AFTER_SCHEME}[^\s/:@\[]*:(?!\d{{1,5}}[/\\,])\S{{0,512}}(?=@)",
     # The text of a key file, as it is or in Base64.
     r"-----BEGIN (?s:.*-----END [A-Z ]+-----|.*)",
     r"LS0tLS1CRUdJTi[\w+/=]*",

@@ -6,7 +6,7 @@ import os
 import sys
 from base64 import b64encode
 from codecs import BOM_UTF16_BE
-from pathlib import Path
+from pathlib import Path, PureWindowsPath
 from traceback import format_exception
 from typing import TYPE_CHECKING
 
@@ -294,6 +294,12 @@ def test_option_for_credentials_is_refused_without_its_value(line: str) -> None:
 )
 def test_names_of_keys_and_files_are_not_taken_for_secrets(name: str) -> None:
     assert redact(f"{name}: not found") == f"{name}: not found"
+
+
+def test_password_in_a_url_is_hidden_after_windows_has_read_it_as_a_path() -> None:
+    path = str(PureWindowsPath(MISPLACED["url"][0]))
+    assert redact(path) == r"https:\***@localhost:11000"
+    assert "hunter" not in redact(repr(path))
 
 
 def test_options_of_a_program_are_not_taken_for_credentials() -> None:
