@@ -40,6 +40,7 @@ ELSEWHERE = {
     r"(sudo|pip|python3 -m venv|venv/bin/(pip|python)|\.ci/run) ": ".ci/run",
     'watch "curl .*patroni': "tests/integration/test_patroni.py, with PostgreSQL",
     "etcdctl --endpoints ": "the tests of etcd's own programs in tests/integration",
+    "python -m benchmarks grpc large-stores ": "tests/benchmarks, with fewer keys",
 }
 
 #: Extra options for commands that are slow or pick a seed, keyed by their ending.
