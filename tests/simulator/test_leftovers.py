@@ -1,9 +1,11 @@
-"""The nodes of a finished schedule stay dead when they are garbage collected."""
+"""The nodes of a finished schedule are freed, and stay dead meanwhile."""
 
 from __future__ import annotations
 
 import gc
 import os
+import subprocess
+import sys
 from types import CoroutineType
 
 import pytest
@@ -47,3 +49,20 @@ def test_node_that_ended_during_a_join_logs_nothing_later(monkeypatch) -> None:
             for coroutine in leftovers:
                 coroutine.close()
     assert [(formatEvent(each), each.get("log_failure")) for each in events] == []
+
+
+@pytest.mark.medium
+@pytest.mark.skipif(os.name == "nt", reason="--whole needs POSIX")
+def test_finished_schedule_is_freed() -> None:
+    """In a process of its own, because pytest keeps the events that are logged."""
+    program = """
+import gc
+from hraftd.simulator.runs import run, silence
+from hraftd.simulator.whole.schedule import WholeSchedule
+
+silence()
+assert run(lambda seed: WholeSchedule(seed, seconds=1, only=()), 1).failure is None
+gc.collect()
+assert not any(type(each) is WholeSchedule for each in gc.get_objects())
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -5,33 +5,41 @@ A real process that is killed runs no more code. A simulated one leaves suspende
 coroutines, which the garbage collector closes in no particular order, and possibly
 during a later schedule, since caches keep them alive. Their cleanup may fire a Deferred
 that resumes a coroutine that is already closed, and the node then logs that error.
+
+It also leaves finalizers. Python keeps each until its object is unreachable, but here a
+finalizer reaches that object through the simulated world, so neither is ever freed.
 """
 
 from __future__ import annotations
 
 import gc
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypeVar
+from weakref import finalize
 
 from twisted.internet.defer import Deferred
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+T = TypeVar("T")
 
-def _deferreds() -> set[Deferred[Any]]:
+
+def _instances(kind: type[T]) -> set[T]:
     objects = gc.get_objects()
     # Deferred has an abstract base class, which makes issubclass slow.
-    classes = {each for each in set(map(type, objects)) if Deferred in each.__mro__}
+    classes = {each for each in set(map(type, objects)) if kind in each.__mro__}
     return {each for each in objects if type(each) in classes}
 
 
 @contextmanager
-def pausing_leftovers() -> Iterator[None]:
-    """When the block ends, permanently pause the Deferreds that it has created."""
-    earlier = _deferreds()
+def disabling_leftovers() -> Iterator[None]:
+    """When the block ends, pause its Deferreds for good, and detach its finalizers."""
+    deferreds, finalizers = _instances(Deferred), _instances(finalize)
     try:
         yield
     finally:
-        for deferred in _deferreds() - earlier:
+        for deferred in _instances(Deferred) - deferreds:
             deferred.pause()
+        for finalizer in _instances(finalize) - finalizers:
+            finalizer.detach()
