@@ -17,6 +17,7 @@ from hraftd.client.errors import (
     OutcomeUnknown,
     PreconditionFailed,
 )
+from hraftd.gateway.attempts import DELAYED
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise
@@ -167,6 +168,10 @@ class User:
         seen[outcome] += 1
         if call.error is not None:
             self.say(call.who, f"{call.what} from {call.began:.4f}: {call.error!r}")
+        # Such a table can forget all of its keys while one write is being forwarded.
+        is_table_small = self.cluster.options.limits.has_small_idempotency_table
+        if is_table_small and DELAYED in repr(call.error):
+            call = evolve(call, is_excused=True)
         if self.cluster.availability.judge(call):
             seen["Judged for availability"] += 1
 
