@@ -168,7 +168,7 @@ class User:
         seen[outcome] += 1
         if call.error is not None:
             self.say(call.who, f"{call.what} from {call.began:.4f}: {call.error!r}")
-        # Such a table can forget all of its keys while one write is being forwarded.
+        # A shrunken table can forget every idempotency key while a write is forwarded.
         is_table_small = self.cluster.options.limits.has_small_idempotency_table
         if is_table_small and DELAYED in repr(call.error):
             call = evolve(call, is_excused=True)
