@@ -141,7 +141,7 @@ WHOLE_MUTANTS = (
         "client.streams.feed",
         "self._begin_search(error, request.address)",
         "raise",
-        only="power cuts",
+        only="interrupted saves",
     ),
     _bug(
         "a watch's index falls back between the changes of one entry",
