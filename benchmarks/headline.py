@@ -28,6 +28,7 @@ _ROWS = {
     "single-client": "Writes from one client",
     "get-linearizable": "Linearizable reads",
     "grpc-put": "Writes through etcd's gRPC API",
+    "grpc-put-spread": "gRPC writes spread over all nodes",
 }
 
 

@@ -224,9 +224,9 @@ def test_updating_the_readme_replaces_only_the_performance_summary(
 @pytest.mark.parametrize(
     ("worst", "title", "count"),
     [
-        ("grpc-txn", "Txn (gRPC)", 5),
-        ("txn", "POST /txn", 5),
-        ("single-client", "Writes from one client", 4),
+        ("grpc-txn", "Txn (gRPC)", 6),
+        ("txn", "POST /txn", 6),
+        ("single-client", "Writes from one client", 5),
     ],
 )
 def test_readme_table_ends_with_the_worst_row(
