@@ -8,7 +8,7 @@ hraftd includes a pytest plugin, so pytest would otherwise try to rewrite the mo
 and would warn whenever a program has imported hraftd before calling ``pytest.main``.
 """
 
-__version__ = "0.9.0"
+__version__ = "1.0.0.dev0"
 
 # Every command imports this module, so it loads neither the client nor even "typing".
 TYPE_CHECKING = False

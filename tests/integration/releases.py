@@ -28,6 +28,7 @@ RELEASED = {
     "0.6.0": "2495b424",
     "0.7.0": "9e002ea2",
     "0.8.0": "f9c70dc4",
+    "0.9.0": "9138fc8b",
 }
 
 #: The newest release.
@@ -52,8 +53,11 @@ BEFORE_0_7 = *BEFORE_0_6, "0.6.0"
 #: version 5.
 BEFORE_0_8 = *BEFORE_0_7, "0.7.0"
 
+#: The releases without etcd's member changes and snapshots.
+BEFORE_0_9 = *BEFORE_0_8, "0.8.0"
+
 #: The releases to which the manual promises a rollback.
-ROLLBACK_TARGETS = "0.6.0", "0.7.0", PREVIOUS
+ROLLBACK_TARGETS = "0.6.0", "0.7.0", "0.8.0", PREVIOUS
 
 #: A release of each wire version, for tests that depend on nothing else. Versions 4 and
 #: 5 are represented by each release that a cluster can be rolled back to.
@@ -151,6 +155,11 @@ def is_before_0_7(released: Path) -> bool:
 def is_before_0_8(released: Path) -> bool:
     """Return whether the program from :func:`released` lacks the features of 0.8.0."""
     return released.parent.name in BEFORE_0_8
+
+
+def is_before_0_9(released: Path) -> bool:
+    """Return whether the program from :func:`released` lacks the features of 0.9.0."""
+    return released.parent.name in BEFORE_0_9
 
 
 def upgrade(node: Node, more_options: Sequence[str] = ()) -> None:
