@@ -26,11 +26,13 @@ from tests.integration.releases import (
     is_before_0_6,
     is_before_0_7,
     is_before_0_8,
+    is_before_0_9,
     transfer_leadership_to,
 )
 from tests.integration.secure import run, status_of
 from tests.integration.test_recovery import members_file, recover
 from tests.nodes import leader_among, until_caught_up, until_compared, write
+from tests.ports import free_port
 from tests.processes import DEADLINE, ROOT, until
 from tests.replicated.clusters import until_voters
 from tests.replicated.test_processes import (
@@ -137,6 +139,8 @@ class Cluster:
                 assert self._status_with_certificate(member, "/key") == 403
         if leader.environment != self._old or not is_before_0_7(self._released):
             self._use_features_of_0_7(leader, stage, lease)
+        if not is_before_0_9(self._released):
+            self._add_and_remove_a_member(leader)
 
     def _use_features_of_0_7(
         self, leader: RemoteMember, stage: str, lease: int
@@ -149,6 +153,16 @@ class Cluster:
         for since, status in (unreached, 409), (seen["revision"], 200):
             headers = {"Idempotency-Key": stage, "Hraftd-Since": str(since)}
             assert self._status_with_certificate(leader, path, "PUT", headers) == status
+
+    def _add_and_remove_a_member(self, leader: RemoteMember) -> None:
+        """Leave a record in ``etcd/members``, of a member that never starts."""
+        path = "/v3/cluster/member/add"
+        body = {"peerURLs": [f"https://localhost:{free_port()}"]}
+        # It is refused until all members have announced their versions.
+        added = until(
+            lambda: leader.ask("POST", path, body).content.get("member"), "it is added"
+        )
+        call(leader, "cluster/member/remove", {"ID": added["ID"]})
 
     def _status_with_certificate(
         self,
