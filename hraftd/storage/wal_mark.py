@@ -32,7 +32,6 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import suppress
-from errno import ENOENT
 from mmap import ACCESS_READ, mmap
 from struct import Struct
 from time import monotonic
@@ -44,7 +43,7 @@ from hraftd.storage.wal_damage import FRAME_HEADER, HEADER, Synced, read_salts
 if TYPE_CHECKING:
     from pathlib import Path
 
-#: Seconds between checks that the write-ahead log has not been deleted. A check makes
+#: Seconds between checks that the write-ahead log is still at its path. A check makes
 #: the next write more expensive, because Linux then has to update the file's timestamp.
 POLL_SECONDS = 1.0
 
@@ -138,8 +137,8 @@ class SyncMark:
         Record in the marker file that the whole write-ahead log is synced.
 
         :raises OSError: if the marker cannot be written, or if the log has been
-            deleted. Anything written to a deleted log would be lost when the process
-            ends.
+            deleted, moved or replaced. The next process would not find what is written
+            to such a log.
         """
         if self._descriptors is None:
             self._open()
@@ -147,9 +146,8 @@ class SyncMark:
         log, mark = self._descriptors
         if monotonic() >= self._next_check:
             self._next_check = monotonic() + POLL_SECONDS
-            if os.fstat(log).st_nlink == 0:
-                path = str(self._wal_path)
-                raise FileNotFoundError(ENOENT, os.strerror(ENOENT), path)
+            if not os.path.samestat(os.fstat(log), self._wal_path.stat()):
+                raise OSError(f"{self._wal_path} was replaced while it was in use")
         if self._log is None and not self._map(log):
             return
         assert self._log is not None

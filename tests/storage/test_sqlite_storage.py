@@ -13,6 +13,8 @@ import sys
 import threading
 import time
 from itertools import count
+from math import inf
+from shutil import copytree
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -192,6 +194,20 @@ class TestTurn:
 
         with pytest.raises(StorageError, match=WAL):
             go_on()
+
+    @pytest.mark.skipif(os.name == "nt", reason="Windows keeps open files")
+    def test_directory_that_is_replaced_by_its_copy_fails_the_next_save(
+        self, storage: SqliteStorage, turns: Turns, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """An operator moves a node to a new disk, and forgets to stop it."""
+        monkeypatch.setattr("hraftd.storage.wal_mark.monotonic", lambda: inf)
+        turns.wait_for(storage.save(None, commands(1, 1)))
+        directory = storage._database.file.parent
+        copytree(directory.rename(f"{directory}.old"), directory)
+        with pytest.raises(StorageError, match="was replaced while it was in use"):
+            turns.wait_for(storage.save(None, commands(2, 1)))
+        turns.wait_for(storage.close())
+        assert tuple(reload(directory).entries) == commands(1, 1)
 
 
 class Busy:
