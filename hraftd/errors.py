@@ -68,7 +68,7 @@ class UnreachableServer(Exception):
 
 
 class OutdatedServer(Exception):
-    """A server uses an older wire protocol version than the cluster requires."""
+    """A server's wire version or data directory is too old for the cluster."""
 
 
 class NoSuchServer(Exception):

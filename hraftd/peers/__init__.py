@@ -21,7 +21,8 @@ Read the modules in this order:
    to the leader.
 2. The calling side: :mod:`~hraftd.peers.links` keeps one :mod:`~hraftd.peers.link` to
    each other member, which reconnects whenever its connection is lost.
-   :mod:`~hraftd.peers.outbound` implements one such connection.
+   :mod:`~hraftd.peers.outbound` implements one such connection, and
+   :mod:`~hraftd.peers.floor_checks` makes sure that it leads to the real voter.
 3. The receiving side: :mod:`~hraftd.peers.inbound` accepts connections, validates
    requests and passes them to the server.
 

@@ -24,6 +24,7 @@ from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING
 
 from hraftd.raft.configuration import Configuration
+from hraftd.raft.messages import Position
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -109,6 +110,11 @@ class Log:
     def last_term(self) -> int:
         """The term of the last entry; for an empty log, the snapshot's term or 0."""
         return self._terms[-1][1]
+
+    @property
+    def end(self) -> Position:
+        """The term and index of the last entry."""
+        return Position(self.last_term, self.last_index)
 
     def _use_latest_configuration(self) -> None:
         """Use the latest configuration, committed or not (dissertation 4.1)."""

@@ -25,8 +25,12 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, NamedTuple
 
+from hraftd.raft.messages import Position
+
 if TYPE_CHECKING:
     from hraftd.common.spelling import Spelling
+
+__all__ = ["START_OVER", "ClusterId", "Position", "missed_recovery", "rejoin_advice"]
 
 _RECOVERED = re.compile(
     r"([^.]+)\.([0-9]{1,19})\.([0-9]{1,19})(?:\.([0-9]{1,19})\.([0-9a-f]+))?"
@@ -39,16 +43,6 @@ START_OVER = (
     "file that lists only that node, start it, and then let the others join it with "
     "empty data directories"
 )
-
-
-class Position(NamedTuple):
-    """The last entry of a log. The more up-to-date log is the greater (Raft 5.4.1)."""
-
-    term: int
-    last_index: int
-
-    def __str__(self) -> str:
-        return f"entry {self.last_index} of term {self.term}"
 
 
 class ClusterId(NamedTuple):

@@ -17,6 +17,9 @@ cluster needs. :class:`VoterManager` makes the leader follow three rules:
    waiting.* This is safe, because any set of live servers that formed a majority before
    the change still forms one afterwards.
 
+A voter that runs from an old data directory (:mod:`hraftd.server.floors`) is demoted at
+once, because only a learner may catch up from there.
+
 Each step is an ordinary single-server change (dissertation 4.1), and the servers that
 are running form a majority in every intermediate configuration. If the leader fails
 between two steps, the next leader continues by the same rules, with no need for saved
@@ -45,6 +48,8 @@ from hraftd.raft.errors import ChangeInProgress, TransferInProgress
 from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
     from attrs import Attribute
 
     from hraftd.raft.configuration import Server
@@ -84,11 +89,16 @@ class VoterManager:
     _log = Logger()
 
     def __init__(
-        self, core: ConsensusModule, policy: VotePolicy, counts: ServerStats
+        self,
+        core: ConsensusModule,
+        policy: VotePolicy,
+        counts: ServerStats,
+        is_linked: Callable[[str], bool],
     ) -> None:
         self._core = core
         self._policy = policy
         self._counts = counts
+        self._is_linked = is_linked
         if policy.dead_after:
             core.promote_only_if(self._may_add_voter)
 
@@ -106,10 +116,11 @@ class VoterManager:
         silence = core.ticks_since_contact(member.id)
         return silence is not None and silence < core.timing.election_timeout
 
-    def poll(self) -> bool:
+    def poll(self, outdated: Sequence[str] = ()) -> bool:
         """
         Start a membership change if one is due.
 
+        :param outdated: the voters that run from old data directories.
         :return: whether a change was started, in which case the driver has work to do.
         """
         if self._core.led_term is None:
@@ -119,7 +130,31 @@ class VoterManager:
             leader.check_change()
         except (ChangeInProgress, TransferInProgress):
             return False
-        return self._demote_voter(leader) or self._forget(leader)
+        return (
+            any(map(self._demote_outdated, outdated))
+            or self._demote_voter(leader)
+            or self._forget(leader)
+        )
+
+    def _demote_outdated(self, name: str) -> bool:
+        """Demote a voter, if the others that respond can commit that."""
+        after = self._core.configuration.without_vote(name)
+        # A closed connection reveals a crash before a response is overdue.
+        present = {
+            voter.id
+            for voter in after.voters
+            if self._is_responsive(voter) and self._is_linked(voter.id)
+        }
+        if not after.is_majority(present | {self._core.server_id}):
+            return False
+        self._core.take_vote(name)
+        self._counts.votes_taken += 1
+        self._log.warn(
+            "{id} has lost entries that it had acknowledged; was its data directory "
+            "restored from an old copy? It loses its vote until it has caught up",
+            id=name,
+        )
+        return True
 
     def _silent(
         self, leader: Leader, members: tuple[Server, ...], seconds: float

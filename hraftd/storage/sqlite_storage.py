@@ -196,6 +196,7 @@ class SqliteStorage:
         return saving
 
     _save = _on_thread(Database.write, is_urgent=True)
+    save_floors = _on_thread(Database.write_floors, is_urgent=True)
     write_piece = _on_thread(Database.write_piece)
     compact = _on_thread(Database.compact)
     trim_log = _on_thread(Database.trim_log)

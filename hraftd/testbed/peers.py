@@ -51,6 +51,9 @@ class SimulatedPeers(PeerLinks):
         self._process = process
         MultiService.startService(self)
 
+    def enforce_floors(self, floors: object) -> None:
+        """Do without floors, which need connections that keep messages in order."""
+
     def call(self, call: Call) -> Deferred[Response]:
         if self.is_linked(call.to) or awaits_connection(call):
             self._monitor.called(self._server_id, call.request)

@@ -306,7 +306,7 @@ def test_new_leader_notifies_a_server_removed_by_its_predecessor() -> None:
             break
     ready = save(core)
     assert ready.servers == configuration("abcd").servers
-    assert {call.to for call in ready.early_calls} == set("bcd")
+    assert {call.to for call in ready.early_calls} == set("bc"), "d has no vote"
     accept(core, *ready.early_calls)
     respond_until_idle(core)
     assert core.commit_index == 3

@@ -1,0 +1,94 @@
+"""
+The file beside the database that holds the floors (:mod:`hraftd.server.floors`).
+
+They are not in the database, so that earlier releases can open it and ignore them.
+
+The file has two slots, which are overwritten in turn. So a power cut leaves at least
+one intact, and a full disk does not prevent a write. A slot holds one line: a CRC-32 in
+hexadecimal, a space, and the JSON that it covers.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Literal
+from zlib import crc32
+
+import msgspec
+
+from hraftd.raft.messages import Position  # noqa: TC001
+from hraftd.storage.database_file import sync_directory
+from hraftd.storage.wal_mark import BINARY
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+#: The size of a slot, which is enough for a hundred of the longest names.
+_SLOT_BYTES = 16 << 10
+
+
+class _Slot(msgspec.Struct, frozen=True):
+    format: Literal[1]
+    #: Counts the writes. Even numbers are in the first slot.
+    number: int
+    cluster: str | None
+    floors: dict[str, Position]
+
+
+def _line(content: bytes) -> bytes:
+    return b"%08x %b" % (crc32(content), content)
+
+
+class FloorFile:
+    """The floors of one data directory. Only one thread at a time may use it."""
+
+    def __init__(self, database: Path) -> None:
+        """Store the file's path, without touching the disk."""
+        self._path = database.with_name(database.name + "-floors")
+        self._next_number = 0
+        self._is_name_synced = False
+
+    def read(self, cluster_id: str | None) -> Mapping[str, Position]:
+        """
+        Return the latest intact floors, unless they belong to another cluster.
+
+        A recovery changes the cluster's id. The leader replaces floors that are lost.
+
+        :raises OSError: if the file exists, but cannot be read.
+        """
+        try:
+            data = self._path.read_bytes()
+        except FileNotFoundError:
+            return {}
+        slots = []
+        for start in (0, _SLOT_BYTES):
+            line, _, _ = data[start:].partition(b"\n")
+            _, _, content = line.partition(b" ")
+            if line == _line(content):
+                with suppress(msgspec.DecodeError):
+                    slots.append(msgspec.json.decode(content, type=_Slot))
+        if not slots:
+            return {}
+        latest = max(slots, key=lambda slot: slot.number)
+        self._next_number = latest.number + 1
+        return latest.floors if latest.cluster == cluster_id else {}
+
+    def write(self, cluster_id: str | None, floors: Mapping[str, Position]) -> None:
+        """
+        Replace the older slot, and sync it.
+
+        :raises OSError: if that fails. The other slot is unchanged.
+        """
+        slot = _Slot(1, self._next_number, cluster_id, dict(floors))
+        descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | BINARY, 0o600)
+        with open(descriptor, "wb") as file:
+            file.seek(slot.number % 2 * _SLOT_BYTES)
+            file.write(_line(msgspec.json.encode(slot)) + b"\n")
+            file.flush()
+            os.fsync(descriptor)
+        if not self._is_name_synced:
+            sync_directory(self._path.parent)
+            self._is_name_synced = True
+        self._next_number += 1

@@ -1,0 +1,200 @@
+"""An old data directory comes back under a member's name."""
+
+from __future__ import annotations
+
+import re
+from shutil import copytree
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd.server.floors import MAX_FORMER, RAISE_SECONDS
+from hraftd.storage.floor_file import FloorFile
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.advice.hosts import Host, Hosts
+
+pytestmark = pytest.mark.medium
+
+OLD = "runs from an old data directory, which lacks entries that c has acknowledged"
+
+
+def let_pass(hosts: Hosts, seconds: float) -> None:
+    hosts.world.run_until(hosts.world.now + seconds)
+
+
+def copy_of(host: Host) -> Path:
+    return copytree(host.data_dir, host.data_dir.with_name(f"copy of {host.id}"))
+
+
+def replace(hosts: Hosts, a: Host, b: Host, old: Host) -> Host:
+    """Remove a node, and return its successor, which has another address."""
+    old.kill()
+    hosts.change(a, "DELETE", f"/nodes/{old.id}")
+    new = hosts.new(old.id, a, b).start()
+    hosts.until_members(a, b, new)
+    return new
+
+
+def write_without(hosts: Hosts, a: Host, b: Host, c: Host) -> None:
+    """Let b and c acknowledge a write that a lacks, and then stop all three."""
+    a.kill()
+    hosts.write(b, late="acknowledged")
+    b.kill()
+    c.kill()
+
+
+def assert_no_election(hosts: Hosts, *running: Host) -> None:
+    terms = [host.node.server.consensus.current_term for host in running]
+    let_pass(hosts, 20)
+    assert [host.status()["term"] for host in running] == terms
+
+
+def assert_write_survives(hosts: Hosts, *members: Host) -> None:
+    hosts.until_healthy(*members)
+    for host in members:
+        assert host.ask("GET", "/key/late") == {"late": "acknowledged"}
+
+
+def test_start_the_voter_from_its_latest_directory(hosts: Hosts) -> None:
+    a, b, old = hosts.cluster()
+    new = replace(hosts, a, b, old)
+    write_without(hosts, a, b, new)
+    assert_no_election(hosts, a.start(), old.start())
+    old.logs("Start c from its latest data directory")
+    old.kill()
+    hosts.write(new.start(), without="b")
+    assert_write_survives(hosts, a, b.start(), new)
+
+
+def test_start_the_other_voters_whose_leader_repairs_the_node(hosts: Hosts) -> None:
+    a, b, c = hosts.cluster()
+    c.kill()
+    copy = copy_of(c)
+    # The cluster is idle, so only the new connection tells the directories apart.
+    c.start()
+    hosts.until(lambda: c.status().get("leader"), "c has a leader")
+    let_pass(hosts, 2)
+    write_without(hosts, a, b, c)
+    c.data_dir = copy
+    assert_no_election(hosts, a.start(), c.start())
+    a.reports(f"the node at the address of c {OLD}")
+    c.reports(f"this node {OLD}")
+    a.logs("start the other voters, whose leader will repair that node")
+    assert_write_survives(hosts, a, b.start(), c)
+
+
+def test_copy_of_a_running_voter_stops_counting_within_seconds(hosts: Hosts) -> None:
+    a, b, c = hosts.cluster()
+    let_pass(hosts, 2)
+    copy = copy_of(c)
+    hosts.write(a, after="the copy")
+    let_pass(hosts, RAISE_SECONDS + 1)
+    write_without(hosts, a, b, c)
+    c.data_dir = copy
+    assert_no_election(hosts, a.start(), c.start())
+
+
+def test_leader_repairs_a_follower_that_has_lost_only_the_last_write(
+    hosts: Hosts,
+) -> None:
+    a, b, c = hosts.cluster()
+    let_pass(hosts, 2)
+    copy = copy_of(c)
+    hosts.write(a, late="acknowledged")
+    let_pass(hosts, 0.2)
+    c.data_dir = copy
+    c.start()
+    a.logs("It loses its vote until it has caught up")
+    assert_write_survives(hosts, a, b, c)
+    assert a.status()["term"] == 2
+
+
+def test_voter_keeps_its_place_while_the_others_could_not_commit_its_demotion(
+    hosts: Hosts,
+) -> None:
+    a, b, c = hosts.cluster()
+    c.kill()
+    latest, c.data_dir = c.data_dir, copy_of(c)
+    hosts.write(a, late="acknowledged")
+    hosts.until_healthy(a, b, c.start())
+    b.kill()
+    latest, c.data_dir = c.data_dir, latest
+    c.start()
+    a.reports(OLD)
+    c.data_dir = latest
+    c.start()
+    hosts.write(a, without="b")
+
+
+def test_remove_the_member_so_that_the_old_node_can_join(hosts: Hosts) -> None:
+    a, b, old = hosts.cluster()
+    new = replace(hosts, a, b, old)
+    hosts.write(a, late="acknowledged")
+    new.kill()
+    advice = old.start().logs("If the latest data of c is lost")
+    assert [it["raft"] for it in a.status()["members"]][-1] == new.raft
+    [name] = re.findall(r"`hraftd remove (\w+)`", advice)
+    hosts.change(a, "DELETE", f"/nodes/{name}")
+    assert_write_survives(hosts, a, b, old)
+
+
+def test_two_old_copies_do_not_outvote_a_member_that_knows_better(
+    hosts: Hosts,
+) -> None:
+    a, b, c = hosts.cluster()
+    copies = copy_of(b), copy_of(c)
+    hosts.write(a, late="acknowledged")
+    let_pass(hosts, RAISE_SECONDS + 1)
+    b.kill()
+    c.kill()
+    let_pass(hosts, 2)
+    b.data_dir, c.data_dir = copies
+    assert_no_election(hosts, b.start(), c.start())
+    # The operator may have restored them on purpose, and merely missed this node.
+    a.kill()
+    hosts.write(b, again="1")
+
+
+def test_directory_that_is_still_catching_up_helps_no_sleeper(hosts: Hosts) -> None:
+    a, b, c = hosts.cluster()
+    copy = copy_of(c)
+    hosts.write(a, after="the copy")
+    let_pass(hosts, RAISE_SECONDS + 1)
+    b.kill()
+    sleepers_end = b.node.server.consensus.log.end
+    hosts.change(a, "DELETE", "/nodes/b")
+    c.data_dir = copy
+    core = c.start().node.server.consensus
+    hosts.until(lambda: not a.node.server.configuration.is_voter("c"), "a demotion")
+    while core.log.end < sleepers_end:
+        hosts.world.run_until(hosts.world.now + 1e-5)
+    # The floor came first, so the node would not vote if the other entries were lost.
+    assert core.floors["c"] > sleepers_end
+    hosts.until_healthy(a, c)
+
+
+def test_floors_are_saved_once_the_file_can_be_written(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError("no inodes are left")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(FloorFile, "write", refuse)
+        a, b, old = hosts.cluster()
+        new = replace(hosts, a, b, old)
+        assert sum("no inodes are left" in line for line in a.log) == 1
+    let_pass(hosts, 1)
+    write_without(hosts, a, b, new)
+    assert_no_election(hosts, a.start(), old.start())
+
+
+def test_only_the_latest_floors_of_former_members_are_kept(hosts: Hosts) -> None:
+    a, _ = hosts.cluster("ab")
+    core = a.node.server.consensus
+    former = {f"n{number}": core.log.end._replace(term=number) for number in range(99)}
+    a.node.server.floors.receive(former, from_leader=True)
+    assert core.floors.keys() == {"a", "b", *[*former][-MAX_FORMER:]}
