@@ -213,7 +213,8 @@ class Node(Program):
     def database_files(self) -> list[str]:
         """Return the names in the data directory, apart from the node's own markers."""
         names = (file.name for file in self.data_dir.iterdir())
-        return [name for name in names if not name.endswith(("-quota", "-revisions"))]
+        markers = "-floors", "-quota", "-revisions"
+        return [name for name in names if not name.endswith(markers)]
 
     def learns(self, key: str, value: str) -> None:
         """Wait until the node's local state has this value for the key."""

@@ -304,7 +304,8 @@ class Floors:
         """
         Have the storage write the floors if they have changed, before any later save.
 
-        A failure does not stop the server, since its log may still have room.
+        After a failure, the server keeps running until it has entries to save. A
+        follower whose disk is full has none.
         """
         if self._is_unsaved and self._save is not None:
             self._is_unsaved = False
@@ -319,8 +320,5 @@ class Floors:
     def _not_saved(self, failure: Failure) -> None:
         self._saves_running -= 1
         if not self._has_save_failed:
-            self._log.warn(
-                "cannot save the members' floors, will keep trying: {reason}",
-                reason=failure.getErrorMessage(),
-            )
+            self._log.warn("{error}; will keep trying", error=failure.getErrorMessage())
         self._is_unsaved = self._has_save_failed = True

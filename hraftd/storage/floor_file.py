@@ -46,7 +46,7 @@ class FloorFile:
 
     def __init__(self, database: Path) -> None:
         """Store the file's path, without touching the disk."""
-        self._path = database.with_name(database.name + "-floors")
+        self.path = database.with_name(database.name + "-floors")
         self._next_number = 0
         self._is_name_synced = False
 
@@ -59,7 +59,7 @@ class FloorFile:
         :raises OSError: if the file exists, but cannot be read.
         """
         try:
-            data = self._path.read_bytes()
+            data = self.path.read_bytes()
         except FileNotFoundError:
             return {}
         slots = []
@@ -82,13 +82,13 @@ class FloorFile:
         :raises OSError: if that fails. The other slot is unchanged.
         """
         slot = _Slot(1, self._next_number, cluster_id, dict(floors))
-        descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | BINARY, 0o600)
+        descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT | BINARY, 0o600)
         with open(descriptor, "wb") as file:
             file.seek(slot.number % 2 * _SLOT_BYTES)
             file.write(_line(msgspec.json.encode(slot)) + b"\n")
             file.flush()
             os.fsync(descriptor)
         if not self._is_name_synced:
-            sync_directory(self._path.parent)
+            sync_directory(self.path.parent)
             self._is_name_synced = True
         self._next_number += 1

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 import re
 from shutil import copytree
 from typing import TYPE_CHECKING
 
 import pytest
 
+from hraftd.interfaces import ReadConfirmation, ReadIndex
 from hraftd.server.floors import MAX_FORMER, RAISE_SECONDS
-from hraftd.storage.floor_file import FloorFile
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -176,20 +177,51 @@ def test_directory_that_is_still_catching_up_helps_no_sleeper(hosts: Hosts) -> N
     hosts.until_healthy(a, c)
 
 
-def test_floors_are_saved_once_the_file_can_be_written(
+def refuse_to_write(host: Host, patch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "no space")
+
+    patch.setattr(host.storage._database._floors, "write", refuse)
+
+
+def test_floors_are_saved_once_the_file_can_be_written(hosts: Hosts) -> None:
+    a, b, c = hosts.cluster()
+    let_pass(hosts, 2)
+    copy = copy_of(c)
+    hosts.write(a, after="the copy")
+    with pytest.MonkeyPatch.context() as patch:
+        refuse_to_write(a, patch)
+        let_pass(hosts, RAISE_SECONDS + 3)
+        assert sum("no space; will keep trying" in line for line in a.log) == 1
+    let_pass(hosts, 1)
+    write_without(hosts, a, b, c)
+    c.data_dir = copy
+    assert_no_election(hosts, a.start(), c.start())
+
+
+def test_promotion_is_not_saved_without_its_floor(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(*_: object) -> None:
-        raise OSError("no inodes are left")
+    a, b, _ = hosts.cluster()
+    refuse_to_write(b, monkeypatch)
+    hosts.new("d", a).start()
+    b.refuses("hraftd.sqlite3-floors: no space")
+    a.kill()
+    assert not b.start().node.server.configuration.is_voter("d")
 
-    with monkeypatch.context() as patch:
-        patch.setattr(FloorFile, "write", refuse)
-        a, b, old = hosts.cluster()
-        new = replace(hosts, a, b, old)
-        assert sum("no inodes are left" in line for line in a.log) == 1
-    let_pass(hosts, 1)
-    write_without(hosts, a, b, new)
-    assert_no_election(hosts, a.start(), old.start())
+
+def test_read_of_an_unconnected_follower_does_not_confirm_the_leader(
+    hosts: Hosts,
+) -> None:
+    a, b, c = hosts.cluster()
+    request = ReadIndex(ReadConfirmation.MAJORITY, "c", a.status()["term"])
+    b.kill()
+    with a.reactor.program.running():
+        assert a.node.server.serve(request).called
+    c.kill()
+    let_pass(hosts, 0.05)
+    with a.reactor.program.running():
+        assert not a.node.server.serve(request).addErrback(lambda _: None).called
 
 
 def test_only_the_latest_floors_of_former_members_are_kept(hosts: Hosts) -> None:
