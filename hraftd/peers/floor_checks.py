@@ -40,7 +40,7 @@ _SLOW_SECONDS = 10.0
 
 
 class BelowFloor(OutdatedServer):
-    """A server's log ends before the floor of the voter whose name it has."""
+    """A server's log lacks the floor of the voter whose name it has."""
 
 
 async def check_floor(
@@ -57,8 +57,8 @@ async def check_floor(
     try:
         if peer.accepts_floors and (as_leader or floor != NO_POSITION):
             sent = floors.for_follower(server.id) if as_leader else {server.id: floor}
-            end = await peer.check_floor(FloorsRequest(sent, as_leader))
-            is_reached = end >= floor
+            response = await peer.check_floor(FloorsRequest(sent, as_leader))
+            is_reached = response.has_floor or floor == NO_POSITION
         else:
             is_reached = floor == NO_POSITION or await _ask_earlier_release(
                 peer, floors.core, floor

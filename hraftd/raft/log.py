@@ -176,6 +176,13 @@ class Log:
         """
         return self.term_at(index) == term
 
+    def contains(self, position: Position) -> bool:
+        """Whether this log holds an entry, or may have compacted it."""
+        oldest = self.first_index - 1
+        if position.last_index < oldest:
+            return position.term <= (self.term_at(oldest) or 0)
+        return self.matches(position.last_index, position.term)
+
     def is_up_to_date(self, last_log_index: int, last_log_term: int) -> bool:
         """
         Whether a log with that last entry is at least as up-to-date as this one.

@@ -4,8 +4,8 @@ Tells a voter from another data directory that has the same name.
 Raft assumes that a voter keeps what it has acknowledged. But a name outlives its
 directory: a replaced machine boots again, or a node starts from a copy. So each name
 has a *floor*, a committed entry that it is known to have, and there is one rule: **a
-server whose log ends before a voter's floor is not that voter.** No connection to such
-a server stays open (:mod:`hraftd.peers.floor_checks`), so neither its votes nor its
+server whose log lacks a voter's floor is not that voter.** No connection to such a
+server stays open (:mod:`hraftd.peers.floor_checks`), so neither its votes nor its
 acknowledgements count.
 
 1. The leader promotes a learner only after it has acknowledged an entry that is newer
@@ -58,7 +58,7 @@ MAX_FORMER = 64
 
 
 def describe_outdated(name: str, where: str) -> str:
-    """Return the message for a server whose log ends before a voter's floor."""
+    """Return the message for a server whose log lacks a voter's floor."""
     return (
         f"{where} runs from an old data directory, which lacks entries that {name} has "
         f"acknowledged, so it does not count as {name}"
@@ -170,15 +170,20 @@ class Floors:
 
     # Being checked.
 
-    def receive(self, floors: Mapping[str, Position], from_leader: bool) -> Position:
-        """Accept the floors of a peer's check, and return where the log ends."""
+    def receive(self, floors: Mapping[str, Position], from_leader: bool) -> bool:
+        """Accept the floors of a peer's check; return whether the log has its own."""
         core = self.core
+        floor = floors.get(core.server_id, NO_POSITION)
         if from_leader:
             self._merge(floors)
-        elif (floor := floors.get(core.server_id, NO_POSITION)) > core.log.end:
+            if core.led_term is not None and not core.has_reached_floor:
+                # The directory is so old that this server was then a majority.
+                core.step_down()
+                self._wake()
+        elif floor > core.log.end:
             self._demanded, self._demanded_at = floor, core.now
             self._publish()
-        return core.log.end
+        return core.log.contains(floor)
 
     def why_leaderless(self) -> str | None:
         """Return what to do if an old directory may be what prevents an election."""

@@ -159,6 +159,23 @@ def test_two_old_copies_do_not_outvote_a_member_that_knows_better(
     hosts.write(b, again="1")
 
 
+def test_let_a_copy_that_has_led_alone_join_with_an_empty_directory(
+    hosts: Hosts,
+) -> None:
+    [c] = hosts.cluster("c")
+    copy = copy_of(c)
+    a, b = (hosts.new(name, c).start() for name in "ab")
+    hosts.until_members(a, b, c)
+    c.kill()
+    hosts.write(a, late="acknowledged")
+    let_pass(hosts, 2)
+    c.data_dir = copy
+    c.start().logs("otherwise let it join them with an empty data directory")
+    assert "error" in c.ask("POST", "/key", {"split": "1"})
+    c.empty().join = a, b
+    assert_write_survives(hosts, a, b, c.start())
+
+
 def test_directory_that_is_still_catching_up_helps_no_sleeper(hosts: Hosts) -> None:
     a, b, c = hosts.cluster()
     copy = copy_of(c)

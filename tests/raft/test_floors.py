@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.raft.configuration import Suffrage
-from hraftd.raft.messages import Position, RequestVote
+from hraftd.raft.configuration import Configuration, Suffrage
+from hraftd.raft.log import Log
+from hraftd.raft.messages import Entry, Position, RequestVote, Snapshot
 from hraftd.raft.roles import Follower
 from tests.raft.answers import accept, beat, lapse, leading, only, respond_until_idle
 from tests.raft.one_server import lead, member, save, server
@@ -14,7 +15,7 @@ from tests.raft.one_server import lead, member, save, server
 @pytest.mark.parametrize("name", ["a", "b"], ids=["voter", "candidate"])
 @pytest.mark.parametrize(
     ("floor", "is_granted"),
-    [((1, 9), True), ((2, 2), True), ((2, 3), False), ((3, 1), False)],
+    [((1, 1), True), ((2, 2), True), ((2, 3), False), ((3, 1), False)],
 )
 def test_vote_is_granted_only_if_both_logs_reach_their_floors(
     name: str, floor: tuple[int, int], *, is_granted: bool
@@ -24,6 +25,17 @@ def test_vote_is_granted_only_if_both_logs_reach_their_floors(
     request = RequestVote(4, "b", 2, 2)
     assert (core.why_no_vote(request) is None) == is_granted
     assert core.handle(request).vote_granted == is_granted
+
+
+@pytest.mark.parametrize(
+    ("floor", "has_it"),
+    [((1, 1), True), ((3, 1), False), ((2, 3), True), ((1, 3), False), ((2, 4), False)],
+)
+def test_longer_log_of_another_history_lacks_the_floor(
+    floor: tuple[int, int], *, has_it: bool
+) -> None:
+    snapshot = Snapshot(2, 2, Configuration(), 1, b"")
+    assert Log([Entry(3, 2, b"")], snapshot).contains(Position(*floor)) == has_it
 
 
 def test_server_below_its_floor_does_not_campaign() -> None:
