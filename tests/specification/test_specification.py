@@ -13,7 +13,14 @@ from hraftd.simulator.specification.tla import literal
 from tests.mutants.catalogue import MUTANTS
 from tests.seeds import SEED
 from tests.specification.checking import ended, explain, record
-from tests.specification.models import MODELS, search
+from tests.specification.models import (
+    FLOORS,
+    MODELS,
+    PARTS,
+    VIOLATING_MODELS,
+    Model,
+    search,
+)
 from tests.specification.planted import hunt, read_refused
 from tests.specification.tlc import SPEC, Unavailable, java_command
 
@@ -116,3 +123,35 @@ def test_model_checker_accepts_the_specification_and_rejects_a_broken_variant() 
     right = r"IF w.votedFor \notin {None, m.from} \/ ~IsUpToDate(m, w.log)"
     _, violated = search(small, {right: "IF ~IsUpToDate(m, w.log)"}, seconds=280)
     assert violated == "ElectionSafety"
+
+
+def test_every_part_of_the_floor_rule_has_a_model_that_lacks_it() -> None:
+    tested = re.findall(r'"(\w+)" \\(?:not)?in Rule', (SPEC / "Floors.tla").read_text())
+    (in_force,) = re.findall(r"Rule = (.*)", (SPEC / "MCFloors.cfg").read_text())
+    assert set(tested) == set(re.findall(r"\w+", in_force)) == set(PARTS)
+    assert {f"no-{part}" for part in PARTS} <= {one.name for one in VIOLATING_MODELS}
+
+
+@needs_tlc
+@pytest.mark.slow
+def test_floors_keep_an_old_directory_from_voting() -> None:
+    states, violated = search(FLOORS, seconds=280)
+    assert states > 1000
+    assert violated is None
+
+
+#: The models that TLC refutes in a few seconds. The command checks the others, too.
+QUICKLY_REFUTED = {f"no-{part}" for part in PARTS if part != "wait"} | {"floors-reach"}
+
+
+@needs_tlc
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "model",
+    [one for one in VIOLATING_MODELS if one.name in QUICKLY_REFUTED],
+    ids=lambda model: model.name,
+)
+def test_floor_model_violates_the_expected_property(model: Model) -> None:
+    """Each part of the rule is needed, and the smallest model gets to an election."""
+    _, violated = search(model, seconds=280)
+    assert violated == model.violates
