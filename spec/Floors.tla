@@ -64,7 +64,8 @@ Position(entries, index) == IF index = 0 THEN 0 ELSE 100 * entries[index].term +
 IndexOf(position) == position % 100
 End(d) == Position(log[d], Len(log[d]))
 
-\* Whether a directory's log reaches the floor that a server has for its name.
+\* Whether a directory's log reaches the floor that a server has for its name. Given
+\* LeaderCompleteness, that is the same as containing the entry, which the code checks.
 Reaches(d, server) == End(d) >= floors[server][Name(d)]
 Passes(d, sender) == "check" \in Rule => Reaches(d, sender)
 

@@ -61,9 +61,9 @@ View == <<log, floors, term, leader, committed,
           IF Leads /\ Len(log[leader]) < MaxLog THEN fresh ELSE <<>> >>
 
 \* To be violated, which shows that a model gets far enough: c2 has been promoted, the last
-\* term has committed an entry, and c2's vote can decide the next election.
+\* term has committed an entry, and c2's vote counts in the next election.
 NeverReplaced ==
   ~(/\ "c2" \in Last(committed).voters /\ Last(committed).since > Len(History)
     /\ term = MaxTerm /\ HasCommitted
-    /\ \E c \in Electable : ~IsMajority(Supporters(c) \ {"c2"}, c))
+    /\ \E c \in Electable \ {"c2"} : "c2" \in Supporters(c) /\ "c" \in Voters(c))
 =============================================================================
