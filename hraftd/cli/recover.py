@@ -4,12 +4,14 @@ The ``hraftd recover`` command: its checks, its prompt and its output.
 The command replaces the cluster membership stored by a stopped node;
 :mod:`hraftd.node.recovery` does the work. The command first checks whether the
 cluster's other members still have a leader. If they do, the cluster has not lost its
-majority, and recovering the node would create a second cluster.
+majority, and recovering the node would create a second cluster. A member whose port
+accepts a connection may have a leader until it shows otherwise.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import ssl
 import time
 from contextlib import closing, suppress
@@ -17,6 +19,7 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import TYPE_CHECKING
 
 from hraftd.cli.exit_codes import DONE, FAILED, CommandError
+from hraftd.client.transport.auth import certificate_options
 from hraftd.common.addresses import parse_address
 from hraftd.interfaces import StorageError
 from hraftd.node.recovery import CannotRecover, read_members, source_of, stopped_node
@@ -62,6 +65,14 @@ _HAS_WRITES = """\
   a mistake, the node may lack older writes, even though its log ends last. Only one
   node's data can be kept: recover that node with a file that lists no other."""
 
+_MAY_HAVE_LEADER = (
+    "cannot tell whether {id} has a leader: {doubt}. If the cluster still works, do "
+    "not recover this node; start it with --join. If {id} requires a client "
+    "certificate, set HRAFTD_CLIENT_CERT and HRAFTD_CLIENT_KEY. If the majority is "
+    "lost, stop {id}, and run this command again. If the port belongs to another "
+    "program, add --despite-leader, which skips this check for all members"
+)
+
 #: The most that is read of a member's status, in bytes.
 _MAX_STATUS_BYTES = 1 << 20
 
@@ -104,40 +115,67 @@ def _cluster_with_leader(server: Server) -> str | None:
     """
     Return a member's cluster id if it has a leader, and otherwise ``None``.
 
-    ``/readyz`` never requires authentication, but ``/status`` may. The id is then an
-    empty string.
+    The id is an empty string if the member does not reveal it.
+
+    :raises CannotRecover: if the member may be running, but does not say.
     """
-    if _get(server, "/readyz") is None:
-        return None
-    with suppress(ValueError, RecursionError):
-        match json.loads(_get(server, "/status") or b""):
-            case {"cluster": str(cluster_id)}:
-                return cluster_id
-    return ""
-
-
-def _get(server: Server, path: str) -> bytes | None:
-    """Return the body of a member's response if its status is 200."""
-    address = parse_address(server.http)
-    # The request contains no secrets, so the certificate need not be verified.
-    unverified = ssl.create_default_context()
-    unverified.check_hostname = False
-    unverified.verify_mode = ssl.CERT_NONE
-    host, port = address.host, address.port
-    for connection in (
-        HTTPConnection(host, port, timeout=_PROBE_TIMEOUT),
-        HTTPSConnection(host, port, timeout=_PROBE_TIMEOUT, context=unverified),
-    ):
-        with closing(connection), suppress(OSError, HTTPException):
-            try:
-                connection.connect()
-            except (TimeoutError, ConnectionRefusedError):
-                return None
-            connection.request("GET", path)
-            with connection.getresponse() as response:
-                if response.status == 200:
-                    return response.read(_MAX_STATUS_BYTES)
+    doubt = ""
+    # The Raft port of hraftd-etcd serves the status too, and is never shared.
+    for address in filter(None, (server.http, server.raft)):
+        try:
+            match _get(address, "/status"):
+                case None:
+                    continue
+                case 200, {"leader": {"id": _}, "cluster": str(cluster_id)}:
+                    return cluster_id
+                case 200, {"leader": None, "me": {"id": responder}}:
+                    if responder == server.id:
+                        return None
+                    continue
+            # Unlike the status, this never requires authentication.
+            match _get(address, "/readyz"):
+                case 200, _:
+                    return ""
+                case 503, {"code": "no_leader" | "not_member"}:
+                    return None
+            problem = "its response does not say"
+        except (OSError, HTTPException, ValueError) as error:
+            problem = f"the request failed: {error}"
+        doubt = doubt or f"{address} accepts connections, but {problem}"
+    if doubt:
+        raise CannotRecover(_MAY_HAVE_LEADER.format(id=server.id, doubt=doubt))
     return None
+
+
+def _get(address: str, path: str) -> tuple[int, object] | None:
+    """Return a response's status and JSON; ``None`` if no connection is accepted."""
+    to = parse_address(address)
+    plain = HTTPConnection(to.host, to.port, timeout=_PROBE_TIMEOUT)
+    try:
+        plain.connect()
+    except OSError:
+        return None
+    # A port that requires TLS responds with 400, or closes the connection.
+    with suppress(ConnectionError, HTTPException):
+        if (response := _request(plain, path))[0] != 400:
+            return response
+    access = certificate_options(os.environ).get("secure")
+    tls = access().ways[0][0] if access else ssl.create_default_context()
+    # The request contains no secrets, so the certificate need not be verified.
+    tls.check_hostname = False
+    tls.verify_mode = ssl.CERT_NONE
+    secure = HTTPSConnection(to.host, to.port, timeout=_PROBE_TIMEOUT, context=tls)
+    return _request(secure, path)
+
+
+def _request(connection: HTTPConnection, path: str) -> tuple[int, object]:
+    with closing(connection):
+        connection.request("GET", path)
+        with connection.getresponse() as response:
+            try:
+                return response.status, json.loads(response.read(_MAX_STATUS_BYTES))
+            except (ValueError, RecursionError):
+                return response.status, None
 
 
 def _plan(node: StoppedNode, members: Sequence[Server]) -> Iterator[str]:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import io
 import json
+import socket
 import ssl
 import sys
 import threading
-from contextlib import closing
+from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
@@ -23,9 +24,11 @@ from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState
 from hraftd.storage.database import Database
 from tests.disks import CLUSTER, MEMBERS, NODE, reload
+from tests.ports import free_port
 from tests.security.authority import Authority
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
 NEW = Configuration(
@@ -51,6 +54,13 @@ class _Operator:
                 Entry(2, 1, encode_command(Set((("a", "1"), ("b", "2"))))),
             ]
             database.write(HardState(1, NODE), log, CLUSTER)
+
+    def knows(self, other: Server) -> None:
+        """Add a member to the configuration in the node's log."""
+        with closing(Database(self.data_dir, NODE)) as database:
+            database.open()
+            known = Configuration((*MEMBERS.servers, other))
+            database.write(HardState(1, NODE), [Entry(3, 1, known)], CLUSTER)
 
     def writes(self, members: Configuration) -> None:
         document = [
@@ -163,46 +173,170 @@ def test_yes_option_skips_the_prompt_but_still_warns(
     assert said.endswith("\nnode0 has been recovered.\n")
 
 
-@pytest.mark.parametrize("is_secure", [False, True])
-def test_recover_refuses_to_run_while_an_old_member_reports_that_it_is_ready(
-    operator: _Operator,
-    tmp_path: Path,
-    capsys: pytest.CaptureFixture[str],
-    is_secure: bool,
-) -> None:
-    status = 200
+#: The status and the JSON with which a member responds, by path.
+Responses = dict[str, tuple[int, object]]
 
+HAS_LEADER, UNKNOWN = "has a leader, so the majority", "cannot tell whether node1 has"
+
+
+def _status(leader: str | None, responder: str = "node1") -> Responses:
+    named = leader and {"id": leader}
+    return {
+        "/status": (
+            200,
+            {"me": {"id": responder}, "cluster": CLUSTER, "leader": named},
+        ),
+        "/readyz": (503, {"code": "stale"}),
+    }
+
+
+def _behind_a_password(status: int, code: str = "") -> Responses:
+    return {"/status": (401, {}), "/readyz": (status, {"code": code})}
+
+
+@contextmanager
+def _serving(responses: Responses, tls: ssl.SSLContext | None = None) -> Iterator[str]:
     class Member(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            self.send_response(status if self.path == "/readyz" else 404)
+            status, content = responses.get(self.path, (404, None))
+            self.send_response(status)
             self.end_headers()
+            self.wfile.write(json.dumps(content).encode())
 
         def log_message(self, *_: object) -> None:
             pass
 
     with HTTPServer(("127.0.0.1", 0), Member) as site:
-        if is_secure:
-            (tmp_path / "node.pem").write_bytes(Authority().issue())
-            context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-            context.load_cert_chain(tmp_path / "node.pem")
-            site.socket = context.wrap_socket(site.socket, server_side=True)
+        if tls is not None:
+            site.socket = tls.wrap_socket(site.socket, server_side=True)
         thread = threading.Thread(target=site.serve_forever, args=[0.01])
         thread.start()
-        other = Server("node1", "localhost:1", f"localhost:{site.server_port}")
-        with closing(Database(operator.data_dir, NODE)) as database:
-            database.open()
-            known = Configuration((*MEMBERS.servers, other))
-            database.write(HardState(1, NODE), [Entry(3, 1, known)], CLUSTER)
         try:
-            assert operator.recovers("--yes") == FAILED
-            assert capsys.readouterr().err.count("add --despite-leader") == 1
-            assert operator.members is None
-            status = 503
-            assert operator.recovers("--yes") == DONE
+            yield f"127.0.0.1:{site.server_port}"
         finally:
             site.shutdown()
             thread.join()
+
+
+@pytest.fixture
+def tls(tmp_path: Path) -> ssl.SSLContext:
+    """Return a server's context, which trusts the certificate in ``node.pem``."""
+    authority = Authority()
+    (tmp_path / "node.pem").write_bytes(authority.issue())
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "node.pem")
+    context.load_verify_locations(cadata=authority.pem.decode())
+    return context
+
+
+@pytest.fixture
+def closed() -> str:
+    """Return an address at which nothing listens."""
+    return f"127.0.0.1:{free_port()}"
+
+
+def _check_outcome(
+    operator: _Operator, capsys: pytest.CaptureFixture[str], refusal: str | None
+) -> None:
+    if refusal is not None:
+        assert operator.recovers("--yes") == FAILED
+        error = capsys.readouterr().err
+        assert refusal in error
+        assert error.count("add --despite-leader") == 1
+        assert operator.members is None
+    assert (
+        operator.recovers("--yes", *(["--despite-leader"] if refusal else [])) == DONE
+    )
     assert operator.members == NEW
+
+
+@pytest.mark.parametrize("is_secure", [False, True])
+@pytest.mark.parametrize(
+    ("responses", "refusal"),
+    [
+        (_status("node2"), HAS_LEADER),
+        (_status(None), None),
+        (_status(None, responder="node2"), None),
+        (_behind_a_password(200), HAS_LEADER),
+        (_behind_a_password(503, "no_leader"), None),
+        (_behind_a_password(503, "not_member"), None),
+        (_behind_a_password(503, "stale"), UNKNOWN),
+        *((_behind_a_password(status), UNKNOWN) for status in (401, 403, 429, 503)),
+    ],
+)
+def test_recover_refuses_unless_a_running_member_shows_that_it_has_no_leader(
+    operator: _Operator,
+    capsys: pytest.CaptureFixture[str],
+    tls: ssl.SSLContext,
+    closed: str,
+    responses: Responses,
+    refusal: str | None,
+    is_secure: bool,
+) -> None:
+    with _serving(responses, tls if is_secure else None) as http:
+        operator.knows(Server("node1", closed, http))
+        _check_outcome(operator, capsys, refusal)
+
+
+@pytest.mark.parametrize(
+    ("certificate", "leader", "refusal"),
+    [
+        (None, None, UNKNOWN),
+        ("missing.pem", None, "cannot read"),
+        ("node.pem", "node2", HAS_LEADER),
+        ("node.pem", None, None),
+    ],
+)
+def test_recover_presents_the_client_certificate(
+    operator: _Operator,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    tls: ssl.SSLContext,
+    closed: str,
+    certificate: str | None,
+    leader: str | None,
+    refusal: str | None,
+) -> None:
+    tls.verify_mode = ssl.CERT_REQUIRED
+    if certificate:
+        monkeypatch.setenv("HRAFTD_CLIENT_CERT", str(tmp_path / certificate))
+    with _serving(_status(leader), tls) as http:
+        operator.knows(Server("node1", closed, http))
+        _check_outcome(operator, capsys, refusal)
+
+
+@pytest.mark.parametrize("client_url", ["none", "closed", "shared"])
+@pytest.mark.parametrize(
+    ("responses", "refusal"),
+    [(_status("node1"), HAS_LEADER), (_status(None), None), ({}, UNKNOWN)],
+)
+def test_recover_asks_the_raft_port_if_the_http_address_does_not_lead_to_the_member(
+    operator: _Operator,
+    capsys: pytest.CaptureFixture[str],
+    closed: str,
+    client_url: str,
+    responses: Responses,
+    refusal: str | None,
+) -> None:
+    with _serving(_status(None, "node2")) as shared, _serving(responses) as raft:
+        http = {"none": "", "closed": closed, "shared": shared}[client_url]
+        operator.knows(Server("node1", raft, http))
+        _check_outcome(operator, capsys, refusal)
+
+
+def test_recover_refuses_until_a_frozen_member_is_stopped(
+    operator: _Operator,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    closed: str,
+) -> None:
+    monkeypatch.setattr("hraftd.cli.recover._PROBE_TIMEOUT", 0.1)
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        operator.knows(Server("node1", closed, f"127.0.0.1:{frozen.getsockname()[1]}"))
+        assert operator.recovers("--yes") == FAILED
+        assert "stop node1, and run this command again" in capsys.readouterr().err
+    assert operator.recovers("--yes") == DONE
 
 
 @pytest.mark.parametrize("typed", ["", "\n", "y\n", "no\n", "YES\n", "yes please\n"])

@@ -316,3 +316,39 @@ def test_unusable_file_is_refused(cluster: Cluster, flag: str, file: str) -> Non
     assert node.ended() == 1
     assert f"--{flag}" in node.log
     assert "Traceback" not in node.log
+
+
+def test_recovery_behind_client_certificates(cluster: Cluster) -> None:
+    a, b, c = map(cluster.start, "abc")
+    until_logged(READY, a, b, c)
+    a.kill()
+    until(
+        lambda: ask(cluster.client["b"], cluster.tls("client"), *RANGE)[0] == 200,
+        "a leader",
+    )
+    members = [{"id": "a", "raft": f"localhost:{cluster.peer['a']}"}]
+    (cluster.directory / "members.json").write_text(json.dumps(members), "utf-8")
+
+    def recover(**variables: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            [command("hraftd"), "recover", "--yes", "a/a.etcd", "members.json"],
+            env=environment(variables),
+            cwd=cluster.directory,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+
+    assert "set HRAFTD_CLIENT_CERT" in recover().stderr
+    assert "has a leader, so the" in recover(HRAFTD_CLIENT_CERT="client.pem").stderr
+    c.kill()
+    until(
+        lambda: recover(HRAFTD_CLIENT_CERT="client.pem").returncode == 0,
+        "b has no leader",
+    )
+    b.kill()
+    a = cluster.start("a")
+    until(
+        lambda: ask(cluster.client["a"], cluster.tls("client"), *RANGE)[0] == 200,
+        "a leads",
+    )
