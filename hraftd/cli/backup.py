@@ -227,10 +227,18 @@ def _cluster_in(beginning: bytes) -> str | None:
 
 
 def _keep_other_clusters_backup(path: Path, new: str | None) -> None:
-    """Refuse to replace a backup with the backup of an unrelated cluster."""
-    old = None
+    """Refuse to replace a backup that is, or may be, from an unrelated cluster."""
+    beginning = b""
     with suppress(FileNotFoundError), path.open("rb") as file:
-        old = _cluster_in(file.read(BEGINNING_BYTES))
+        beginning = file.read(BEGINNING_BYTES)
+    old = _cluster_in(beginning)
+    if old is None and beginning.startswith(_BACKUP):
+        raise CommandError(
+            FAILED,
+            f"{path} may be a backup of another cluster, since its header is damaged "
+            "or from a newer hraftd, so no backup was written; move it away and run "
+            "this command again",
+        )
     if are_unrelated(old, new):
         raise CommandError(
             FAILED,

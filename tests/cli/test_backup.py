@@ -289,6 +289,19 @@ def test_backup_of_another_cluster_is_kept_until_it_is_moved_away(
     assert shell.run(nightly).status == 0
 
 
+@pytest.mark.parametrize("change", [(b"backup 1", b"backup 2"), (b"{", b"[")])
+def test_backup_with_an_unreadable_header_is_kept_until_it_is_moved_away(
+    tmp_path: Path, change: tuple[bytes, bytes]
+) -> None:
+    shell, file = Shell(), tmp_path / "Mon.backup"
+    file.write_bytes(old := _backup_from(shell, file, "lost").replace(*change, 1))
+    refused = shell.run(f"backup {file} --force")
+    assert (refused.status, file.read_bytes()) == (FAILED, old)
+    assert "move it away and run this command again" in refused.err
+    file.rename(tmp_path / "old")
+    assert shell.run(f"backup {file} --force").status == 0
+
+
 def test_recovery_does_not_make_a_backup_another_clusters(tmp_path: Path) -> None:
     shell, file = Shell(), tmp_path / "Mon.backup"
     old = _backup_from(shell, file, "{}.2.5.1000.aa")
