@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from attrs import evolve
 from twisted.internet.defer import Deferred
+from twisted.internet.protocol import Factory, Protocol
 from twisted.logger import capturedLogs, formatEvent
 from twisted.python.failure import Failure
 
@@ -94,6 +95,14 @@ class Cluster:
             storage.crash()
             # If it were collected, its coroutines would run once more.
             _KILLED.append(self.nodes.pop(name))
+
+    def freeze(self, name: str) -> None:
+        """Replace a node with a process that accepts connections and never responds."""
+        self.kill(name)
+        reactor = SimulatedReactor(self.network, name, host_of(name))
+        self.frozen = reactor.program
+        with self.frozen.running():
+            reactor.listenTCP(2380, Factory.forProtocol(Protocol))
 
     def wipe(self, name: str) -> None:
         self.kill(name)
@@ -267,6 +276,54 @@ def test_wiped_member_waits_for_those_that_may_know_it(cluster: Cluster) -> None
     assert cluster.has("b", "k")
     cluster.wait(15)
     assert cluster.nodes["c"].server.cluster_id is None
+
+
+@pytest.mark.parametrize("is_backlog_full", [False, True])
+def test_wiped_member_waits_for_a_frozen_member_without_a_limit(
+    cluster: Cluster, is_backlog_full: bool
+) -> None:
+    cluster.start("ab")
+    cluster.until_published()
+    cluster.kill("b")
+    cluster.start("c")
+    cluster.write("a", "k")
+    cluster.freeze("a")
+    cluster.wipe("c")
+    cluster.start("bc")
+    cluster.wait(PATIENCE)
+    if is_backlog_full:
+        cluster.network.block((host_of("c"), host_of("a")))
+        cluster.wait(PATIENCE)
+        cluster.network.unblock((host_of("c"), host_of("a")))
+    assert cluster.nodes["c"].server.cluster_id is None
+    awaited = cluster.nodes["c"].server.condition.join_status or ""
+    assert awaited.startswith(f"{host_of('a')}:2380 to report its status")
+    cluster.frozen.kill()
+    cluster.start("a")
+    assert cluster.has("b", "k")
+
+
+@pytest.mark.parametrize("is_frozen", [False, True])
+def test_no_cluster_forms_until_a_node_that_hangs_or_rejects_the_others_is_stopped(
+    cluster: Cluster, is_frozen: bool
+) -> None:
+    cluster.start("a", initial_cluster=f"a=http://{host_of('a')}:2380")
+    cluster.write("a", "k")
+    if is_frozen:
+        cluster.freeze("a")
+    cluster.start("bc")
+    cluster.wait(2 * PATIENCE)
+    for name in "bc":
+        server = cluster.nodes[name].server
+        assert server.cluster_id is None
+        assert "If you do not need its data, stop it" in (
+            server.status().waits_for or ""
+        )
+    if is_frozen:
+        cluster.frozen.kill()
+    else:
+        cluster.kill("a")
+    cluster.write("b", "more")
 
 
 def test_no_write_depends_on_a_member_that_seems_unstarted(cluster: Cluster) -> None:

@@ -206,7 +206,7 @@ class BootstrapTests(SynchronousTestCase):
             server,
             [f"{one}:11000" for one in "abcd"],
             me,
-            clock,
+            self.network.reactor,
             agent=self.network.agent,
             rng=Random(server_id),
             look_up=as_typed,
@@ -243,6 +243,14 @@ class BootstrapTests(SynchronousTestCase):
         # Much less than the grace period.
         self.seconds(3)
         assert self.group.leader().status().configuration.voter_ids == set("abcd")
+
+    @pytest.mark.medium
+    def test_another_program_delays_the_cluster_only_for_the_grace_period(self) -> None:
+        self.network.sites["d:11000"] = Site(Fixed(404, b""))
+        for server_id in "abc":
+            self.start(server_id)
+        self.seconds(GRACE + 5)
+        assert self.group.leader().status().configuration.voter_ids == set("abc")
 
     @pytest.mark.medium
     def test_nodes_wait_for_a_silent_address_and_join_the_cluster_there(self) -> None:

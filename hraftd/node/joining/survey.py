@@ -6,11 +6,13 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.error import ConnectError, DNSLookupError, TimeoutError
+from twisted.internet.protocol import Factory, Protocol
 
 from hraftd.client.messages.fallbacks import requires_tls
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.transport.connections import Connections, NotSent, ResponseLost
-from hraftd.common.addresses import Address, is_loopback, parse_address, resolve
+from hraftd.common.addresses import Address, Host, is_loopback, parse_address, resolve
 from hraftd.common.spelling import NATIVE, Spelling
 
 if TYPE_CHECKING:
@@ -23,6 +25,9 @@ if TYPE_CHECKING:
 
 #: Seconds to wait for a node's status.
 STATUS_TIMEOUT = 5.0
+
+#: Seconds to wait for a port to accept a connection.
+CONNECT_SECONDS = 2.0
 
 #: The maximum size of a response. hraftd's responses to these requests are smaller than
 #: this in a cluster of any size.
@@ -60,6 +65,10 @@ class NotJoined(Exception):
         super().__init__(reason)
         self.reason = reason
         self.retry_after = retry_after
+
+
+class NotHraftd(NotJoined):
+    """The response came from another kind of HTTP server."""
 
 
 @frozen
@@ -140,7 +149,10 @@ class Survey:
     def __init__(
         self, reactor: IReactorTime, agent: IAgent, spelling: Spelling = NATIVE
     ) -> None:
+        self._reactor = reactor
         self._spelling = spelling
+        #: The targets that :meth:`find_running` found the last time.
+        self._running: set[str] = set()
         self._connections = Connections(reactor, agent, MAX_ANSWER_BYTES)
 
     async def send(self, address: str, request: Request, timeout: float) -> Reply:
@@ -176,7 +188,7 @@ class Survey:
 
     async def poll(
         self, targets: Sequence[str]
-    ) -> tuple[dict[str, NodeStatus], dict[str, str]]:
+    ) -> tuple[dict[str, NodeStatus], dict[str, NotJoined]]:
         """Query all targets at once; return the statuses, and why any are missing."""
         queries = [Deferred.fromCoroutine(self.status_of(one)) for one in targets]
         answers: list[Any] = await DeferredList(queries, consumeErrors=True)
@@ -186,8 +198,43 @@ class Survey:
                 statuses[target] = status
             else:
                 status.trap(NotJoined)
-                failures[target] = status.value.reason
+                failures[target] = status.value
         return statuses, failures
+
+    async def find_running(self, failures: Mapping[str, NotJoined]) -> list[str]:
+        """
+        Return the targets where a node may be running although :meth:`poll` failed.
+
+        They accept connections, but then hang, fail TLS or reject this node.
+        """
+        self._running = {
+            target
+            for target, failure in failures.items()
+            if not isinstance(failure, NotHraftd) and await self._accepts(target)
+        }
+        return sorted(self._running)
+
+    async def _accepts(self, target: str) -> bool:
+        to = parse_address(target)
+        endpoint = Host(self._reactor, to.host, to.port, CONNECT_SECONDS)
+        try:
+            connection: Any = await endpoint.connect(Factory.forProtocol(Protocol))
+        except TimeoutError:
+            # A frozen process accepts connections only until its backlog is full.
+            return target in self._running
+        except (ConnectError, DNSLookupError):
+            return False
+        connection.transport.loseConnection()
+        return True
+
+
+def awaiting_running(targets: Sequence[str], danger: str) -> str:
+    """Describe a wait for the result of :meth:`Survey.find_running`."""
+    return (
+        f"{', '.join(targets)} to report its status, in case {danger}. A process there "
+        "accepts connections; fix the reason why it hangs or rejects this node. If you "
+        "do not need its data, stop it or correct the address, and restart this node"
+    )
 
 
 async def resolve_targets(reactor: Any, targets: Sequence[str]) -> tuple[str, ...]:
@@ -213,7 +260,7 @@ async def resolve_targets(reactor: Any, targets: Sequence[str]) -> tuple[str, ..
 
 def not_hraftd(reply: Reply, spelling: Spelling) -> NotJoined:
     """Return the exception for a response from another kind of server."""
-    return NotJoined(
+    return NotHraftd(
         f"the response (status {reply.status}) is not from hraftd; "
         f"{spelling.option('join')} requires the {spelling.contact} of a member"
     )

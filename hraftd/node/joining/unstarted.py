@@ -9,8 +9,8 @@ take an unstarted voter's place without a leader, since an election may need its
 A member that has lost its data must not do so, because it could elect a leader that
 lacks committed entries. The node therefore asks all members, and gives up if any knows
 better. It can be misled only if all that respond have missed its first start, and the
-others stay silent throughout a grace period. Neither it nor etcd can tell that from a
-first start.
+others accept no connection after a grace period. Neither it nor etcd can tell that from
+a first start.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
+from hraftd.node.joining.survey import awaiting_running
 from hraftd.server.bootstrap import GRACE_SECONDS
 from hraftd.server.cluster_ids import ClusterId
 
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hraftd.node.joining.survey import NodeStatus, Survey
+    from hraftd.node.joining.survey import NodeStatus, NotJoined, Survey
     from hraftd.raft.configuration import Server
     from hraftd.server.raft_server import RaftServer
 
@@ -82,14 +83,16 @@ class UnstartedPlace:
         if self._taken_at and self._clock.seconds() < self._taken_at + GRACE_SECONDS:
             # Waiting for a silent member's answer would only delay the next step.
             return True
-        statuses = await self._survey.statuses_of(sorted(self._addresses))
+        statuses, failures = await self._survey.poll(sorted(self._addresses))
         others = [status for status in statuses.values() if status.id != me]
         views = [status for status in others if status.members]
         cluster = self._cluster_that_waits(views)
         if cluster is None:
             self._agreed_at = None
             return False
-        if self._taken_at is None and self._has_asked_enough(others, views):
+        if self._taken_at is None and await self._has_asked_enough(
+            others, views, failures
+        ):
             self._taken_at = self._clock.seconds()
             server.take_place(cluster, max(view.term for view in views))
             self._log.info(
@@ -109,8 +112,11 @@ class UnstartedPlace:
                 return None
         return cluster
 
-    def _has_asked_enough(
-        self, others: Sequence[NodeStatus], views: Sequence[NodeStatus]
+    async def _has_asked_enough(
+        self,
+        others: Sequence[NodeStatus],
+        views: Sequence[NodeStatus],
+        failures: Mapping[str, NotJoined],
     ) -> bool:
         """Whether there is no reason to wait for the members that have not answered."""
         me, now = self._server.server_id, self._clock.seconds()
@@ -127,11 +133,17 @@ class UnstartedPlace:
         voters = {name for name, it in members.items() if it.suffrage == "voter"}
         if self._agreed_at is None or 2 * len(voters - silent) <= len(voters):
             self._agreed_at = now
-        awaited = (
-            f"{', '.join(sorted(silent))} to respond, in case {me} has run before and "
-            f"lost its data; once a majority is running, for up to {GRACE_SECONDS:g} s"
-        )
+        danger = f"{me} has run before and lost its data"
+        if now < self._agreed_at + GRACE_SECONDS:
+            awaited = (
+                f"{', '.join(sorted(silent))} to respond, in case {danger}; once a "
+                f"majority is running, for up to {GRACE_SECONDS:g} s"
+            )
+        elif running := await self._survey.find_running(failures):
+            awaited = awaiting_running(running, danger)
+        else:
+            return True
         if awaited != self._server.condition.join_status:
             self._server.condition.record_join_status(awaited)
             self._log.info("{id} waits for {what}", id=me, what=awaited)
-        return now >= self._agreed_at + GRACE_SECONDS
+        return False
