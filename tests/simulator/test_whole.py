@@ -167,8 +167,9 @@ def test_trace_is_the_same_in_any_process_and_after_any_other_schedule(
 @pytest.mark.parametrize("kind", [*KINDS, *ACTIONS])
 def test_each_fault_and_action_happens_and_is_survived(kind: str) -> None:
     counted = kind if kind in KINDS else f"{kind}: done"
+    only = [kind, "lost disk"] if kind == "start old disk" else [kind]
     for seed in range(10):
-        result = run(partial(WholeSchedule, seconds=8, servers=3, only=[kind]), seed)
+        result = run(partial(WholeSchedule, seconds=8, servers=3, only=only), seed)
         assert result.failure is None
         if result.seen[counted]:
             return
@@ -182,6 +183,7 @@ def test_each_fault_and_action_happens_and_is_survived(kind: str) -> None:
     [
         ("overlaps", "REQUESTS_DURING_"),
         ("interrupted saves", "CRASH_DURING_"),
+        ("old disks", "OLD_DISK_"),
     ],
 )
 def test_theme_reaches_its_rare_situations(theme, prefix) -> None:

@@ -33,6 +33,11 @@ A schedule contains the following:
   back with their old data. A move deals out hosts, host names and ports at random, so
   nodes swap, rotate, respell and inherit addresses. Promotions and demotions race with
   the node's own request to join.
+- **Old disks come back.** A name passes to another disk after a removal, also through
+  etcd's API, after ``--dead-after`` or ``--forget-after``, or when a node is copied or
+  rolled back. The old disk later starts at either address, with or without ``--join``:
+  beside the cluster, or alone with a minority that has missed writes. A copy starts
+  only once the members have had time to learn that it is outdated.
 - **The operator also makes slips**: recovers and starts the members in any order, with
   wrong files, and leaves some out or empties them (``botch recovery``); starts emptied
   nodes with ``--expect`` before the recovered node (``race recovery``); and leaves a

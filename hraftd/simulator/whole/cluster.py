@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import shutil
 from collections import Counter, deque
 from math import inf
 from typing import TYPE_CHECKING, TypeVar
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from hraftd.common.steps import run_in_steps
 from hraftd.kv.commands import FIRST_VERSION
@@ -71,6 +72,8 @@ class Cluster:
     #: All machines so far, and the ones that the operator wants as members.
     machines: list[Machine] = field(factory=list)
     members: list[Machine] = field(factory=list)
+    #: The machines with a disk that a member once had, which may start again.
+    retired: list[Machine] = field(factory=list)
     #: The programs of the users and of the operator.
     clients: list[Program] = field(factory=list)
     #: The one of them that has last asked to renew a lock, until it has a response.
@@ -151,6 +154,17 @@ class Cluster:
         machine = Machine(self, node_id or name, self.new_host(), volume, timeline)
         self.machines.append(machine)
         return machine
+
+    def copy_of(self, machine: Machine) -> Machine:
+        """Return a stopped machine with the same address, and a copy of the data."""
+        volume = Volume(self.directory / f"disk{self._next('disk')}")
+        copy = evolve(
+            machine, volume=volume, running=None, is_enabled=False, has_disk_error=False
+        )
+        shutil.copytree(machine.data_dir, copy.data_dir)
+        volume.sync_all()
+        self.machines.append(copy)
+        return copy
 
     def sync(self, status: os.stat_result, written: range) -> None:
         """Pass a sync to the machine that has the file, if any."""

@@ -251,6 +251,10 @@ class Faults:
         cluster = self._cluster
         if not cluster.is_redundant or cluster.lost or machine not in cluster.members:
             return None
+        machine.shut_down()
+        if not cluster.options.is_in_memory:
+            # The disk may turn up again.
+            cluster.retired.append(cluster.copy_of(machine))
         machine.wipe()
         cluster.lost = machine
         # Only the operator can repair it.

@@ -318,6 +318,10 @@ class Machine:
         self.move_to(self.cluster.history.timeline)
         self.joins, self.expects, self.is_nonvoter = True, 0, False
 
+    def take_address_of(self, other: Machine) -> None:
+        self.host, self.raft_port = other.host, other.raft_port
+        self.raft_name, self.http_name = other.raft_name, other.http_name
+
     def tuning(self) -> Tuning:
         """Choose the internal limits for one run of a program on this machine."""
         return self.cluster.options.limits.tuning(self.cluster.rng)

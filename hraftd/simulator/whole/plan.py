@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 
 from hraftd.simulator.whole.faults import KINDS, FaultPlan
 from hraftd.simulator.whole.machines import Moment
-from hraftd.simulator.whole.operations.operator import ACTIONS, SLIPS
+from hraftd.simulator.whole.operations.operator import ACTIONS, RETIREMENTS, SLIPS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -78,7 +78,9 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
 
     :param only: a theme, or the only faults and actions; ``None`` for a random theme.
     """
-    by_the_book = [action for action in ACTIONS if action not in SLIPS]
+    # These take most of a schedule, so only some themes add them.
+    lengthy = *SLIPS, *RETIREMENTS, "start old disk"
+    by_the_book = [action for action in ACTIONS if action not in lengthy]
     # An older backup or copy would need an older version of the class.
     by_the_book.remove("upgrade class")
     # A fault could keep the node from noticing that its address is useless.
@@ -135,8 +137,26 @@ def _crowded(plan: Plan, faults: FaultPlan) -> Plan:
     )
 
 
-def _anything(plan: Plan, _: Random) -> Plan:
-    return plan
+def _anything(plan: Plan, rng: Random) -> Plan:
+    """Keep the independent choices, and sometimes let old disks come back too."""
+    if rng.random() < 0.7:
+        return plan
+    retirement = rng.choice(list(RETIREMENTS))
+    return evolve(plan, actions=(*plan.actions, retirement, "start old disk"))
+
+
+def _old_disks(plan: Plan, rng: Random) -> Plan:
+    """Give a member's name to another disk, and let the old disk come back."""
+    return evolve(
+        plan,
+        size=rng.choice((3, 3, 3, 4, 5, 5)),
+        faults=evolve(
+            plan.faults, durations=(0.1, 0.5, 2.0), limit=rng.choice((0, 2, 6))
+        ),
+        actions=(*rng.sample(list(RETIREMENTS), 2), "start old disk"),
+        operator_pause=0.2,
+        tasks=plan.tasks[:2],
+    )
 
 
 def _one_bad_node(plan: Plan, rng: Random) -> Plan:
@@ -436,6 +456,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "full quota": (_full_quota, 1),
     "one bad node": (_one_bad_node, 3),
     "disasters": (_disasters, 4),
+    "old disks": (_old_disks, 8),
     "failovers": (_failovers, 4),
     "forwarded lists": (_forwarded_lists, 1),
     "lagging nodes": (_lagging_nodes, 2),

@@ -58,6 +58,11 @@ class Situation(Enum):
     OUTVOTED = "a node that is outvoted"
     COPIED_FLAW = "a snapshot that spreads a damaged replica"
 
+    # Old disks.
+    OLD_DISK_WITH_MINORITY = "a minority that lacks a write, and meets an old disk"
+    SLEPT_THROUGH_REPLACEMENT = "a member that sleeps through a replacement"
+    OLD_DISK_ASKS_TO_MOVE = "an old disk that asks to move while its successor is down"
+
     # Leaders.
     READ_AT_DEPOSED_LEADER = "a read at a deposed leader"
 

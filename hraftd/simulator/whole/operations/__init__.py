@@ -5,6 +5,8 @@ The :mod:`.operator` chooses among the procedures in :mod:`.members`, :mod:`.bac
 and :mod:`.disasters`, which are built from the steps in :mod:`.upkeep`. Each procedure
 returns whether it was carried out.
 
+:mod:`.old_disks` reuses names, and starts the disks that had them before.
+
 :mod:`.drills`, :mod:`.quota` and :mod:`.divergence` fill disks, fill the quota and
 damage a replica. :mod:`.slips` and :mod:`.wrong_starts` are the operator's mistakes,
 after which :mod:`.advice` follows the nodes' messages and :mod:`.inspection` checks

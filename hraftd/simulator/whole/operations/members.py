@@ -52,6 +52,7 @@ class Members:
             await self._upkeep.stop(old)
             await self._upkeep.remove_member(old.id)
             cluster.set_members(each for each in cluster.members if each is not old)
+            cluster.retired.append(old)
         await self._upkeep.until_whole()
         return True
 
@@ -69,6 +70,7 @@ class Members:
             while not self._upkeep.is_voter(new):
                 await self._user.sleep(POLL)
             await self._upkeep.remove_member(old.id)
+            cluster.retired.append(old)
             await self._upkeep.until_whole()
         return True
 

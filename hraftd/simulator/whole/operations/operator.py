@@ -14,6 +14,7 @@ from hraftd.simulator.whole.operations.drills import Drills
 from hraftd.simulator.whole.operations.inspection import get
 from hraftd.simulator.whole.operations.members import Members
 from hraftd.simulator.whole.operations.monitoring import Monitoring
+from hraftd.simulator.whole.operations.old_disks import OldDisks
 from hraftd.simulator.whole.operations.quota import QuotaDrill
 from hraftd.simulator.whole.operations.upgrades import Upgrades
 from hraftd.simulator.whole.operations.upkeep import POLL, Upkeep
@@ -23,6 +24,16 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from hraftd.simulator.whole.users.user import User
+
+#: The actions that give a member's name to another disk, and then start the old disk.
+RETIREMENTS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
+    "reuse removed name": lambda operator: operator.old_disks.reuse_removed_name(),
+    "reuse etcd name": lambda operator: operator.old_disks.reuse_name_through_etcd(),
+    "reuse demoted name": lambda operator: operator.old_disks.reuse_demoted_name(),
+    "reuse forgotten name": lambda operator: operator.old_disks.reuse_forgotten_name(),
+    "move to new disk": lambda operator: operator.old_disks.move_to_new_disk(),
+    "roll back disk": lambda operator: operator.old_disks.roll_back(),
+}
 
 #: Each action, as a function of the operator.
 ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
@@ -50,6 +61,8 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "race recovery": lambda operator: operator.disasters.race_recovery(),
     "remove running": lambda operator: operator.disasters.remove_running(),
     "start wrongly": lambda operator: operator.start_wrongly(),
+    "start old disk": lambda operator: operator.old_disks.start_old_disk(),
+    **RETIREMENTS,
 }
 
 #: The actions in which the operator makes mistakes. They take most of a schedule.
@@ -68,6 +81,7 @@ class Operator:
     disasters: Disasters
     divergence: Divergence
     drills: Drills
+    old_disks: OldDisks
     quota_drill: QuotaDrill
     upgrades: Upgrades
 
@@ -84,6 +98,7 @@ class Operator:
         self.disasters = Disasters(user, self._upkeep, self.backups)
         self.divergence = Divergence(user, self._upkeep, self.members)
         self.drills = Drills(user, self._upkeep)
+        self.old_disks = OldDisks(user, self._upkeep)
         self.quota_drill = QuotaDrill(user, self.backups, self.disasters)
         self.upgrades = Upgrades(user, self._upkeep)
         self._monitoring = Monitoring(user)
