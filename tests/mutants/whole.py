@@ -594,4 +594,32 @@ WHOLE_MUTANTS = (
         "Purpose.LOCK: 0,",
         only="fill disks",
     ),
+    # Old disks.
+    _bug(
+        "floors are not enforced, so an old disk votes",
+        "server.raft_server",
+        "enforce_floors(self.floors)",
+        "pass",
+    ),
+    _bug(
+        "a node forgets the floors when it restarts",
+        "server.raft_server",
+        "self._core.set_floors(stored.floors)",
+        "pass",
+        only="old disks",
+    ),
+    _bug(
+        "a voter on an old disk is never demoted and repaired",
+        "server.raft_server",
+        "self._votes.poll(self.floors.outdated)",
+        "self._votes.poll()",
+        only="roll back disk",
+    ),
+    _bug(
+        "floors are raised only by a promotion",
+        "server.floors",
+        "            self._raise_if_due()",
+        "            pass",
+        only="move to new disk",
+    ),
 )
