@@ -93,6 +93,7 @@ NOT_TUNED = {
         gateway.roster.MAX_REMOVED
         gateway.timeline.KEPT
         server.address_book.MAX_REPORTS
+        server.floors.MAX_FORMER
         server.timers.MAX_PAUSES
     """,
 }
