@@ -8,16 +8,18 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from hraftd.client.errors import HraftdError
+from hraftd.client.errors import HraftdError, Refused
 from hraftd.node.recovery import stopped_node
 from hraftd.simulator.whole.checks.recoveries import recovered_state, saved_state
+from hraftd.simulator.whole.machines import ALL_MEMBERS
 from hraftd.simulator.whole.operations.advice import AdviceFollower
+from hraftd.simulator.whole.operations.hot_copies import copy_while_running
 from hraftd.simulator.whole.operations.inspection import (
     check_former_member,
     until_clusters_are_reported,
 )
 from hraftd.simulator.whole.operations.members_file import check_members_file
-from hraftd.simulator.whole.operations.slips import Recovery, Slips
+from hraftd.simulator.whole.operations.slips import Recovery, Slips, makes_slip
 from hraftd.simulator.whole.system.volume import Volume
 
 if TYPE_CHECKING:
@@ -38,10 +40,13 @@ class Disasters:
     async def _lose_all_members(self) -> list[Machine]:
         """Kill the members one after another, so that their logs differ."""
         members = self._cluster.members
-        for machine in self._rng.sample(members, len(members)):
+        await self._kill(self._rng.sample(members, len(members)))
+        return members
+
+    async def _kill(self, machines: list[Machine]) -> None:
+        for machine in machines:
             machine.shut_down()
             await self._user.sleep(self._rng.uniform(0, 0.4))
-        return members
 
     async def replace_cluster(self) -> bool:
         if not await self._backups.ensure():
@@ -51,8 +56,12 @@ class Disasters:
             self._cluster.history.begin_timeline(None)
             for machine in members:
                 machine.wipe()
-            await self._upkeep.create(members)
+            is_early = makes_slip(self._user, "restores before all have joined")
+            count = 1 if is_early else len(members)
+            await self._upkeep.create(members[:count])
             self._cluster.is_redundant = False
+            self._cluster.set_members(members)
+            await self._upkeep.start(members[count:])
             # Clients are already writing to the empty cluster.
             await self._user.sleep(self._rng.choice((0.0, 0.0, 2.0)))
             await self._backups.restore_into_new_cluster(members)
@@ -64,9 +73,13 @@ class Disasters:
         if self._rng.random() < 0.5 and await self._backups.ensure():
             await self._backups.restore()
         async with self._upkeep.working_on(None):
-            members = await self._lose_all_members()
+            members = self._cluster.members
             count = min(self._rng.choice((1, 1, 2, 3)), len(members))
             survivors = self._rng.sample(members, count)
+            if makes_slip(self._user, "recovers while the others run"):
+                await self._kill(survivors)
+            else:
+                await self._lose_all_members()
             survivors.sort(key=_position, reverse=True)
             self._run_recovery(survivors)
             await self._rebuild(survivors, members)
@@ -111,11 +124,15 @@ class Disasters:
             return False
         old = self._rng.choice(cluster.members)
         async with self._upkeep.working_on(old):
-            # A restart with --join would make it a member again.
+            # A restart with --join makes it a member again.
             old.is_enabled = False
             await self._upkeep.remove_member(old.id)
             await self._user.sleep(0.5)
             await check_former_member(self._user, old)
+            if makes_slip(self._user, "lets a supervisor restart a removed node"):
+                old.kill()
+                old.start()
+                await self._user.sleep(self._rng.uniform(0, 2))
             old.shut_down()
             # It has joined again if it learned of its removal from the other members.
             await self._upkeep.remove_member(old.id)
@@ -123,16 +140,58 @@ class Disasters:
         await self._upkeep.until_whole()
         return True
 
+    async def hurry_replacements(self) -> bool:
+        """Replace several members, without waiting until the previous one votes."""
+        members, rng = self._cluster.members, self._rng
+        if len(members) < 3:
+            return False
+        machines = rng.sample(members, rng.randint(2, 3))
+        async with self._upkeep.working_on(None):
+            if makes_slip(self._user, "empties a member before its removal"):
+                machines[0].wipe()
+                machines[0].start()
+                await self._user.sleep(rng.uniform(0, 2))
+            for machine in machines:
+                while not await self._stop_and_remove(machine):
+                    # The majority may need it.
+                    machine.start()
+                    await self._user.sleep(rng.uniform(1, 4))
+                machine.wipe()
+                machine.start()
+                await self._user.sleep(rng.choice((0.0, rng.random())))
+            await self._upkeep.until_whole()
+        return True
+
+    async def _stop_and_remove(self, machine: Machine) -> bool:
+        await self._upkeep.stop(machine)
+        try:
+            await self._user.client.remove(machine.id)
+        except HraftdError as error:
+            self._user.say("ops", f"cannot remove {machine.id}: {error}")
+            return isinstance(error, Refused) and error.status == 404
+        return True
+
+    async def _take_copy(self, machine: Machine) -> Machine | None:
+        """Copy a node's directory; return ``None`` if the copy turns out unusable."""
+        is_stopped = not makes_slip(self._user, "copies a running node")
+        if is_stopped:
+            await self._upkeep.stop(machine)
+        with closing(Volume(self._cluster.directory / "copy")) as volume:
+            copy = evolve(machine, volume=volume)
+        if is_stopped:
+            shutil.copytree(machine.data_dir, copy.data_dir)
+            machine.start()
+        elif not await copy_while_running(self._user, machine, copy):
+            shutil.rmtree(volume.root)
+            return None
+        return copy
+
     async def start_from_copy(self) -> bool:
         cluster = self._cluster
         if self._copy is None:
             machine = self._rng.choice(cluster.members)
             async with self._upkeep.working_on(machine):
-                await self._upkeep.stop(machine)
-                with closing(Volume(cluster.directory / "copy")) as volume:
-                    self._copy = evolve(machine, volume=volume)
-                shutil.copytree(machine.data_dir, self._copy.data_dir)
-                machine.start()
+                self._copy = await self._take_copy(machine)
                 await self._upkeep.until_whole()
             return False
         async with self._upkeep.working_on(None):
@@ -175,6 +234,10 @@ class Disasters:
         returning = [machine for machine in lost if rng.random() < share]
         links = {(one.host, other.host) for one in cluster.clients for other in lost}
         cluster.network.refused |= links
+        for client in cluster.clients:
+            for endpoint in list(client.endpoints.values()):
+                if endpoint.link in links:
+                    endpoint.reset()
         await self._upkeep.start(survivors + returning)
         await self._user.sleep(rng.choice((0.0, 3.0, 6.0)))
         await self._until_writable()
@@ -183,8 +246,17 @@ class Disasters:
         taken = {machine.id for machine in survivors}
         joining = [machine for machine in lost if machine.id not in taken]
         joining = joining[: len(former) - len(survivors)]
-        for machine in lost:
+        is_late = joining and makes_slip(self._user, "empties nodes one by one")
+        late = joining if is_late else []
+        for machine in late:
+            # Its --join also names the former members that are not emptied yet.
+            cluster.network.names[ALL_MEMBERS] = [one.host for one in lost + survivors]
             machine.wipe()
+            machine.start()
+            await self._user.sleep(rng.uniform(0, 3))
+        for machine in lost:
+            if machine not in late:
+                machine.wipe()
         cluster.network.refused -= links
         cluster.set_members(survivors + joining)
         await self._upkeep.start(joining)

@@ -37,6 +37,13 @@ def server_of(machine: Machine) -> RaftServer | None:
     return None if machine.node is None else machine.node.server
 
 
+def makes_slip(user: User, slip: str) -> bool:
+    """Decide whether the operator makes this slip in an otherwise correct procedure."""
+    if is_made := user.rng.random() < 0.35:
+        user.cluster.transcript.count(f"slip: {slip}", "ops", slip)
+    return is_made
+
+
 class Recovery:
     """
     The nodes of one recovery, and what the operator has done to them.

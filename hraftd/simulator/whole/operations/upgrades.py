@@ -10,6 +10,7 @@ from hraftd.client.errors import HraftdError
 from hraftd.common.tuning import SharedTuning
 from hraftd.simulator.whole.operations.edits import try_edits
 from hraftd.simulator.whole.operations.inspection import get
+from hraftd.simulator.whole.operations.slips import makes_slip
 from hraftd.simulator.whole.users.guestbook import VERSIONS, Second
 
 if TYPE_CHECKING:
@@ -33,13 +34,17 @@ class Upgrades:
         if self._wants_to_check(0.7):
             await self._try_edits_on_backup()
         cluster.class_version += 1
-        for machine in self._user.rng.sample(cluster.members, len(cluster.members)):
-            async with self._upkeep.working_on(machine):
+        machines = self._user.rng.sample(cluster.members, len(cluster.members))
+        is_hasty = makes_slip(self._user, "restarts without waiting")
+        for machine in machines:
+            # A hasty operator waits only for the last member to become ready.
+            async with self._upkeep.working_on(None if is_hasty else machine):
                 await self._upkeep.stop(machine)
                 if self._wants_to_check(0.4):
                     try_edits(self._user, machine.data_dir)
                 machine.start()
-                while await self._status_if_ready(machine) is None:
+                waits = not is_hasty or machine is machines[-1]
+                while waits and await self._status_if_ready(machine) is None:
                     await self._user.sleep(0.2)
         return True
 
