@@ -390,7 +390,7 @@ def recover_options(parser: ArgumentParser) -> None:
     )
     _argument(parser, "MEMBERS_FILE", about, path)
     _flag(parser, "--yes", about="do not ask for confirmation")
-    about = "continue even if the other members have a leader"
+    about = "continue even if the other members may have a leader"
     _flag(parser, "--despite-leader", about=about)
     _bump_index(parser)
     parser.add_argument("--version", action="version", version=version_line())
