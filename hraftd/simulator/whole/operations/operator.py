@@ -60,13 +60,14 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "botch recovery": lambda operator: operator.disasters.botch_recovery(),
     "race recovery": lambda operator: operator.disasters.race_recovery(),
     "remove running": lambda operator: operator.disasters.remove_running(),
+    "hurry replacements": lambda operator: operator.disasters.hurry_replacements(),
     "start wrongly": lambda operator: operator.start_wrongly(),
     "start old disk": lambda operator: operator.old_disks.start_old_disk(),
     **RETIREMENTS,
 }
 
 #: The actions in which the operator makes mistakes. They take most of a schedule.
-SLIPS = "botch recovery", "race recovery", "remove running"
+SLIPS = "botch recovery", "race recovery", "remove running", "hurry replacements"
 
 
 class Operator:
