@@ -1,10 +1,9 @@
 """
 Warns if the cluster replaces the data that a node has just imported from etcd.
 
-Two restores of one snapshot have the same cluster id, unless their tokens differ. A
-member that is left over from the first has the longer log, so it may be elected, and
-undo the second. The others cannot refuse it: they would see the same if they had merely
-been the last to start.
+Two restores of one snapshot have the same cluster id, unless their tokens differ. If a
+majority is left over from the first, it undoes the second. The others cannot refuse:
+they would see the same if they had merely been the last to start.
 """
 
 from __future__ import annotations
@@ -28,15 +27,19 @@ def watch_for_undone_restore(server: RaftServer, store: KeyValueStore) -> None:
     core = server.consensus
     revision, first_term = core.log.snapshot_index, core.current_term
     is_pending = core.log.last_term == core.log.snapshot_term == IMPORT_TERM
+    has_run_before = False
 
     def poll() -> None:
-        nonlocal is_pending
+        nonlocal is_pending, has_run_before
+        if is_pending and core.leader_id and not core.has_reached_floor:
+            has_run_before = True
         if not (is_pending and server.condition.has_caught_up):
             return
         is_pending = False
         # Terms continue from the time of the import, so a lower one began before it.
         term = core.log.term_at(max(revision + 1, core.log.snapshot_index)) or 0
-        if term < first_term and store.history.revisions.last > revision:
+        is_older = has_run_before or term < first_term
+        if is_older and store.history.revisions.last > revision:
             _log.warn(
                 "the cluster has been running since an earlier restore of this "
                 "snapshot, so {id} now has its newer keys. If you meant to go back to "

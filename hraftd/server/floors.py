@@ -195,12 +195,18 @@ class Floors:
             where = f"the node at the address of {name}"
         else:
             return None
-        return (
+        advice = (
             f"there is no leader, and {describe_outdated(name, where)}. Start {name} "
             "from its latest data directory. Or start the other voters, whose leader "
             "will repair that node. If a majority of the voters have lost their latest "
             "data, see: hraftd recover --help"
         )
+        if core.has_client_urls:
+            advice += (
+                ". If you meant to go back to a snapshot, stop all members, and "
+                "restore it with a new --initial-cluster-token"
+            )
+        return advice
 
     # Raising floors, as the leader.
 

@@ -44,7 +44,7 @@ def test_only_a_restore_that_is_undone_is_reported(
             cluster.until_published()
         assert not warnings()
         cluster.write("c", "etcd/key/later")
-        cluster.kill("ab")
+        cluster.kill("a")
         start_restored(cluster, "a")
         assert cluster.has("a", "etcd/key/later")
         [warning] = warnings()
@@ -54,4 +54,25 @@ def test_only_a_restore_that_is_undone_is_reported(
         cluster.start("a")
         assert cluster.has("a", "etcd/key/later")
         assert warnings() == [warning]
-    cluster.kill("ac")
+    cluster.kill("abc")
+
+
+def test_leftover_minority_blocks_a_restore_until_it_is_stopped(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path)
+    start_restored(cluster, "abc")
+    cluster.until_published()
+    cluster.write("c", "etcd/key/later")
+    cluster.wait(2)
+    cluster.kill("ab")
+    cluster.wait(2)
+    with capturedLogs() as events:
+        start_restored(cluster, "ab")
+        cluster.wait(10)
+    lines = [formatEvent(event) for event in events]
+    assert not any("leads term" in line for line in lines)
+    advised = {line[0] for line in lines if "a new --initial-cluster-token" in line}
+    assert advised >= set("abc")
+    cluster.kill("c")
+    cluster.wait(10)
+    assert not cluster.has("a", "etcd/key/later")
+    cluster.kill("ab")
