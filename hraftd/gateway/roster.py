@@ -77,6 +77,12 @@ class Roster(msgspec.Struct, frozen=True):
         """Return the record that describes a server, if any."""
         return next((it for it in reversed(self.records) if it.describes(server)), None)
 
+    def was_removed(self, server: Server) -> bool:
+        """Whether a member with this server's name and address was removed."""
+        there = tuple(it for it in self.records if it.address == server.raft)
+        record = replace(self, records=there).find(server)
+        return record is not None and record.is_removed and record.name == server.id
+
     def members(self, configuration: Configuration, scheme: str) -> list[Member]:
         """Return the servers, whose peer URLs have ``scheme``, then the unstarted."""
         members = []

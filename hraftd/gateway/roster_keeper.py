@@ -65,6 +65,8 @@ class RosterKeeper:
         self._settling: Deferred[None] = succeed(None)
         server.on_change(self._poll)
         server.screen_joins(self._screen)
+        # Floors protect only voters, and only once an upgraded node has led.
+        server.address_book.ban(lambda it: self.read().was_removed(it))
 
     def read(self) -> Roster:
         """Return the roster as this node has applied it."""
@@ -107,7 +109,14 @@ class RosterKeeper:
         self._server.consensus.check_leader()
         if newcomer.suffrage is Suffrage.LEARNER:
             self._check_in_sync(newcomer.id)
-        if self._server.configuration.get(newcomer.id) is not None:
+        if (known := self._server.configuration.get(newcomer.id)) is not None:
+            # It would pass for its replacement, moving back to the old address.
+            if known.raft != newcomer.raft and self.read().was_removed(newcomer):
+                raise MembershipConflict(
+                    f"the {known.id} at {newcomer.raft} was removed through etcd's "
+                    f"API, and the {known.id} at {known.raft} has replaced it; stop "
+                    "the old node. To reuse its address, run etcdctl member add first"
+                )
             return newcomer
         if not self._server.is_established_leader:
             raise ChangeInProgress("the leader is still applying its log; try again")

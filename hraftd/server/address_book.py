@@ -73,6 +73,11 @@ class PeerAddressBook:
         self._reports: dict[str, Mapping[str, str]] = {}
         #: The ids and reported addresses that are being probed.
         self._trying: set[tuple[str, str]] = set()
+        self._is_banned: Callable[[Server], bool] = lambda _: False
+
+    def ban(self, is_banned: Callable[[Server], bool]) -> None:
+        """Register a test for servers that must not pass for a moved member."""
+        self._is_banned = is_banned
 
     def configure(self, cluster_id: str, servers: Sequence[Server]) -> None:
         """Configure the wrapped peers, substituting any temporary addresses."""
@@ -95,8 +100,9 @@ class PeerAddressBook:
 
         :param known: the member as it appears in the configuration.
         """
-        self.elsewhere[known.id] = _TemporaryAddress(known.raft, address)
-        self._reconfigure()
+        if not self._is_banned(evolve(known, raft=address)):
+            self.elsewhere[known.id] = _TemporaryAddress(known.raft, address)
+            self._reconfigure()
 
     def record(self, sender: str, addresses: Mapping[str, str]) -> None:
         """Remember the Raft addresses that a peer has reported, by member id."""

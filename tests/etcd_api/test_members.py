@@ -346,6 +346,14 @@ def test_replacement_may_be_added_before_the_removal_and_keeps_its_id() -> None:
         listed = cluster.listed("a")
         assert (listed[f"http://{address}"], len(listed)) == ((number, "c", False), 3)
 
+    # The removed node comes back, while its replacement is down.
+    cluster.group.machines["c"].elsewhere = ""
+    assert "has replaced it" in cluster.join("c", "a").json["error"]
+    cluster.call("a", ADD, peerURLs=[url_of("c")])
+    assert cluster.join("c", "a").code == 200
+    cluster.settle()
+    assert cluster.listed("a").keys() == set(map(url_of, "abc"))
+
 
 @pytest.mark.medium
 def test_backup_brings_no_members_into_another_cluster() -> None:
