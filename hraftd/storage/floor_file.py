@@ -3,9 +3,10 @@ The file beside the database that holds the floors (:mod:`hraftd.server.floors`)
 
 They are not in the database, so that earlier releases can open it and ignore them.
 
-The file has two slots, which are overwritten in turn. So a power cut leaves at least
-one intact, and a full disk does not prevent a write. A slot holds one line: a CRC-32 in
-hexadecimal, a space, and the JSON that it covers.
+The file has two slots, which are overwritten in place, so a full disk does not prevent
+a write. One is written and synced before the other gets a copy, and they take turns at
+being first. So neither a power cut nor damage to one slot loses anything. A slot holds
+one line: a CRC-32 in hexadecimal, a space, and the JSON that it covers.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from zlib import crc32
 
 import msgspec
 
+from hraftd.interfaces import StorageError
 from hraftd.raft.messages import Position  # noqa: TC001
 from hraftd.storage.database_file import sync_directory
 from hraftd.storage.wal_mark import BINARY
@@ -31,7 +33,7 @@ _SLOT_BYTES = 16 << 10
 
 class _Slot(msgspec.Struct, frozen=True):
     format: Literal[1]
-    #: Counts the writes. Even numbers are in the first slot.
+    #: Counts the writes. Even numbers are synced in the first slot.
     number: int
     cluster: str | None
     floors: dict[str, Position]
@@ -54,8 +56,9 @@ class FloorFile:
         """
         Return the latest intact floors, unless they belong to another cluster.
 
-        A recovery changes the cluster's id. The leader replaces floors that are lost.
+        A recovery changes the cluster's id.
 
+        :raises StorageError: if both slots are damaged.
         :raises OSError: if the file exists, but cannot be read.
         """
         try:
@@ -69,6 +72,12 @@ class FloorFile:
             if line == _line(content):
                 with suppress(msgspec.DecodeError):
                     slots.append(msgspec.json.decode(content, type=_Slot))
+        if not slots and len(data) > _SLOT_BYTES:
+            raise StorageError(
+                f"{self.path} is damaged; replace the node. Or, if no member can start "
+                "from an old data directory before this node has found a leader, "
+                "delete that file"
+            )
         if not slots:
             return {}
         latest = max(slots, key=lambda slot: slot.number)
@@ -77,18 +86,21 @@ class FloorFile:
 
     def write(self, cluster_id: str | None, floors: Mapping[str, Position]) -> None:
         """
-        Replace the older slot, and sync it.
+        Store the floors, and sync them.
 
-        :raises OSError: if that fails. The other slot is unchanged.
+        :raises OSError: if that fails. One slot is still intact.
         """
         slot = _Slot(1, self._next_number, cluster_id, dict(floors))
+        line = _line(msgspec.json.encode(slot)) + b"\n"
         descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT | BINARY, 0o600)
         with open(descriptor, "wb") as file:
             file.seek(slot.number % 2 * _SLOT_BYTES)
-            file.write(_line(msgspec.json.encode(slot)) + b"\n")
+            file.write(line)
             file.flush()
             os.fsync(descriptor)
+            self._next_number += 1
+            file.seek(self._next_number % 2 * _SLOT_BYTES)
+            file.write(line)
         if not self._is_name_synced:
             sync_directory(self.path.parent)
             self._is_name_synced = True
-        self._next_number += 1
