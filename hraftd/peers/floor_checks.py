@@ -44,20 +44,21 @@ class BelowFloor(OutdatedServer):
 
 
 async def check_floor(
-    peer: OutboundPeer, server: Server, floors: Floors, *, as_leader: bool
+    peer: OutboundPeer, server: Server, floors: Floors, leader_term: int
 ) -> OutboundPeer:
     """
     Check a connection to a server, and return it; close it if the check fails.
 
+    :param leader_term: the term in which this server speaks as the leader, or 0.
     :raises BelowFloor: if the server is not the voter that it claims to be.
     :raises NotConnected: if it does not respond.
     """
     peer.checked = floors.revision
     floor = floors.required_of(server.id)
     try:
-        if peer.accepts_floors and (as_leader or floor != NO_POSITION):
-            sent = floors.for_follower(server.id) if as_leader else {server.id: floor}
-            response = await peer.check_floor(FloorsRequest(sent, as_leader))
+        if peer.accepts_floors and (leader_term or floor != NO_POSITION):
+            sent = floors.for_follower(server.id) if leader_term else {server.id: floor}
+            response = await peer.check_floor(FloorsRequest(sent, leader_term))
             is_reached = response.has_floor or floor == NO_POSITION
         else:
             is_reached = floor == NO_POSITION or await _ask_earlier_release(

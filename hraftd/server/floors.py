@@ -8,9 +8,9 @@ server whose log lacks a voter's floor is not that voter.** No connection to suc
 server stays open (:mod:`hraftd.peers.floor_checks`), so neither its votes nor its
 acknowledgements count.
 
-1. The leader promotes a learner only after it has acknowledged an entry that is newer
-   than its connection. That entry becomes its floor. No earlier directory of that name
-   has the entry, or can get it while the name has a vote.
+1. The leader promotes a learner only after it has acknowledged an entry that no
+   earlier connection has carried. That entry becomes its floor. No earlier directory of
+   that name has the entry, or can get it while the name has a vote.
 2. The leader sends the floors ahead of its entries, and followers save them first. So a
    server that has a promotion in its log also has the floor.
 3. Once a name's loss of its vote is committed, any directory may catch up under that
@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
+from hraftd.raft.errors import ProtocolViolation
 from hraftd.raft.messages import NO_POSITION, NoOp, Position
 from hraftd.server.timers import TICK
 
@@ -55,6 +56,9 @@ REFUSAL_SECONDS = 5.0
 #: How many floors of former members are kept. A voter that is far behind may still be
 #: sent their promotions.
 MAX_FORMER = 64
+
+#: The own floor of a copy that has elected itself, and so can never catch up.
+_DIVERGED = Position(2**62, 0)
 
 
 def describe_outdated(name: str, where: str) -> str:
@@ -152,12 +156,18 @@ class Floors:
         """Record that a link has opened, perhaps to another directory than before."""
         core = self.core
         self._outdated_at.pop(name, None)
-        if core.led_term is not None:
-            # A peer that keeps reconnecting, and stores nothing, must not fill the log.
-            is_waiting = self._targets.get(name, NO_POSITION) > self._matched(name)
-            self._targets[name] = Position(core.led_term, core.log.last_index + 1)
-            if core.configuration.is_voter(name) and not is_waiting:
-                self._append_target(name)
+        if core.led_term is None:
+            return
+        if core.ticks_since_contact(name) is None:
+            # No entry has been sent to this name since the term began, or it was added.
+            unsent = Position(core.led_term, core.log.configuration_index)
+            self._targets[name] = max(self._target(name), unsent)
+            return
+        # A peer that keeps reconnecting, and stores nothing, must not fill the log.
+        is_waiting = self._targets.get(name, NO_POSITION) > self._matched(name)
+        self._targets[name] = Position(core.led_term, core.log.last_index + 1)
+        if core.configuration.is_voter(name) and not is_waiting:
+            self._append_target(name)
 
     def record_outdated(self, name: str) -> None:
         """Record that the server at a voter's address has failed the check."""
@@ -170,36 +180,66 @@ class Floors:
 
     # Being checked.
 
-    def receive(self, floors: Mapping[str, Position], from_leader: bool) -> bool:
-        """Accept the floors of a peer's check; return whether the log has its own."""
+    def receive(self, floors: Mapping[str, Position], leader_term: int) -> bool:
+        """
+        Accept the floors of a peer's check; return whether the log has its own.
+
+        :param leader_term: the term that the peer leads, or 0.
+        :raises ProtocolViolation: if this server has led a history of its own.
+        """
         core = self.core
         floor = floors.get(core.server_id, NO_POSITION)
-        if from_leader:
+        has_floor = core.log.contains(floor)
+        if not leader_term:
+            if floor > core.log.end:
+                self._demanded, self._demanded_at = floor, core.now
+                self._publish()
+        elif not self._has_always_led_alone:
             self._merge(floors)
-            if core.led_term is not None and not core.has_reached_floor:
-                # The directory is so old that this server was then a majority.
-                core.step_down()
-                self._wake()
-        elif floor > core.log.end:
-            self._demanded, self._demanded_at = floor, core.now
-            self._publish()
-        return core.log.contains(floor)
+        elif leader_term >= core.current_term or not has_floor:
+            # Its entries may even have the same terms and indexes as the cluster's.
+            self._merge({core.server_id: _DIVERGED})
+        if leader_term and core.led_term is not None and not core.has_reached_floor:
+            core.step_down()
+            self._wake()
+        if self._has_diverged:
+            raise ProtocolViolation(self.advice())
+        return has_floor
 
-    def why_leaderless(self) -> str | None:
-        """Return what to do if an old directory may be what prevents an election."""
+    @property
+    def _has_always_led_alone(self) -> bool:
+        """Whether no other server has ever had a vote, or has this server's now."""
+        core = self.core
+        voters = core.configuration.voter_ids | self._table.keys()
+        return voters == {core.server_id} and core.voted_for == core.server_id
+
+    @property
+    def _has_diverged(self) -> bool:
+        return self._table.get(self.core.server_id) == _DIVERGED
+
+    def advice(self) -> str | None:
+        """Return what to do if this server or another voter has an old directory."""
         core, name = self.core, self.core.server_id
+        if self._has_diverged:
+            return (
+                f"this node's data directory is from when {name} was the only voter, "
+                f"and the cluster has gone on without it. Start {name} from its latest "
+                f"data directory. If that is lost, run `hraftd remove {name}` on "
+                "another member, and let this node join with an empty directory"
+            )
         if core.configuration.is_voter(name) and not core.has_reached_floor:
-            where = "this node"
+            where = f"the node that calls itself {name}"
         elif self.outdated:
             name = self.outdated[0]
             where = f"the node at the address of {name}"
         else:
             return None
         advice = (
-            f"there is no leader, and {describe_outdated(name, where)}. Start {name} "
-            "from its latest data directory. Or start the other voters, whose leader "
-            "will repair that node. If a majority of the voters have lost their latest "
-            "data, see: hraftd recover --help"
+            f"{describe_outdated(name, where)}. Start {name} from its latest data "
+            "directory. If that is lost, start the other voters: their leader repairs "
+            f"a node at the address of {name}, and `hraftd remove {name}` lets one at "
+            "another address join. If they are too few for a majority, see: hraftd "
+            "recover --help"
         )
         if core.has_client_urls:
             advice += (

@@ -82,8 +82,8 @@ def test_start_the_other_voters_whose_leader_repairs_the_node(hosts: Hosts) -> N
     c.data_dir = copy
     assert_no_election(hosts, a.start(), c.start())
     a.reports(f"the node at the address of c {OLD}")
-    c.reports(f"this node {OLD}")
-    a.logs("start the other voters, whose leader will repair that node")
+    c.reports(f"the node that calls itself c {OLD}")
+    a.logs("start the other voters: their leader repairs a node at the address")
     assert_write_survives(hosts, a, b.start(), c)
 
 
@@ -136,6 +136,7 @@ def test_remove_the_member_so_that_the_old_node_can_join(hosts: Hosts) -> None:
     hosts.write(a, late="acknowledged")
     new.kill()
     advice = old.start().logs("If the latest data of c is lost")
+    old.reports("`hraftd remove c` lets one at another address join")
     assert [it["raft"] for it in a.status()["members"]][-1] == new.raft
     [name] = re.findall(r"`hraftd remove (\w+)`", advice)
     hosts.change(a, "DELETE", f"/nodes/{name}")
@@ -159,21 +160,53 @@ def test_two_old_copies_do_not_outvote_a_member_that_knows_better(
     hosts.write(b, again="1")
 
 
+@pytest.mark.parametrize("restarts", [1, 3])
+@pytest.mark.parametrize("writes", [0, 20])
 def test_let_a_copy_that_has_led_alone_join_with_an_empty_directory(
-    hosts: Hosts,
+    hosts: Hosts, restarts: int, writes: int
 ) -> None:
+    """With enough writes, the copy has entries that look like the cluster's."""
     [c] = hosts.cluster("c")
     copy = copy_of(c)
+    c.start()
     a, b = (hosts.new(name, c).start() for name in "ab")
     hosts.until_members(a, b, c)
+    let_pass(hosts, 2)
     c.kill()
     hosts.write(a, late="acknowledged")
-    let_pass(hosts, 2)
+    hosts.network.refused |= {(a.ip, c.ip), (b.ip, c.ip)}
     c.data_dir = copy
-    c.start().logs("otherwise let it join them with an empty data directory")
-    assert "error" in c.ask("POST", "/key", {"split": "1"})
+    for _ in range(restarts):
+        c.start()
+        for _ in range(writes + 1):
+            hosts.write(c, split="1")
+    hosts.network.refused.clear()
+    for _ in range(2):
+        c.logs("run `hraftd remove c` on another member, and let this node join")
+        assert_no_election(hosts, a, b, c)
+        assert "error" in c.ask("POST", "/key", {"split": "2"})
+        c.start()
+    hosts.change(a, "DELETE", "/nodes/c")
     c.empty().join = a, b
     assert_write_survives(hosts, a, b, c.start())
+
+
+def test_learners_floor_is_newer_than_its_connection(hosts: Hosts) -> None:
+    a, b = hosts.cluster("ab")
+    core = a.node.server.consensus
+    may_promote = core.may_promote
+    core.promote_only_when(lambda _: False)
+    c = hosts.new("c", a).start()
+    let_pass(hosts, 3)
+    earlier_end = c.node.server.consensus.log.end
+    assert earlier_end == core.log.end
+    c.empty().start()
+    let_pass(hosts, 3)
+    core.promote_only_when(may_promote)
+    hosts.until(lambda: core.configuration.is_voter("c"), "c is promoted")
+    assert core.log.configuration_index > earlier_end.last_index + 1
+    assert core.floors["c"] > earlier_end
+    hosts.until_healthy(a, b, c)
 
 
 def test_directory_that_is_still_catching_up_helps_no_sleeper(hosts: Hosts) -> None:
@@ -245,5 +278,5 @@ def test_only_the_latest_floors_of_former_members_are_kept(hosts: Hosts) -> None
     a, _ = hosts.cluster("ab")
     core = a.node.server.consensus
     former = {f"n{number}": core.log.end._replace(term=number) for number in range(99)}
-    a.node.server.floors.receive(former, from_leader=True)
+    a.node.server.floors.receive(former, leader_term=1)
     assert core.floors.keys() == {"a", "b", *[*former][-MAX_FORMER:]}
