@@ -19,6 +19,8 @@ acknowledgements count.
    has slept through the change.
 4. The leader also raises the voters' floors in each term, after each new connection,
    and every ten seconds. That exposes a copy, unless it is more recent.
+5. A copy from when its server was the only voter elects itself. If it then meets
+   another leader, it has proof that it is a copy, and never leads or follows again.
 
 The real voter always reaches its floor, since committed entries are never lost. A floor
 that is out of date is weaker but still true, so earlier releases may ignore them.
