@@ -25,6 +25,9 @@ FOR_PROBES = re.compile(
 #: Identifies the cluster that a node without data wants to found. It is not a secret.
 TOKEN_HEADER = b"Hraftd-Initial-Cluster"
 
+#: The error for a node that wants to found another cluster.
+OTHER_TOKEN = "the nodes differ in --initial-cluster-token or --initial-cluster"
+
 
 class RestrictedSite(Factory):
     """Creates connections to a site that refuse all other routes, and gRPC."""
@@ -52,6 +55,4 @@ class RestrictedSite(Factory):
             )
         theirs = request.getHeader(TOKEN_HEADER)
         if theirs and self._token and theirs != self._token.encode():
-            raise invalid(
-                "the nodes differ in --initial-cluster-token or --initial-cluster"
-            )
+            raise invalid(OTHER_TOKEN)

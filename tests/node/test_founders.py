@@ -303,14 +303,10 @@ def test_wiped_member_waits_for_a_frozen_member_without_a_limit(
     assert cluster.has("b", "k")
 
 
-@pytest.mark.parametrize("is_frozen", [False, True])
-def test_no_cluster_forms_until_a_node_that_hangs_or_rejects_the_others_is_stopped(
-    cluster: Cluster, is_frozen: bool
-) -> None:
+def test_no_cluster_forms_until_a_node_that_hangs_is_stopped(cluster: Cluster) -> None:
     cluster.start("a", initial_cluster=f"a=http://{host_of('a')}:2380")
     cluster.write("a", "k")
-    if is_frozen:
-        cluster.freeze("a")
+    cluster.freeze("a")
     cluster.start("bc")
     cluster.wait(2 * PATIENCE)
     for name in "bc":
@@ -319,10 +315,7 @@ def test_no_cluster_forms_until_a_node_that_hangs_or_rejects_the_others_is_stopp
         assert "If you do not need its data, stop it" in (
             server.status().waits_for or ""
         )
-    if is_frozen:
-        cluster.frozen.kill()
-    else:
-        cluster.kill("a")
+    cluster.frozen.kill()
     cluster.write("b", "more")
 
 

@@ -14,6 +14,7 @@ from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.transport.connections import Connections, NotSent, ResponseLost
 from hraftd.common.addresses import Address, Host, is_loopback, parse_address, resolve
 from hraftd.common.spelling import NATIVE, Spelling
+from hraftd.web.restricted import OTHER_TOKEN
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -67,8 +68,8 @@ class NotJoined(Exception):
         self.retry_after = retry_after
 
 
-class NotHraftd(NotJoined):
-    """The response came from another kind of HTTP server."""
+class Unrelated(NotJoined):
+    """The server has shown that it is not hraftd, or is meant for another cluster."""
 
 
 @frozen
@@ -210,7 +211,7 @@ class Survey:
         self._running = {
             target
             for target, failure in failures.items()
-            if not isinstance(failure, NotHraftd) and await self._accepts(target)
+            if not isinstance(failure, Unrelated) and await self._accepts(target)
         }
         return sorted(self._running)
 
@@ -260,7 +261,7 @@ async def resolve_targets(reactor: Any, targets: Sequence[str]) -> tuple[str, ..
 
 def not_hraftd(reply: Reply, spelling: Spelling) -> NotJoined:
     """Return the exception for a response from another kind of server."""
-    return NotHraftd(
+    return Unrelated(
         f"the response (status {reply.status}) is not from hraftd; "
         f"{spelling.option('join')} requires the {spelling.contact} of a member"
     )
@@ -277,4 +278,6 @@ def refused(reply: Reply, spelling: Spelling) -> NotJoined:
         return NotJoined(
             f"the cluster is secure; start this node with {spelling.credentials}"
         )
+    if reply.message == OTHER_TOKEN:
+        return Unrelated(reply.message)
     return NotJoined(reply.message, 1.0 if reply.status in (503, 504) else None)
