@@ -68,3 +68,7 @@ def test_new_leader_sends_entries_only_to_voters_until_it_has_committed_one() ->
     accept(core, *probes)
     respond_until_idle(core)
     assert core.match_index("d") == core.log.last_index
+
+
+def test_log_ends_at_its_last_entry() -> None:
+    assert str(server("a", (1, 2, 2)).log.end) == "entry 3 of term 2"
