@@ -54,6 +54,10 @@ GC_THRESHOLDS = (5_000, 50, 100)
 #: most two seconds.
 STOP_TIMEOUT = 1.6
 
+#: Seconds for which a removed member keeps running, so that the response to the removal
+#: can reach its client, which may be connected to another member.
+REMOVED_SECONDS = 1.0
+
 
 class _LookupThread(Thread):
     """
@@ -145,6 +149,13 @@ def makeService(options: Options) -> IService:
         # This ends the process, so it has to run after everything else that is done at
         # exit, such as removing the pid file.
         atexit.register(_exit_with_failure)
+        stop()
+
+    def leave() -> None:
+        _log.warn("exiting, because this member was removed through etcd's API")
+        cast("ReactorBase", reactor).callLater(REMOVED_SECONDS, stop)
+
+    def stop() -> None:
         # The reactor may be stopping already.
         with suppress(ReactorNotRunning):
             reactor.stop()
@@ -152,7 +163,9 @@ def makeService(options: Options) -> IService:
     use_monotonic_time(cast("ReactorBase", reactor))
     install_epoll_loop(reactor)
     assert options.settings is not None, "parseOptions has been called"
-    return _NodeService(options.settings, reactor, end, _log_lines(options))
+    node = _NodeService(options.settings, reactor, end, _log_lines(options))
+    node.on_removed = leave
+    return node
 
 
 def _log_lines(options: Options) -> LogLines | None:

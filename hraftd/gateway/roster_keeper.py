@@ -41,6 +41,10 @@ if TYPE_CHECKING:
 #: A removal that has not happened this many seconds after it was recorded has failed.
 REMOVAL_SECONDS = 60.0
 
+#: Ends the refusal of a removed node, which may then exit. Other releases compare this
+#: text, so it must not change.
+REMOVAL_IS_COMMITTED = ". The removal is committed"
+
 
 class RosterKeeper:
     """One node's access to the roster."""
@@ -122,7 +126,10 @@ class RosterKeeper:
             raise ChangeInProgress("the leader is still applying its log; try again")
         record = self.read().find(newcomer)
         if record is not None and record.is_removed:
-            raise MembershipConflict(_removal_advice(newcomer, record))
+            core, advice = self._server.consensus, _removal_advice(newcomer, record)
+            if core.log.configuration_index <= core.commit_index:
+                advice += REMOVAL_IS_COMMITTED
+            raise MembershipConflict(advice)
         if record is not None and record.is_learner and not record.name:
             return evolve(newcomer, suffrage=Suffrage.NONVOTER)
         return newcomer

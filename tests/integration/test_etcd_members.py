@@ -11,6 +11,8 @@ from itertools import count
 from threading import Event
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.etcd_api import b64, kv
 from tests.processes import until
 
@@ -20,8 +22,6 @@ from .test_etcd_command import READY, Cluster, ask, cluster, until_logged
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-    import pytest
 
     from tests.processes import Program
 
@@ -114,10 +114,12 @@ def test_cluster_grows_replaces_a_member_and_is_rolled_back(
         eventually(operator.line("a", "put", "elected", ""))
         operator.run("a", "member", "remove", ids.pop("c"))
         advice = "`etcdctl member add c --peer-urls=http://localhost:"
-        for _ in range(2):
+        for has_data in (True, False):
             dead.log_file.unlink()
             dead.launch()
             until_logged(advice, dead)
+            if has_data:
+                assert dead.ended() == 0
             dead.kill()
             shutil.rmtree(dead.directory / "c.etcd")
         assert operator.ids("a") == ids
@@ -147,20 +149,21 @@ def test_cluster_grows_replaces_a_member_and_is_rolled_back(
 
 
 @needs("etcdctl", "etcd")
-def test_running_member_that_removes_itself_logs_the_way_back(cluster: Cluster) -> None:
+@pytest.mark.parametrize("leader", "ab")
+def test_member_that_removes_itself_responds_and_exits(
+    cluster: Cluster, leader: str
+) -> None:
     operator = Operator(cluster)
     until_logged(READY, operator.nodes["a"])
     number, flags = operator.add("a", "b")
     b = operator.start("b", flags)
     until(lambda: "b" in operator.ids("a"), "b votes")
-    operator.run("a", "move-leader", number)
+    operator.run("a", "move-leader", operator.ids("a")[leader])
     operator.run("b", "member", "remove", number)
     until_logged("to rejoin, add it with etcdctl member add, and then start it", b)
-    status, body = ask(cluster.client["b"], None, "/v3/kv/put", json.dumps(kv("k")))
-    assert (status, b"etcdctl member add" in body) == (503, True)
+    assert b.ended() == 0
 
     eventually(operator.line("a", "put", "elected", ""))
     number, _ = operator.add("a", "b")
-    b.kill()
     b.launch()
     until(lambda: operator.ids("a").get("b") == number, "b is back")

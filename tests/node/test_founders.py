@@ -58,6 +58,8 @@ class Cluster:
         self.rng, self.world = Random(0), World()
         self.network = Network(self.world, self.rng)
         self.nodes: dict[str, Node] = {}
+        #: The nodes that have concluded that they were removed, and would exit.
+        self.exited: list[str] = []
         self._parts: dict[str, tuple[SimulatedReactor, SimulatedStorage]] = {}
         self._user: Any = SimulatedReactor(self.network, "user", "10.0.1.1")
 
@@ -85,6 +87,7 @@ class Cluster:
 
         system = System(rng=self.rng, new_storage=new_storage)
         node = self.nodes[name] = Node(options.settings, reactor, pytest.fail, system)
+        node.on_removed = lambda: self.exited.append(name)
         with reactor.program.running():
             node.startService()
 
@@ -138,12 +141,17 @@ class Cluster:
     def write(self, name: str, key: str, timeout: float = PATIENCE) -> None:
         self.ask(name, lambda client: client.set(key, "v"), timeout)
 
-    def change_members(self, name: str, method: str, **fields: object) -> None:
+    def send_change(self, name: str, method: str, **fields: object) -> list[Any]:
         path, body = f"/v3/cluster/member/{method}", json.dumps(fields).encode()
         request = Request(RequestKind.CHANGE, "POST", path, body=body)
         survey = Survey(self._user, new_agent(self._user))
         address = f"{host_of(name)}:2379"
-        assert self.ask(name, lambda _: survey.send(address, request, 20)).status == 200
+        return self.send(name, lambda _: survey.send(address, request, 20))
+
+    def change_members(self, name: str, method: str, **fields: object) -> None:
+        replies = self.send_change(name, method, **fields)
+        self.until(lambda: replies)
+        assert replies[0].status == 200
 
     def has(self, name: str, key: str) -> bool:
         return bool(self.ask(name, lambda it: it.get(key, level="linearizable")))
