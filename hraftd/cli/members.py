@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hraftd.cli.exit_codes import DONE, UNAVAILABLE, CommandError
+from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, CommandError
 from hraftd.cli.output import count_keys
 from hraftd.cli.survey import Survey, are_unrelated
 from hraftd.common.spelling import EITHER
@@ -19,9 +19,15 @@ if TYPE_CHECKING:
 #: Milliseconds without a response after which a voter is reported as silent.
 _SILENT_MS = 500
 
+_FEW_VOTERS = "the cluster has only"
+
 
 async def status(client: Client, options: Namespace, screen: Screen) -> int:
-    """Show each member's status; raise :exc:`CommandError` if there is no leader."""
+    """
+    Show each member's status.
+
+    :raises CommandError: if there is no leader, or if ``--check`` finds a warning.
+    """
     survey = await Survey.of_endpoints(client, options)
     endpoints = [survey.statuses[address] for address in survey.ranked()]
     seen = endpoints[0]
@@ -46,6 +52,11 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
     )
     rows = [_row(member, leader) for member in members]
     others = survey.other_clusters(seen["cluster"])
+    warnings = _warnings(leader, term, named, rows)
+    if named is not None:
+        warnings += _leaderless_nodes(survey, seen["cluster"])
+    for other in others:
+        warnings.append(f"second cluster: {other.describe(seen['cluster'], EITHER)}")
     if options.json:
         document = {
             "cluster": seen["cluster"],
@@ -58,15 +69,17 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
         screen.json(document)
     else:
         _show(screen, seen, leader, term, named, rows)
-        if named is not None:
-            for line in _leaderless_nodes(survey, seen["cluster"]):
-                screen.line(line)
-        for other in others:
-            screen.line(f"second cluster: {other.describe(seen['cluster'], EITHER)}")
+        for warning in warnings:
+            screen.line(warning)
     if named is None:
         raise CommandError(
             UNAVAILABLE, seen.get("leaderless") or _leaderless_advice(members)
         )
+    # The number of voters is the operator's choice, not a fault.
+    faults = [warning for warning in warnings if _FEW_VOTERS not in warning]
+    if options.check and faults:
+        more = f" (and {len(faults) - 1} more)" if len(faults) > 1 else ""
+        raise CommandError(FAILED, f"the check failed: {faults[0]}{more}")
     return DONE
 
 
@@ -209,20 +222,30 @@ def _show(
         rows,
     )
     screen.line(_versions(members))
-    if leader is not None and tolerated == 0:
-        screen.line(_explain_no_tolerance(leader))
-    for problem in (*_slow_parts(members, leader), *_member_warnings(members)):
-        screen.line(problem)
+
+
+def _warnings(
+    leader: Mapping[str, Any] | None,
+    term: int,
+    named: str | None,
+    members: Sequence[Mapping[str, Any]],
+) -> list[str]:
+    """Return the warnings about the cluster's members."""
+    lines = []
+    if leader is not None and leader.get("failures_tolerated") == 0:
+        lines.append(_explain_no_tolerance(leader))
+    lines += _slow_parts(members, leader) + _member_warnings(members)
     if any(one["id"] == named and not one["reachable"] for one in members):
         by = [
             one["id"]
             for one in members
             if (own := one["status"]) and own["leader"] and own["term"] == term
         ]
-        screen.line(
+        lines.append(
             f"{named} is the leader according to {', '.join(by)}, but its own "
             "status is unavailable"
         )
+    return lines
 
 
 def _versions(members: Iterable[Mapping[str, Any]]) -> str:
@@ -305,7 +328,7 @@ def _explain_no_tolerance(leader: Mapping[str, Any]) -> str:
         why = "some voters are lagging behind the leader"
     else:
         plural = "" if len(voters) == 1 else "s"
-        why = f"the cluster has only {len(voters)} voter{plural}"
+        why = f"{_FEW_VOTERS} {len(voters)} voter{plural}"
     return f"no further failures can be tolerated, because {why}"
 
 

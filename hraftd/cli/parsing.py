@@ -283,6 +283,7 @@ def export_options(parser: ArgumentParser) -> None:
 
 
 def status_options(parser: ArgumentParser) -> None:
+    _flag(parser, "--check", about="exit with status 1 if there is any warning")
     _client_options(parser, "the full status of each member")
 
 

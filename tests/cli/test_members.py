@@ -58,6 +58,28 @@ def test_status_lists_all_members_and_identifies_the_leader() -> None:
     assert all(row[-2:] == ["1", "key"] for row in rows.values())
 
 
+@pytest.mark.parametrize("form", ["", "--json"])
+def test_status_check_fails_if_there_is_a_warning(form: str) -> None:
+    shell = Shell()
+    assert shell.run(f"status --check {form}").status == 0
+    shell.group.servers["node1"].other_clusters = (OtherCluster("two", ("x:1",)),)
+    ran = shell.run(f"status --check {form}")
+    assert (ran.status, "x:1" in ran.out) == (FAILED, True)
+    assert "the check failed: second cluster: cluster two" in ran.err
+    shell.lose(2)
+    shell.group.ticks(40)
+    assert shell.run(f"status --check {form}").err.endswith(" (and 2 more)")
+    assert shell.run(f"status {form}").status == 0
+
+
+def test_status_check_accepts_a_small_cluster() -> None:
+    shell = Shell()
+    shell.run("remove node2")
+    shell.group.ticks(40)
+    ran = shell.run("status --check")
+    assert (ran.status, "the cluster has only 2 voters" in ran.out) == (0, True)
+
+
 def test_status_tells_an_old_version_from_an_unknown_one() -> None:
     shell = Shell()
     status = json.loads(shell.run("status --json").out)["members"][1]["status"]
