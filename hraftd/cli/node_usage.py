@@ -43,7 +43,6 @@ class NodeUsage(usage.Options):
         ["raddr", None, "localhost:12000", "Raft address or endpoint to listen on"],
         ["hadv", None, None, "Advertised HTTP address [same as --haddr]"],
         ["radv", None, None, "Advertised Raft address [same as --raddr]"],
-        ["join", None, None, "HTTP addresses of members, separated by commas"],
         ["secure", None, None, "Security directory created by hraftd secure"],
         ["expect", None, None, "Number of new nodes that bootstrap a cluster"],
         [
@@ -68,6 +67,7 @@ class NodeUsage(usage.Options):
 
     def __init__(self) -> None:
         usage.Options.__init__(self)
+        self["join"] = None
         self._origins: list[str] = []
         self._proxies: list[str] = []
 
@@ -75,6 +75,11 @@ class NodeUsage(usage.Options):
         """Display the version of hraftd and exit."""
         print(version_line())
         sys.exit(0)
+
+    def opt_join(self, addresses: str) -> None:
+        """HTTP addresses of members, separated by commas; may be repeated."""
+        earlier = self["join"]
+        self["join"] = f"{earlier},{addresses}" if earlier else addresses
 
     def opt_allow_origin(self, origin: str) -> None:
         """Origin of web pages that may read and write; may be repeated."""

@@ -99,6 +99,11 @@ def test_each_flag_in_the_help_of_the_installed_etcd_is_known() -> None:
     assert names <= flags.ALL
 
 
+def test_repeated_cors_adds_to_the_list() -> None:
+    settings = settings_for("--cors=http://a,http://b --cors http://c")
+    assert settings.allowed_origins == ("http://a", "http://b", "http://c")
+
+
 def test_default_of_etcd_never_stops_the_start() -> None:
     for name in (*flags.UNSUPPORTED, *flags.RESTRICTED, "cors", "tls-min-version"):
         if default := DEFAULTS.get(name):

@@ -118,6 +118,10 @@ class TestSettings:
         assert settings.limits.max_value_bytes == 200
         assert settings.data_dir == Path("/data")
 
+    def test_join_option_is_repeatable(self) -> None:
+        settings = settings_of("--join", "a:1,b:1", "-join=c:1")
+        assert settings.join == ("a:1", "b:1", "c:1")
+
     def test_allow_origin_option_is_repeatable_and_refuses_a_url_with_a_path(
         self,
     ) -> None:

@@ -20,7 +20,7 @@ from hraftd.common.printable import printable
 from .mutation import mutated
 from .watching import attempt
 
-_NAMES = [name for name, *_ in (*Options.optParameters, *Options.optFlags)]
+_NAMES = ["join", *(name for name, *_ in (*Options.optParameters, *Options.optFlags))]
 
 _WORDS = [
     *(f"--{name}" for name in _NAMES),

@@ -67,6 +67,9 @@ def parse_command_line(arguments: Sequence[str]) -> dict[str, str]:
             value = "true" if name in flags.BOOLEAN else next(words, None)
         if value is None:
             raise FlagError(f"flag needs an argument: --{name}")
+        # Other lists are replaced, as in etcd: adding could open an unwanted port.
+        if name == "cors" and value and given.get(name):
+            value = f"{given[name]},{value}"
         given[name] = _normalize(name, value)
     # An empty value counts as unset.
     return {name: value for name, value in given.items() if value}
