@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.client.transport.auth import certificate_options
 from hraftd.common.addresses import parse_address
+from hraftd.common.spelling import EITHER
 from hraftd.interfaces import StorageError
 from hraftd.node.recovery import CannotRecover, read_members, source_of, stopped_node
 
@@ -42,13 +43,14 @@ Before you continue:
 - Check the clock of this machine. Indexes and terms continue from the time of day, to
   get beyond any that clients have seen.
 - If the cluster is still running, at different addresses or without this node,
-  do not recover it. Start it with --join, and the address of a member.
+  do not recover this node. Let it join that cluster instead.
 - The data comes from only one node: of those that are left, choose the one whose last
   entry (see above) has the highest term, and among equal terms the highest index.
   Recover that node, and let the others join it with empty data directories. Or list it
   first in the file, and recover each of the others with this same file.
-- With hraftd-etcd, a node joins if it has all members in --initial-cluster, and
-  --initial-cluster-state existing. Without that, empty nodes can form a new cluster.
+- To join, start hraftd with --join and the address of a member. Start hraftd-etcd with
+  all members in --initial-cluster, and --initial-cluster-state existing. Without that,
+  empty nodes can form a new cluster.
 - The cluster gets a new id, and will refuse every node that was not recovered until
   that node joins with an empty data directory. A majority of such nodes can still form
   a separate cluster, so stop them if you can."""
@@ -67,7 +69,7 @@ _HAS_WRITES = """\
 
 _MAY_HAVE_LEADER = (
     "cannot tell whether {id} has a leader: {doubt}. If the cluster still works, do "
-    "not recover this node; start it with --join. If {id} requires a client "
+    "not recover this node; start it with {joining}. If {id} requires a client "
     "certificate, set HRAFTD_CLIENT_CERT and HRAFTD_CLIENT_KEY. If the majority is "
     "lost, stop {id}, and run this command again. If the port belongs to another "
     "program, add --despite-leader, which skips this check for all members"
@@ -108,6 +110,11 @@ def recover(options: Namespace, screen: Screen) -> int:
             else "."
         )
     )
+    if not others:
+        screen.line(
+            "Start it, and then start the other nodes with empty data directories and "
+            f"with {EITHER.joining()}."
+        )
     return DONE
 
 
@@ -143,7 +150,9 @@ def _cluster_with_leader(server: Server) -> str | None:
             problem = f"the request failed: {error}"
         doubt = doubt or f"{address} accepts connections, but {problem}"
     if doubt:
-        raise CannotRecover(_MAY_HAVE_LEADER.format(id=server.id, doubt=doubt))
+        raise CannotRecover(
+            _MAY_HAVE_LEADER.format(id=server.id, doubt=doubt, joining=EITHER.joining())
+        )
     return None
 
 

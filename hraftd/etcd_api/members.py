@@ -155,12 +155,19 @@ class MemberService:
         if address in taken:
             raise _refused(_URL_EXISTS)
         spelling = self._context.server.spelling
-        advice = (
-            f"restart the member with its new {spelling.option('raddr')}, and with "
-            f"{spelling.joining()}"
-        )
-        if server is None:
+        if scheme != self._urls(request).peer_scheme:
+            advice = (
+                "all members must use the same scheme, so stop them all, and then "
+                f"start each {'with' if scheme == 'https' else 'without'} "
+                f"{spelling.credentials}"
+            )
+        elif server is None:
             advice = "remove the member and add it again"
+        else:
+            advice = (
+                f"restart the member with its new {spelling.option('raddr')}, and with "
+                f"{spelling.joining()}"
+            )
         raise wire.etcd_refusal(
             501, f"hraftd does not change a peer URL on request; {advice}"
         )

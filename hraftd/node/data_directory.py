@@ -41,6 +41,11 @@ _USED = (
     "may lack the last writes. All members must restore the same file"
 )
 
+_NO_WAL = (
+    ". But if it was restored with --wal-dir, which hraftd-etcd ignores, just move "
+    "that directory to {wal}, and start the node again"
+)
+
 _BOTH = (
     "{dir} holds data of both etcd ({etcd}) and hraftd, and either may be the newer. "
     "To keep hraftd's, move {etcd} out of it; to use etcd's, restore its snapshot into "
@@ -110,7 +115,9 @@ def _import(data_dir: Path, settings: Settings, system: System) -> None:
         _log.warn("ignoring the files of etcd in {path}", path=member)
         return
     if members is None and not has_database(data_dir):
-        raise CannotStart(_USED.format(dir=data_dir))
+        wal = member / "wal"
+        hint = "" if exists(wal) else _NO_WAL.format(wal=wal)
+        raise CannotStart(_USED.format(dir=data_dir) + hint)
     if members is None or _files_of_node(data_dir) or exists(imported / _MEMBER):
         raise CannotStart(_BOTH.format(dir=data_dir, etcd=member))
     if settings.etcd is None:

@@ -37,8 +37,9 @@ class OtherCluster:
             "need. Then stop all of the other cluster's nodes, move their data "
             f"directories aside, and start them with {spelling.joining()}. If the "
             "cluster that you keep still lists one of them as a member, remove that "
-            "member first, with hraftd remove. If you intend to run both clusters, "
-            "keep their addresses apart"
+            "member first, with hraftd remove. If it has no majority without them, it "
+            "cannot remove them: stop its nodes too, and use hraftd recover instead. "
+            "If you intend to run both clusters, keep their addresses apart"
         )
 
 

@@ -78,6 +78,9 @@ _WAL_GROWTH = 1024 * 1024
 #: The endings of the files that exist only beside a database.
 _COMPANIONS = "-wal", "-synced", "-reserve", "-secure"
 
+#: A failed start may free the few inodes that it took, so this many count as none.
+_SPARE_INODES = 8
+
 #: SQLite's error codes for a file that is not as hraftd wrote it.
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
 
@@ -440,6 +443,7 @@ class DatabaseFile:
             )
         return self._damaged(error) or StorageError(
             f"{self.path} cannot be opened for reading and writing: {error}"
+            + _file_system_advice(self.path)
         )
 
     def _explain_failure(self, error: Exception, verb: str) -> StorageError:
@@ -482,6 +486,34 @@ def stored_node_id(data_dir: Path) -> str | None:
     ):
         return read_meta(file.open(make_room=lambda: None)).node_id
     return None
+
+
+def _file_system_advice(file: Path) -> str:
+    """
+    Return a clause on why a file cannot be written, or ``""`` if no reason is found.
+
+    SQLite's errors do not distinguish these causes, and the system reports a lack of
+    inodes as a lack of space.
+    """
+    if sys.platform == "win32":
+        return ""
+    existing = [path for path in (file, *file.parents) if os.path.exists(path)]
+    try:
+        volume = os.statvfs(existing[0])
+    except OSError:
+        return ""
+    if volume.f_flag & os.ST_RDONLY:
+        return "; the file system is read-only, so check the disk and mount it writable"
+    for path in existing[: 2 if existing[0] == file else 1]:
+        if not os.access(path, os.R_OK | os.W_OK):
+            return f"; this user lacks access to {path}, so check its owner and mode"
+    remedy = "so enlarge it or delete other files, but never the node's own"
+    # A file system that has no fixed number of inodes reports a total of 0.
+    if volume.f_files and volume.f_favail <= _SPARE_INODES:
+        return f"; the file system has run out of inodes (see df -i), {remedy}"
+    if volume.f_blocks and volume.f_bavail * volume.f_frsize < _WAL_GROWTH:
+        return f"; the disk is full, {remedy}"
+    return ""
 
 
 def _remedy(version: object) -> str:

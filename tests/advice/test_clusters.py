@@ -10,6 +10,8 @@ import pytest
 
 from hraftd.node.joining.joiner import SHORTEST_PAUSE
 from hraftd.node.joining.survey import NotJoined, Survey
+from hraftd.node.recovery import stopped_node
+from hraftd.raft.configuration import Server
 
 if TYPE_CHECKING:
     from tests.advice.hosts import Host, Hosts
@@ -35,6 +37,19 @@ def test_remove_a_member_that_has_formed_a_second_cluster(hosts: Hosts) -> None:
     hosts.change(a, "DELETE", f"/nodes/{c.id}")
     c.empty().join = [a]
     hosts.until_healthy(a, b, c.start())
+
+
+def test_recover_a_cluster_whose_majority_has_formed_a_second(hosts: Hosts) -> None:
+    a, b, c = hosts.cluster()
+    b.empty().join = ()
+    c.empty().join = [b]
+    hosts.until_members(b.start(), c.start())
+    assert "stop its nodes too, and use hraftd recover" in a.logs(SECOND)
+    b.empty().join = c.empty().join = [a]
+    a.kill()
+    with stopped_node(a.data_dir) as node:
+        node.replace_members([Server(a.id, a.raft, a.http)], now=0)
+    hosts.until_healthy(a.start(), b.start(), c.start())
 
 
 def test_keep_the_addresses_of_two_clusters_apart(hosts: Hosts) -> None:

@@ -170,7 +170,9 @@ def test_yes_option_skips_the_prompt_but_still_warns(
     assert WARNING in said
     assert "is behind the indexes" not in said
     assert error == ""
-    assert said.endswith("\nnode0 has been recovered.\n")
+    done, next_steps = said.splitlines()[-2:]
+    assert done == "node0 has been recovered."
+    assert "--initial-cluster-state existing" in next_steps
 
 
 #: The status and the JSON with which a member responds, by path.

@@ -132,8 +132,11 @@ class SmallDisk:
         (self.path / "filler").unlink(missing_ok=True)
 
     def enlarge(self, size: str) -> None:
+        self.remount(f"size={size}")
+
+    def remount(self, options: str) -> None:
         # The current options name a user that the namespace may not have.
-        remount = "mount", "--options-mode=ignore", "-o", f"remount,size={size}"
+        remount = "mount", "--options-mode=ignore", "-o", f"remount,{options}"
         subprocess.run([*self.prefix, *remount, self._directory], check=True)
 
     def close(self) -> None:

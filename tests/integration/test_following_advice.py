@@ -6,19 +6,25 @@ The simulator's operator does the same with the messages of a botched recovery.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shlex
 import shutil
 import ssl
 import sys
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 import pytest
 
 from tests.cli import real
+from tests.faults.disks import SmallDisk, why_no_small_disk
+from tests.integration.programs import attempt, eventually, needs
 from tests.integration.releases import LAUNCHER, RELEASED, unpack
 from tests.integration.secure import ATTENTIVE, run, shown, status_of
+from tests.integration.test_etcd_command import Cluster, cluster
+from tests.integration.test_etcd_members import Operator
 from tests.integration.test_recovery import members_file, recover
 from tests.nodes import ask_leader, ended_with_one_line, leader_among, write
 from tests.ports import free_port
@@ -28,6 +34,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from tests.nodes import Node, Processes
+
+__all__ = ["cluster"]
 
 #: A commit before the first release, with database format 3 and snapshot format 2.
 BEFORE_0_1 = "c60d47ca"
@@ -291,3 +299,106 @@ def test_advice_about_formats_from_before_the_first_release(
     node.prefix = ()
     until_healthy(node.start())
     assert node.get("kept") == "1"
+
+
+@pytest.mark.parametrize(
+    ("fault", "advice", "remedy"),
+    [
+        (
+            "nr_inodes=1",
+            "has run out of inodes (see df -i), so enlarge",
+            "nr_inodes=99",
+        ),
+        (
+            "nr_inodes=2",
+            "has run out of inodes (see df -i), so enlarge",
+            "nr_inodes=99",
+        ),
+        ("ro", "is read-only, so check the disk and mount it writable", "rw"),
+        ("", "the disk is full", "size=300m"),
+    ],
+)
+def test_advice_about_a_file_system_that_prevents_the_start(
+    processes: Processes, fault: str, advice: str, remedy: str
+) -> None:
+    if (missing := why_no_small_disk()) is not None:
+        pytest.skip(missing)
+    node = processes.prepare("node0")
+    with closing(SmallDisk(node.data_dir, "16m")) as disk:
+        node.prefix = disk.prefix
+        if fault.startswith("nr_inodes"):
+            disk.remount(fault)
+        else:
+            node.start().stop()
+            disk.remount(fault) if fault else disk.fill()
+        assert advice in refusal(node)
+        disk.remount(remedy)
+        until_healthy(node.start())
+        processes.end()
+
+
+def pair_of_etcd_members(cluster: Cluster) -> Operator:
+    operator = Operator(cluster)
+    eventually(operator.line("a", "put", "kept", "yes"))
+    operator.start("b", operator.add("a", "b")[1])
+    until(lambda: "b" in operator.ids("a"), "b votes")
+    return operator
+
+
+@needs("etcdctl", "etcd")
+def test_advice_about_peer_urls_with_https(cluster: Cluster) -> None:
+    operator = pair_of_etcd_members(cluster)
+    urls = {name: f"https://localhost:{cluster.peer[name]}" for name in "ab"}
+    number = operator.ids("a")["b"]
+    update = operator.line("a", "member", "update", number, f"--peer-urls={urls['b']}")
+    advice = "stop them all, and then start each with https peer URLs and the --peer-*"
+    assert advice in attempt(update).stderr
+    for node in operator.nodes.values():
+        node.kill()
+    files = cluster.directory / "peer"
+    for name, url in urls.items():
+        flags = [
+            f"--listen-peer-urls={url}",
+            f"--initial-cluster={','.join(map('='.join, urls.items()))}",
+            f"--peer-cert-file={files}.pem",
+            f"--peer-key-file={files}.pem",
+            f"--peer-trusted-ca-file={files}.ca",
+        ]
+        operator.start(name, flags)
+    assert "yes" in eventually(operator.line("b", "get", "kept"))
+    assert attempt(update).returncode == 0
+
+
+@needs("etcdctl", "etcd")
+def test_advice_about_recovering_etcd_members(cluster: Cluster) -> None:
+    operator = pair_of_etcd_members(cluster)
+    a, b = operator.nodes.values()
+    members = cluster.directory / "members.json"
+    members.write_text(
+        json.dumps([{"id": "a", "raft": f"localhost:{cluster.peer['a']}"}])
+    )
+    a.kill()
+    b.kill()
+    done = real.run("recover", "--yes", str(a.directory / "a.etcd"), str(members))
+    flags = "all members in --initial-cluster and --initial-cluster-state existing"
+    assert flags in done.stdout.splitlines()[-1]
+    a.launch()
+    shutil.rmtree(b.directory / "b.etcd")
+    b = cluster.start(
+        "b", "--initial-cluster-state=existing", members="ab", scheme="http"
+    )
+    until(lambda: operator.ids("b").keys() == {"a", "b"}, "both vote")
+    assert "yes" in eventually(operator.line("b", "get", "kept"))
+
+    # A third member keeps the leader in office while b is stopped.
+    operator.start("c", operator.add("a", "c")[1])
+    until(lambda: "c" in operator.ids("a"), "c votes")
+    b.kill()
+    eventually(operator.line("a", "put", "elected", ""))
+    members.write_text(
+        json.dumps([{"id": "b", "raft": f"localhost:{cluster.peer['b']}"}])
+    )
+    refused = real.run("recover", "--yes", str(b.directory / "b.etcd"), str(members))
+    assert f"With hraftd-etcd, replace --join with {flags}" in refused.stderr
+    cluster.start("b", "--initial-cluster-state=existing", scheme="http")
+    assert "elected" in eventually(operator.line("b", "get", "elected"))

@@ -239,3 +239,12 @@ def test_other_nodes_do_not_load_the_code_for_snapshots() -> None:
     code = "import sys, hraftd.node; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], env=environment({}))
     assert not re.search(rb"etcd_import|etcd_api\.snapshots|google\.protobuf", loaded)
+
+
+def test_log_that_was_restored_elsewhere_is_moved_into_the_directory() -> None:
+    restore(DATA, holding(b"v"), log(ALONE))
+    elsewhere = (DATA / "member" / "wal").rename("elsewhere")
+    [target] = re.findall(r"--wal-dir, .* move that directory to (\S+),", refusal())
+    elsewhere.rename(target)
+    start()
+    assert served() == "v"
