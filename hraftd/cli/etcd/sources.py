@@ -53,7 +53,8 @@ def _normalize(name: str, value: str) -> str:
 
 def parse_command_line(arguments: Sequence[str]) -> dict[str, str]:
     """Parse flags as Go's ``flag`` package does, or raise :exc:`FlagError`."""
-    given, words = {}, iter(arguments)
+    given: dict[str, str] = {}
+    words = iter(arguments)
     for word in words:
         if word == "--" and arguments[-1] == "--":
             break
