@@ -28,6 +28,7 @@ from hraftd.etcd_api.fallbacks.newer_requests import (
     has_negative_lease,
 )
 from hraftd.etcd_api.fallbacks.optimistic_writes import OptimisticWrites
+from hraftd.gateway.availability import Need
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.outcomes import undecodable_result
 from hraftd.gateway.reads import Consistency, ReadLevel
@@ -118,9 +119,20 @@ class EtcdRequests:
             try:
                 return await freshness.wait()
             except Refusal:
-                if self._clock.seconds() >= end or self._gateway.is_outvoted:
+                if not self._may_wait(end):
                     raise
             await deferLater(self._clock, _RETRY_SECONDS)
+
+    def _may_wait(self, end: float) -> bool:
+        """Return whether there is time left, and waiting on this node may help."""
+        return self._clock.seconds() < end and not self._gateway.obstacle(
+            Need.FRESH_READ
+        )
+
+    def check_keeping_up(self) -> None:
+        """Raise a ``Refusal`` if the cluster is known to go on without this node."""
+        if refusal := self._gateway.obstacle(Need.KEEPING_UP):
+            raise refusal
 
     async def pause_after(self, refusal: Refusal) -> None:
         """Wait before another attempt; raise the refusal unless a leader may end it."""
@@ -133,7 +145,7 @@ class EtcdRequests:
         """
         Repeat a check until it passes, for up to :data:`WAIT_SECONDS` seconds.
 
-        :raises Refusal: the last refusal; at once on a stopping node or a non-member.
+        :raises Refusal: the last refusal; at once on a stopping or impaired node.
         """
         end = self._clock.seconds() + WAIT_SECONDS
         while True:
@@ -141,7 +153,7 @@ class EtcdRequests:
                 check()
             except Refusal as refusal:
                 is_final = refusal.code in (ErrorCode.STOPPING, ErrorCode.NOT_MEMBER)
-                if is_final or self._clock.seconds() >= end:
+                if is_final or not self._may_wait(end):
                     raise
             else:
                 return

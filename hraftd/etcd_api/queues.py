@@ -95,6 +95,7 @@ class Queue:
         require(self._request.as_user, self._prefix, is_write=False)
         waiters = self._backend.waiters
         waiters.check_not_stopping()
+        self._backend.requests.check_keeping_up()
         put = Put(key, value, lease, prev_kv=True)
         joined: Pending[Place] = Pending()
 
@@ -152,6 +153,8 @@ class Queue:
             except Refusal as refusal:
                 if refusal.code is ErrorCode.OVERLOADED:
                     raise
+                # A waiter that cannot learn of its turn would hold up all the others.
+                self._backend.requests.check_keeping_up()
                 await self._backend.requests.pause_after(refusal)
 
     def _leave(self, place: Place) -> None:

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.leader import Leader
+    from hraftd.server.slowness import SlowParts
     from hraftd.server.status import ServerStats
     from hraftd.server.transfers import Transfers
 
@@ -62,6 +63,7 @@ class Failover:
 
     _core: ConsensusModule
     _transfers: Transfers
+    _slow_parts: SlowParts
     _counts: ServerStats
     #: The term in which a hand-over has failed.
     _failed_in: int | None = field(default=None, init=False)
@@ -170,10 +172,11 @@ class Failover:
         if not any(progress.is_stuck for progress in leader.progress.values()):
             return False
         others = self._responsive_voters(leader)
-        # If a follower reports a slow disk, its link is not to blame.
+        # If a follower reports a slow disk, or declines what it receives for lack of
+        # room, its link is not to blame, and another leader would do no better.
         stuck = {
             peer
-            for peer in others
+            for peer in others - self._slow_parts.hung
             if leader.progress[peer].is_stuck and leader.progress[peer].sync_ms is None
         }
         can_commit = configuration.is_majority(others - stuck | {core.server_id})

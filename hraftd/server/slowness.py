@@ -158,7 +158,7 @@ class SlowParts:
 
     @property
     def hung(self) -> set[str]:
-        """The ids of the peers that recently declined an RPC because of a hung disk."""
+        """The ids of the peers that have just declined RPCs for a hung or full disk."""
         return set(self._declined)
 
     def _since(self, tick: int) -> float:
@@ -236,9 +236,11 @@ class SlowParts:
             is_fast = progress.sync_ms is None and leader.has_contact(server_id)
             if is_fast:
                 what = "entries" if progress.sending is None else "snapshot"
+                # A node whose disk is full says itself whether deleting keys helps.
+                other = ", or delete keys" if progress.free_bytes is None else ""
                 message = (
                     f"{server_id} has no room for the leader's {what}, and cannot "
-                    "catch up; enlarge its disk, or delete keys"
+                    f"catch up; enlarge its disk{other}"
                 )
                 yield SlowPart(Problem.HUNG_DISK, server_id, seconds, message)
             else:

@@ -67,6 +67,9 @@ if TYPE_CHECKING:
 #: about SQLite's own default of 1,000 pages.
 _CHECKPOINT_BYTES = 4000 * 1024
 
+#: The same on a full disk, where the file must not grow.
+_EARLY_BYTES = 256 * 1024
+
 #: If a large transaction has made the write-ahead log longer than this many bytes, it
 #: is emptied instead of being reused.
 _WAL_LIMIT = 64 * 1024 * 1024
@@ -113,6 +116,7 @@ class DatabaseFile:
         :param node_id: ``None`` to accept any node's database, and never create one.
         """
         self._directory = data_dir.absolute()
+        self._checkpoint_bytes = _CHECKPOINT_BYTES
         self._node_id = node_id
         #: The path of the database, also for messages.
         self.path = self._directory / "hraftd.sqlite3"
@@ -332,13 +336,17 @@ class DatabaseFile:
         assert self.connection is not None
         try:
             changed = self._commit(self.connection, [*statements])
-            if self._mark.end >= _CHECKPOINT_BYTES:
+            if self._mark.end >= self._checkpoint_bytes:
                 self._renew_wal(self.connection)
             elif self._mark.size - self._mark.end < _WAL_GROWTH // 4:
                 self._preallocate_wal()
         except Exception as error:
             raise self._latched(self._explain_failure(error, "written")) from error
         return changed
+
+    def keep_wal_small(self, is_small: bool) -> None:
+        """Begin or stop checkpointing so often that the WAL need not grow."""
+        self._checkpoint_bytes = _EARLY_BYTES if is_small else _CHECKPOINT_BYTES
 
     def _preallocate_wal(self) -> None:
         """

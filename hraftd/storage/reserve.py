@@ -42,9 +42,11 @@ _BYTES = 64 << 20
 #: The size to which the write-ahead log grows in normal operation.
 _WAL_BYTES = 5 << 20
 
-#: A follower leaves less space unused than a leader, whose last deletes it has to
-#: store, but enough for a small snapshot.
-_LEAST_FOLLOWER_MARGIN = _WAL_BYTES + (896 << 10)
+#: The size to which it grows on a full disk, where it is checkpointed more often.
+_SMALL_WAL_BYTES = 1 << 20
+
+#: A follower has to store its leader's last deletes, so it leaves only a few pages.
+_FOLLOWER_MARGIN = 16 << 10
 
 #: SQLite's page headers and indexes enlarge data by less than one part in this many.
 _OVERHEAD = 64
@@ -76,6 +78,11 @@ class DatabaseSpace:
     def available(self, free: int, margin: int) -> int:
         """Return the space for new data, if a margin of the headroom stays unused."""
         return self.reusable + max(0, self.headroom(free) - margin)
+
+    def log_room(self, free: int) -> int:
+        """Return the space that a follower's entries may take on a full disk."""
+        needed = self.pending + max(0, _SMALL_WAL_BYTES - self.wal) + _FOLLOWER_MARGIN
+        return self.reusable + max(0, free - needed)
 
     def wal_growth(self, transaction: int) -> int:
         """Return how far a transaction enlarges the WAL beyond its usual size."""
@@ -171,13 +178,12 @@ class Reserve:
 
     def _room_if_full(self, free: int, target_size: int, space: DatabaseSpace) -> Room:
         snapshot, margin = self.room(space), _full_margin(target_size)
-        log = space.available(free, max(margin // 2, _LEAST_FOLLOWER_MARGIN))
         # The data's snapshot has to fit now, and leave room for the next one.
         spare = space.available(free, margin) + space.used - _least_spare(target_size)
         data = min(max(snapshot, self._tuning.small_snapshot_bytes), spare // 2)
         if data < 0 or not _has_headroom(free, target_size, space):
             data = 0
-        return Room(snapshot, log, data * _ADVISED_SHARE)
+        return Room(snapshot, space.log_room(free), data * _ADVISED_SHARE)
 
     def room(self, database: DatabaseSpace) -> int:
         """

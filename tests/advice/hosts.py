@@ -44,6 +44,11 @@ _DEADLINE, _INTERVAL = 90.0, 0.25
 _COST = 1e-5
 
 
+def _request(method: str, path: str, content: object, headers: dict) -> Request:
+    body = None if content is None else json.dumps(content).encode()
+    return Request(RequestKind.CHANGE, method, path, {}, headers, body)
+
+
 @define(eq=False)
 class Host:
     """A machine, and the command line with which it starts its node."""
@@ -126,9 +131,11 @@ class Host:
         self, method: str, path: str, content: object = None, **headers: str
     ) -> Any:
         """Return the JSON of the node's response, or an empty dict if there is none."""
-        body = None if content is None else json.dumps(content).encode()
-        request = Request(RequestKind.CHANGE, method, path, {}, headers, body)
-        return self._hosts.send(self.http, request)
+        return self._hosts.send(self.http, _request(method, path, content, headers))
+
+    def begin(self, method: str, path: str, content: object = None) -> list[Any]:
+        """Send a request, and return a list that will get the response."""
+        return self._hosts.begin(self.http, _request(method, path, content, {}), 600.0)
 
     def status(self) -> Any:
         return self.ask("GET", "/status")
@@ -206,12 +213,16 @@ class Hosts:
             if is_author and event["log_level"] >= LogLevel.info:
                 host.log.append(formatEvent(event))
 
-    def send(self, address: str, request: Request) -> Any:
+    def begin(self, address: str, request: Request, seconds: float) -> list[Any]:
         reactor = self._reactor
         outcomes: list[Any] = []
         with reactor.program.running():
-            asking = Connections(reactor, self._agent).ask(address, request, 15.0)
+            asking = Connections(reactor, self._agent).ask(address, request, seconds)
             asking.addBoth(outcomes.append)
+        return outcomes
+
+    def send(self, address: str, request: Request) -> Any:
+        outcomes = self.begin(address, request, 15.0)
         while not outcomes:
             self.world.run_until(self.world.now + 0.01)
         return {} if isinstance(outcomes[0], Failure) else outcomes[0].content

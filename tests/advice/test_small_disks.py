@@ -1,9 +1,10 @@
-"""Nodes on small disks that only they fill: garbage is freed, and the advice works."""
+"""Nodes on small or full disks: garbage is freed, others go on, and advice works."""
 
 from __future__ import annotations
 
 import re
 import shutil
+from collections import Counter
 from itertools import count
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
@@ -27,15 +28,20 @@ class Disks:
     def __init__(self) -> None:
         self.sizes: dict[Path, int] = {}
         #: What other programs use of each disk.
-        self.others = 0
+        self.others: Counter[Path] = Counter()
         self.least_free = 0
 
     def usage(self, directory: Path) -> SimpleNamespace:
         total = self.sizes.get(directory, 1000 * MB)
         used = sum(file.stat().st_size for file in directory.iterdir())
-        free = total - used - self.others
+        free = total - used - self.others[directory]
         self.least_free = min(self.least_free, free)
         return SimpleNamespace(total=total, free=free)
+
+    def fill(self, host: Host, leaving: int) -> None:
+        """Let another program fill a disk, and wait until the node has noticed."""
+        self.others[host.data_dir] += self.usage(host.data_dir).free - leaving
+        host.reports("the disk is full")
 
 
 @pytest.fixture
@@ -105,7 +111,7 @@ def test_delete_as_much_as_the_refusal_says(hosts: Hosts, disks: Disks) -> None:
 
 def test_deleting_is_not_advised_if_it_cannot_help(hosts: Hosts, disks: Disks) -> None:
     [node] = hosts.cluster("a")
-    disks.others = 950 * MB
+    disks.others[node.data_dir] = 950 * MB
     node.reports("enlarge the disk, since deleting keys would not free enough")
     disks.sizes[node.data_dir] = 2000 * MB
     hosts.write(node, new="1")
@@ -138,6 +144,91 @@ def test_leader_with_room_leaves_its_majority_room_for_deletes(
     assert re.search("the majority needs, [bc], is full", refusal)
     delete_as_advised(hosts, a, " ".join(b.status()["weaknesses"]))
     hosts.write(a, new="1")
+
+
+def etcd(host: Host, method: str, **fields: object) -> dict:
+    return host.ask("POST", f"/v3/{method}", fields)
+
+
+def wait(hosts: Hosts, seconds: float) -> None:
+    hosts.world.run_until(hosts.world.now + seconds)
+
+
+@pytest.mark.parametrize("free", [3 * MB, MB // 4])
+def test_last_megabytes_of_two_followers_serve_renewals_and_deletes(
+    hosts: Hosts, disks: Disks, free: int
+) -> None:
+    a, b, c = hosts.cluster()
+    etcd(a, "lease/grant", ID=1, TTL=60)
+    disks.fill(b, leaving=free)
+    disks.fill(c, leaving=free)
+    # Between checkpoints at the usual interval, these would overfill the disks.
+    for _ in range(400):
+        assert etcd(a, "lease/keepalive", ID=1)["result"]["TTL"] == "60"
+    assert "is full" in put(a, 99)
+    assert "error" not in a.ask("DELETE", "/key/kept")
+
+
+def test_leader_stays_although_its_followers_decline_every_entry(
+    hosts: Hosts, disks: Disks
+) -> None:
+    a, b, c = hosts.cluster()
+    term = a.status()["term"]
+    disks.fill(b, leaving=0)
+    disks.fill(c, leaving=0)
+    assert a.ask("DELETE", "/key/kept")["code"] == "outcome_unknown"
+    wait(hosts, 10)
+    for node in a, b, c:
+        assert node.ask("GET", "/key/kept?level=linearizable") == {"kept": "1"}
+    assert (a.status()["term"], a.status()["failures_tolerated"]) == (term, 0)
+
+
+def test_full_follower_forwards_writes_and_refuses_reads_in_time(
+    hosts: Hosts, disks: Disks
+) -> None:
+    a, b, c = hosts.cluster()
+    disks.fill(c, leaving=0)
+    hosts.write(a, missed="1")
+    # The first read arrives before the node knows that it will not catch up.
+    for method, most_seconds in ("kv/range", 4), ("kv/range", 0.1), ("kv/put", 0.1):
+        began = hosts.world.now
+        error = etcd(c, method, key="YQ==").get("error", "")
+        assert ("because its disk is full" in error) is (method == "kv/range")
+        assert hosts.world.now - began < most_seconds
+    assert c.ask("GET", "/backup")["code"] == "stale"
+    c.reports("Never delete the node's own files")
+    disks.others.clear()
+    hosts.until_healthy(a, b, c)
+
+
+def test_full_follower_that_is_the_last_survivor_serves_what_it_has(
+    hosts: Hosts, disks: Disks
+) -> None:
+    a, b, c = hosts.cluster()
+    disks.fill(c, leaving=0)
+    hosts.write(a, missed="1")
+    hosts.until(lambda: c.ask("GET", "/key/kept").get("code") == "stale", "a refusal")
+    assert c.ask("GET", "/key/kept?freshness=1h") == {"kept": "1"}
+    a.kill()
+    b.kill()
+    hosts.until(lambda: c.ask("GET", "/key/kept") == {"kept": "1"}, "a local read")
+
+
+def test_lock_waiter_at_a_full_follower_does_not_hold_up_the_others(
+    hosts: Hosts, disks: Disks
+) -> None:
+    a, _, c = hosts.cluster()
+    for lease in 1, 2, 3:
+        etcd(a, "lease/grant", ID=lease, TTL=600)
+    held = etcd(a, "lock/lock", name="YQ==", lease=1)
+    waiting = c.begin("POST", "/v3/lock/lock", {"name": "YQ==", "lease": 2})
+    wait(hosts, 1)
+    disks.fill(c, leaving=0)
+    hosts.write(a, missed="1")
+    hosts.until(lambda: waiting, "the waiter is refused")
+    assert waiting[0].status in (503, 504)
+    etcd(a, "lock/unlock", key=held["key"])
+    assert "key" in etcd(a, "lock/lock", name="YQ==", lease=3)
 
 
 def test_large_deletes_are_refused_before_they_overfill_the_disk(

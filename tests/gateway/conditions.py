@@ -12,6 +12,11 @@ from twisted.python.failure import Failure
 from hraftd.etcd_api.grpc import messages
 from hraftd.etcd_api.grpc.protocol import METHODS
 from hraftd.etcd_api.loading import load_etcd_api
+from hraftd.gateway.availability import (
+    CUT_OFF_SECONDS,
+    FAR_BEHIND_SECONDS,
+    LAGGING_SECONDS,
+)
 from hraftd.replicated.classes import Application
 from hraftd.replicated.remote.callee import MemberCallee
 from hraftd.replicated.remote.queries import RemoteInterface
@@ -167,6 +172,23 @@ class Node:
         self.group.cut(self.name)
         self.group.until(lambda: self.server.status().leader is None)
 
+    def isolate_for_long(self) -> None:
+        self.isolate()
+        self.clock.pump([1] * int(CUT_OFF_SECONDS + 1))
+
+    def isolate_from_working_cluster(self) -> None:
+        """Let it learn from the others' status that they have a leader."""
+        self.isolate()
+        diagnosis = Leaderless("the others have a leader", others_lead=True)
+        self.server.condition.record_leaderless(diagnosis)
+
+    def block_link_to_leader(self) -> None:
+        self.group.machines["a"].elsewhere = "behind-a-firewall:1"
+        for connection in list(self.group.network.connections):
+            if connection.answerer.name == "a":
+                connection.end("the connection is lost")
+        self.group.until(lambda: self.server.condition.one_way_link is not None)
+
     def restart_isolated(self) -> None:
         self.group.settled(self.server.take_snapshot())
         self.group.cut(self.name)
@@ -205,6 +227,16 @@ class Node:
         # The others go on without it.
         self.group.leader().flush()
         self.group.ticks(20)
+
+    def fill_disk(self, seconds: float = LAGGING_SECONDS) -> None:
+        """Let it decline an entry that the others commit, for some seconds."""
+        self.server.condition.record_disk_space(0)
+        self.server.condition.record_disk_room(0, 0, "enlarge the disk")
+        self.group.leader().flush()
+        self.clock.pump([1] * int(seconds + 1))
+
+    def fill_disk_for_long(self) -> None:
+        self.fill_disk(FAR_BEHIND_SECONDS)
 
     def drain(self) -> None:
         self.server.drain(1.0)

@@ -43,6 +43,11 @@ CONDITIONS = {
     "hung disk": ("b", Node.hang_disk, "_broken"),
     "stopping": ("a", Node.drain, "_stopping"),
     "failed": ("b", Node.fail, "_broken"),
+    "full disk": ("b", Node.fill_disk, "_lagging"),
+    "far behind": ("b", Node.fill_disk_for_long, "_far_behind"),
+    "one-way link": ("b", Node.block_link_to_leader, "_unlinked"),
+    "left out": ("b", Node.isolate_from_working_cluster, "_left_out"),
+    "long cut off": ("b", Node.isolate_for_long, "_cut_off"),
 }
 
 #: The table's letters: the words of a refusal, and the error codes that it may have.
@@ -51,6 +56,8 @@ REASONS = {
     "o": ("differs from the majority's", "stale"),
     "b": ("not caught up since it started", "stale"),
     "g": ("has been lagging for too long", "stale"),
+    "d": ("behind the leader, because its disk is full", "stale"),
+    "w": ("cannot connect to its Raft port", "no_leader"),
     "z": ("its data is out of date", "stale"),
     "m": ("not a member of the|not joined a cluster|still joining", "not_member"),
     "r": ("was removed from", "not_member no_leader"),
@@ -64,10 +71,9 @@ REASONS = {
 }
 
 #: Each line of letters gives the answers to the requests below it, in the order of
-#: ``CONDITIONS``. A request that has a gRPC equivalent is made both ways, unless that
-#: has a line of its own.
+#: ``CONDITIONS``. A request that has a gRPC equivalent is made both ways.
 TABLE = """
-.. .. ... . .. ...
+.. .. ... . .. ... .. ...
     GET /
     GET /page/page.css
     GET /openapi.json
@@ -76,71 +82,70 @@ TABLE = """
     GET /nodes
     GET /events
     GET /metrics
-.. .. ..m . .. ...
+.. .. ..m . .. ... .. ...
     GET /key/a?level=none
-.. oo .bm . .. ...
+    GET /readyz/non_learner
+.. oo .bm . .. ... .d ...
     GET /key/a
     GET /key
-.. oo llm . rr h.s
+.. oo llm . rr h.s dd wll
     GET /key/a?level=weak
     GET /key/a?level=lease
     GET /key/a?level=linearizable
     GET /key/a?level=strong
-.. oo llm . .r h.-
+.. oo llm . .r h.- dd wll
     GET /key/a?level=auto
-.. oo llm f rr .ss
+.. oo llm f rr .ss .. wll
     POST /key?forward {"b": "1"}
     PUT /key/a?forward 1
     PATCH /key/a?forward&ttl=99
     DELETE /key/b?forward
     DELETE /key?forward&prefix=b
     POST /txn?forward {"then": [{"get": "a"}]}
-.. oo lbm f rr uss
+.. oo lbm f rr uss dd wll
     POST /call/add {"name": "a"}
-.. oo lbm . rr l.l
+.. oo lbm . rr l.l dd wll
     POST /query/counts {}
-.. oo .bm . rr g..
+.. oo .bm . rr g.. .d ..g
     GET /watch
-.. oo ..m . rr ...
+.. oo ..m . rr ... .. ...
     GET /watch?after=1
-.. oo .bm f zz h.s
+.. oo .bm f zz h.s dd .l.
     GET /backup
-.. oo .bm f .. h.s
+.. oo .bm f .. h.s .d ...
     GET /backup?level=local
-.. .. ..m f .. h.s
+.. .. ..m f .. h.s .. ...
     GET /backup?level=none
-.. oo --m f rr hs-
+.. oo --m f rr hs- dd wll
     POST /restore?forward BACKUP
-.. .. ..e f .. h.s
+.. .. ..e f .. h.s .. ...
     POST /snapshot
-.. .. llm . rr ..s
+.. .. llm . rr ..s .. wll
     POST /join?forward {"id": "a", "addr": "a:12000"}
     DELETE /nodes/z?forward
     POST /leader?forward {"id": "z"}
-.. .. lll . rr ...
+.. .. lll . rr ... .. .ll
     GET /leader
-.. .. ... . .. h.s
+.. .. ... . .. h.s .. ...
     GET /healthz
     GET /health?serializable=true
     GET /livez
     GET /livez/serializable_read
     GET /readyz/serializable_read
-.. .. ... . .. x.x
+.. .. ... . .. x.x .. ...
     GRPC /grpc.health.v1.Health/Check
     GRPC /grpc.health.v1.Health/Watch
-.. oo llm f rr hss
+.. oo llm f rr hss dd wll
     GET /readyz
     GET /readyz?verbose
     GET /readyz/linearizable_read
     GET /health
-.. oo ... . .. ...
+.. oo ... . .. ... .. ...
     GET /readyz/data_corruption
-.. .. ..m . .. ...
-    GET /readyz/non_learner
-.. oo .-m . r. ...
+.. oo .-m . r. ... .d ...
     POST /v3/kv/range {"key": "YQ==", "serializable": true}
     POST /v3/kv/txn {}
-.. oo --m . rr -.-
+.. oo --m . rr -.- dd wll
     POST /v3/kv/range {"key": "YQ=="}
     POST /v3/kv/compaction {"revision": "999999"}
     POST /v3/lease/timetolive {"ID": "1"}
@@ -154,9 +159,9 @@ TABLE = """
     POST /v3/cluster/member/remove {"ID": "1"}
     POST /v3/cluster/member/update {"ID": "1"}
     POST /v3/maintenance/transfer-leadership {"targetID": "1"}
-.. oo --m - rr -.-
+.. oo --m - rr -.- dd wll
     POST /v3/election/observe {"name": "ZQ=="}
-.. oo --m - rr .--
+.. oo --m - rr .-- .. wll
     POST /v3/kv/put {"key": "YQ=="}
     POST /v3/kv/deleterange {"key": "Yg=="}
     POST /v3/kv/txn PUT_IF
@@ -168,23 +173,21 @@ TABLE = """
     POST /v3/kv/lease/keepalive {"ID": "1"}
     POST /v3/election/proclaim {"leader": {"key": "Yg==", "lease": "1"}}
     POST /v3/election/resign {"leader": {"key": "Yg=="}}
-.. oo --m - rr ---
+.. oo --m - rr --- dd wll
     POST /v3/lock/unlock {"key": "Yg=="}
     POST /v3/lock/lock {"name": "UNIQUE"}
     POST /v3/election/campaign {"name": "UNIQUE"}
-.. -- .-m . r- -..
+.. oo .-m . rr -.. .g ..g
     POST /v3/watch {"create_request": {"key": "YQ=="}}
-.. oo .-m . rr -..
-    GRPC /v3/watch {"create_request": {"key": "YQ=="}}
-.. .. ..m . rr ...
+.. .. ..m . rr ... .. ...
     POST /v3/cluster/member/list {}
     POST /v3/maintenance/status {}
     POST /v3/maintenance/alarm {}
     POST /v3/maintenance/defragment {}
     POST /v3/auth/status {}
-.. oo .-m f rr h.s
+.. oo .-m f rr h.s dd .l.
     GRPC /v3/maintenance/snapshot {}
-.. .. ..m . r. ...
+.. .. ..m . r. ... .. ...
     POST /v3/auth/authenticate {}
 """
 
@@ -220,13 +223,12 @@ def ask(node: Node, pattern: str) -> dict[tuple[str, str], Outcome | None]:
         method, target, *rest = request.split(" ", 2)
         body = "".join(rest)
         body = {"BACKUP": backup(), "PUT_IF": _PUT_IF}.get(body, body)
-        has_own_line = f"GRPC {target} " in TABLE
         if method != "GRPC":
             unique = body.replace("UNIQUE", str(next(_names)))
             polls[request, "HTTP"] = node.send(f"{method} {target}", unique)
         if target.startswith("/grpc.health"):
             polls[request, "gRPC"] = node.check_health(target.encode())
-        elif method == "GRPC" or (target in GRPC_NAMES and not has_own_line):
+        elif method == "GRPC" or target in GRPC_NAMES:
             unique = body.replace("UNIQUE", str(next(_names)))
             polls[request, "gRPC"] = node.call(target, unique)
     return dict(zip(polls, node.outcomes(list(polls.values())), strict=True))

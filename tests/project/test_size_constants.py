@@ -65,6 +65,8 @@ NOT_TUNED = {
         kv.etcd.view._RANGE_WORK
         kv.history._OVERHEAD
         kv.state.ITEM_BYTES
+        server.condition._KEPT_FOR_DELETES_BYTES
+        server.condition._KEPT_FOR_SNAPSHOT_BYTES
         server.slowness._BYTES_PER_SECOND
         server.snapshots.ENTRY_BYTES
     """,

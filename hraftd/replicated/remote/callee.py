@@ -12,6 +12,8 @@ from twisted.python.failure import Failure
 from hraftd.client.errors import Closed, Failed
 from hraftd.client.failover.retry import REPEATED_FOR
 from hraftd.common.parsing import quote_briefly
+from hraftd.gateway import availability
+from hraftd.gateway.availability import Need
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.pending import Pending
 from hraftd.raft.errors import NotLeader
@@ -254,6 +256,7 @@ class MemberCallee:
         """
         gateway = self._gateway
         gateway.check_write(OnFollower.FORWARD)
+        availability.require(self._server, Need.KEEPING_UP)
         try:
             self._service.current_state()
         except Failed as error:
