@@ -125,9 +125,8 @@ class EtcdRequests:
 
     def _may_wait(self, end: float) -> bool:
         """Return whether there is time left, and waiting on this node may help."""
-        return self._clock.seconds() < end and not self._gateway.obstacle(
-            Need.FRESH_READ
-        )
+        is_in_time = self._clock.seconds() < end
+        return is_in_time and self._gateway.obstacle(Need.LONG_WAIT) is None
 
     def check_keeping_up(self) -> None:
         """Raise a ``Refusal`` if the cluster is known to go on without this node."""
@@ -323,6 +322,8 @@ class EtcdRequests:
                     # A 503 from this wait would wrongly claim that nothing was written.
                     with suppress(Refusal):
                         await self.until_fresh()
+                    raise
+                if refusal.status == 503 and self._gateway.obstacle(Need.LONG_WAIT):
                     raise
                 if refusal.code is ErrorCode.DISK_FULL:
                     # Wait only for a handover, since etcd's clients give up silently.

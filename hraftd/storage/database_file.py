@@ -116,7 +116,7 @@ class DatabaseFile:
         :param node_id: ``None`` to accept any node's database, and never create one.
         """
         self._directory = data_dir.absolute()
-        self._checkpoint_bytes = _CHECKPOINT_BYTES
+        self._keeps_wal_small = False
         self._node_id = node_id
         #: The path of the database, also for messages.
         self.path = self._directory / "hraftd.sqlite3"
@@ -336,7 +336,8 @@ class DatabaseFile:
         assert self.connection is not None
         try:
             changed = self._commit(self.connection, [*statements])
-            if self._mark.end >= self._checkpoint_bytes:
+            limit = _EARLY_BYTES if self._keeps_wal_small else _CHECKPOINT_BYTES
+            if self._mark.end >= limit:
                 self._renew_wal(self.connection)
             elif self._mark.size - self._mark.end < _WAL_GROWTH // 4:
                 self._preallocate_wal()
@@ -346,7 +347,7 @@ class DatabaseFile:
 
     def keep_wal_small(self, is_small: bool) -> None:
         """Begin or stop checkpointing so often that the WAL need not grow."""
-        self._checkpoint_bytes = _EARLY_BYTES if is_small else _CHECKPOINT_BYTES
+        self._keeps_wal_small = is_small
 
     def _preallocate_wal(self) -> None:
         """
@@ -441,7 +442,8 @@ class DatabaseFile:
         if error_code(error) == sqlite3.SQLITE_FULL:
             return StorageError(
                 f"{self.path} cannot be opened because the disk is full; free some "
-                "space, then start the node again"
+                "space, then start the node again. Enlarge the disk or delete other "
+                "files, but never the node's own"
             )
         if isinstance(error, MixedFiles):
             return StorageError(

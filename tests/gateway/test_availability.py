@@ -102,9 +102,9 @@ TABLE = """
     DELETE /key/b?forward
     DELETE /key?forward&prefix=b
     POST /txn?forward {"then": [{"get": "a"}]}
-.. oo lbm f rr uss dd wll
+.. oo lbm f rr hss dd wll
     POST /call/add {"name": "a"}
-.. oo lbm . rr l.l dd wll
+.. oo lbm . rr h.l dd wll
     POST /query/counts {}
 .. oo .bm . rr g.. .d ..g
     GET /watch
@@ -145,7 +145,7 @@ TABLE = """
 .. oo .-m . r. ... .d ...
     POST /v3/kv/range {"key": "YQ==", "serializable": true}
     POST /v3/kv/txn {}
-.. oo --m . rr -.- dd wll
+.. oo --m . rr h.- dd wll
     POST /v3/kv/range {"key": "YQ=="}
     POST /v3/kv/compaction {"revision": "999999"}
     POST /v3/lease/timetolive {"ID": "1"}
@@ -159,7 +159,7 @@ TABLE = """
     POST /v3/cluster/member/remove {"ID": "1"}
     POST /v3/cluster/member/update {"ID": "1"}
     POST /v3/maintenance/transfer-leadership {"targetID": "1"}
-.. oo --m - rr -.- dd wll
+.. oo --m - rr h.- dd wll
     POST /v3/election/observe {"name": "ZQ=="}
 .. oo --m - rr .-- .. wll
     POST /v3/kv/put {"key": "YQ=="}
@@ -173,11 +173,11 @@ TABLE = """
     POST /v3/kv/lease/keepalive {"ID": "1"}
     POST /v3/election/proclaim {"leader": {"key": "Yg==", "lease": "1"}}
     POST /v3/election/resign {"leader": {"key": "Yg=="}}
-.. oo --m - rr --- dd wll
+.. oo --m - rr h-- dd wll
     POST /v3/lock/unlock {"key": "Yg=="}
     POST /v3/lock/lock {"name": "UNIQUE"}
     POST /v3/election/campaign {"name": "UNIQUE"}
-.. oo .-m . rr -.. .g ..g
+.. oo .-m . rr g.. .g ..g
     POST /v3/watch {"create_request": {"key": "YQ=="}}
 .. .. ..m . rr ... .. ...
     POST /v3/cluster/member/list {}
