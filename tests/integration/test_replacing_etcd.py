@@ -134,11 +134,14 @@ def test_snapshots_take_revisions_and_leases_to_hraftd_and_back(
         machines.run(on_machine(name, again))
     as_etcd = START.replace("hraftd-etcd", "etcd").replace(".hraftd", ".etcd").rstrip()
     machines.start_three(f"{as_etcd} --advertise-client-urls http://10.0.0.10:11000")
-    assert machines.state_at("$NEW") == before
+    deleted_at, *data = before
+    assert machines.state_at("$NEW") == (deleted_at + 1, *data)
+    watch = f"etcdctl --endpoints $NEW watch colour --rev {deleted_at}"
+    assert "has been compacted" in attempt(machines.shell(watch, "exec ")).stderr
 
     # etcd can also rebalance the tree, and its directory now counts as used.
     machines.run("etcdctl --endpoints $NEW del '' --from-key")
-    machines.run(f"etcdctl --endpoints $NEW compact --physical {before[0] + 1}")
+    machines.run(f"etcdctl --endpoints $NEW compact --physical {deleted_at + 2}")
     machines.run("etcdctl --endpoints $NEW defrag")
     refused = attempt(machines.shell(START.replace(".hraftd", ".etcd")))
     assert "that etcd has used" in refused.stderr

@@ -10,7 +10,7 @@ from hraftd.common.steps import pause, run_in_steps
 from hraftd.etcd_api.grpc import messages
 from hraftd.etcd_api.grpc.calls import Call, GrpcRequest
 from hraftd.etcd_api.rights import require
-from hraftd.etcd_api.snapshots.saving import SnapshotFile, cannot_hold
+from hraftd.etcd_api.snapshots.saving import SnapshotFile, cannot_hold, revision_to_save
 from hraftd.etcd_api.wire import etcd_refusal
 from hraftd.gateway import availability
 from hraftd.gateway.availability import Need
@@ -61,7 +61,8 @@ class SnapshotCall(Call, kw_only=True):
             raise etcd_refusal(412, refusal.message + advice) from refusal
         if backend.store.journal.application is not None:
             raise cannot_hold("a replicated class")
-        state, revision = backend.store.etcd_state.freeze(), backend.revision
+        revision = revision_to_save(backend.revision, backend.store.history.deletions)
+        state = backend.store.etcd_state.freeze()
         try:
             await self._send_file(SnapshotFile(state, revision), revision)
         finally:

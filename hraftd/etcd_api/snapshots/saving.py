@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from hraftd.etcd_api.snapshots.bbolt import Item
+    from hraftd.kv.etcd.deletions import Deletions
     from hraftd.kv.etcd.state import EtcdState
     from hraftd.kv.etcd.view import Steps
     from hraftd.server.refusals import Refusal
@@ -47,6 +48,20 @@ def cannot_hold(what: str, or_else: str = "") -> Refusal:
     return etcd_refusal(
         412, f"a snapshot for etcd cannot hold {what}; use hraftd backup{or_else}"
     )
+
+
+def revision_to_save(revision: int, deletions: Deletions) -> int:
+    """
+    Return the revision of a snapshot of the state at ``revision``.
+
+    The file holds no deleted keys, and etcd cancels only the watches that start before
+    the file's revision. So if the last change may have deleted a key, an empty revision
+    follows it. Otherwise a watch from that change would silently miss the deletion.
+    """
+    all_keys, before = layout.Span(KEYS, KEYS), revision - 1
+    is_known = deletions.is_complete(all_keys, before)
+    has_all_events = is_known and not deletions.since(all_keys, before)
+    return revision if has_all_events else revision + 1
 
 
 class SnapshotFile:

@@ -73,12 +73,29 @@ class SavingTests(WithClient):
         assert sorted(value for _, value in keys) == sorted(read[KVS])
         for name, value in keys:
             assert [int.from_bytes(name[:8])] == parse(value)[MOD_REVISION]
-        assert last == (position(revision) + b"t", b"")
-        assert {value for _, value in buckets[b"meta"]} == {position(revision)}
+        assert last == (position(revision + 1) + b"t", b"")
+        assert {value for _, value in buckets[b"meta"]} == {position(revision + 1)}
         assert [value for _, value in buckets[b"lease"]] == [
             message((1, lease), (2, 60)) for lease in (9, 10, -1)
         ]
         self.assert_saving_works()
+
+    def test_last_revision_counts_as_compacted_if_it_may_have_deleted_a_key(self):
+        def added_revisions() -> int:
+            buckets = buckets_in(self.client.call(SAVE))
+            [compacted] = {value[:8] for _, value in buckets[b"meta"]}
+            assert buckets[b"key"][-1][0].startswith(compacted)
+            return int.from_bytes(compacted) - self.node.store.history.revisions.last
+
+        self.client.put(b"a")
+        assert added_revisions() == 0
+        put, delete = message((2, message((1, b"b")))), message((3, message((1, b"a"))))
+        self.client.call("KV/Txn", message((2, put), (2, delete)))
+        assert added_revisions() == 1
+        self.client.put(b"c")
+        assert added_revisions() == 0
+        self.node.store.history.deletions.forget()
+        assert added_revisions() == 1
 
     def test_writes_during_a_save_are_not_in_the_file(self):
         for key in (b"a", b"b", b"c"):
