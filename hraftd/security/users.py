@@ -280,7 +280,7 @@ class Users:
     """All users of a cluster, looked up by password or by certificate."""
 
     #: The users, keyed by the hexadecimal SHA-256 of their passwords.
-    _by_digest: dict[str, User] = field(repr=False)
+    by_digest: dict[str, User] = field(repr=False)
     #: What requests without a user may do.
     anyone: User
     #: The first digits of the SHA-256 of the ``users`` file.
@@ -357,7 +357,7 @@ class Users:
         if authorization is None:
             return self.anyone
         name, digest = _read(authorization)
-        user = self._by_digest.get(digest)
+        user = self.by_digest.get(digest)
         if user is None or (name and name != user.name):
             return None
         return user
@@ -374,9 +374,14 @@ class Users:
         name, digest = _read(authorization)
         if not digest:
             return "the Authorization scheme is neither Basic nor Bearer"
-        is_known = any(user.name == name for user in self._by_digest.values())
+        is_known = any(user.name == name for user in self.by_digest.values())
         whose = f" for {name}" if is_known else ""
         return f"unknown password{whose} (SHA-256 {digest[:8]}...)"
+
+
+def digest_in(authorization: bytes) -> str:
+    """Return the digest of the password in a header; empty if there is none."""
+    return _read(authorization)[1]
 
 
 def _read(authorization: bytes) -> tuple[str, str]:

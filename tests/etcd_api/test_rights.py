@@ -138,7 +138,7 @@ class RightsTests(SynchronousTestCase):
         name, password = "all", f"all{SECRET}"
         code, answer = self.ask(None, "auth/authenticate", name=name, password=password)
         assert code == 200
-        assert answer["token"].startswith("Basic ")
+        assert answer["token"].startswith("hraftd1.")
         code, answer = self.ask(None, "auth/authenticate", name=name, password="wrong")
         assert (code, answer["code"]) == (400, 3)
 

@@ -5,18 +5,24 @@ from __future__ import annotations
 import json
 import signal
 import socket
-from contextlib import ExitStack
-from typing import TYPE_CHECKING
+import sys
+from contextlib import ExitStack, closing
+from functools import partial
+from http.client import HTTPSConnection
+from itertools import product
+from typing import TYPE_CHECKING, Any
 
 import pytest
 from twisted.names import dns
 
+from hraftd.security.contexts import for_clients
 from hraftd.security.directory import add_user
 from tests.nodes import leader_among
 from tests.ports import free_port
 from tests.processes import until
 
 from .programs import Etcdctl, background, eventually, kill_leader, needs
+from .releases import upgrade
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -140,6 +146,36 @@ def test_etcdctl_logs_in_with_a_password_over_tls(
     etcdctl.put("b", "2")
     assert etcdctl.run("get", "a", "c") == ["a", "1", "b", "2"]
     assert "authentication failed" in logged_in("--user=app:wrong").error("get", "a")
+
+
+@pytest.mark.usefixtures("as_tls_admin")
+@pytest.mark.parametrize("released", ["0.6.0", "0.9.0"], indirect=True)
+def test_tokens_work_at_every_node_throughout_an_upgrade(
+    processes: Processes, secure_directory: Path, released: Path
+) -> None:
+    login = {"name": "app", "password": add_user(secure_directory, "app", ["write"])}
+    options = "--secure", str(secure_directory)
+    nodes = processes.cluster(
+        3, options=options, prefix=(sys.executable, str(released))
+    )
+    context = for_clients((secure_directory / "ca.pem").read_bytes())
+
+    def call(node: Node, method: str, fields: object, token: str = "") -> Any:
+        headers = {"Authorization": token} if token else {}
+        with closing(HTTPSConnection(node.http, context=context)) as connection:
+            connection.request("POST", f"/v3/{method}", json.dumps(fields), headers)
+            response = connection.getresponse()
+            assert response.status != 401
+            return response.status == 200 and json.load(response)
+
+    tokens: set[str] = set()
+    for upgraded in nodes:
+        assert all(token.startswith("Basic ") for token in tokens)
+        upgrade(upgraded)
+        tokens |= {call(node, "auth/authenticate", login)["token"] for node in nodes}
+        for node, token in product(nodes, tokens):
+            until(partial(call, node, "kv/put", {"key": "YQ=="}, token), "a put works")
+    assert sum(token.startswith("hraftd1.") for token in tokens) == 1
 
 
 def resolve(port: int, name: str) -> list[str] | None:

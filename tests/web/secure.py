@@ -43,7 +43,9 @@ class Directory:
             user_line(name, None if name == "anyone" else name + SECRET, each.split())
             for name, each in rights.items()
         ]
-        users = Users.parse("\n".join([*lines, ""]), ["admin" + SECRET])
+        self.use(Users.parse("\n".join([*lines, ""]), ["admin" + SECRET]))
+
+    def use(self, users: Users) -> None:
         certificates = SimpleNamespace(seconds_left=800 * 86_400)
         self.current = SimpleNamespace(users=users, certificates=certificates)
         for tell in self._listeners:

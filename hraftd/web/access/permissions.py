@@ -25,6 +25,7 @@ from hraftd.common.log_throttle import LogThrottle
 from hraftd.kv.commands import DeletePrefix
 from hraftd.kv.declarations import keys_of
 from hraftd.kv.etcd.layout import KEYS, LEASES, MEMBERS
+from hraftd.security.tokens import Tokens, is_token
 from hraftd.server.error_codes import ErrorCode
 from hraftd.web.access.login_throttle import LoginThrottle
 from hraftd.web.access.origin_checks import is_browser, is_from_page
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from hraftd.security.access import Latest
     from hraftd.security.credentials import NodeSecurity
     from hraftd.security.users import User
+    from hraftd.server.raft_server import RaftServer
     from hraftd.web.any_request import AnyRequest
 
 #: The first segment of the paths that need no authentication: health probes, and paths
@@ -57,6 +59,10 @@ if TYPE_CHECKING:
 _PUBLIC_PATHS = frozenset(
     {b"healthz", b"readyz", b"openapi.json", b"", b"page", b"version", b"health"}
 )
+
+_LOGIN_PATH = b"/v3/auth/authenticate"
+
+_WRONG_PASSWORD = "wrong user name or password"
 
 #: All query parameters of requests that read multiple keys.
 _RANGE_PARAMETERS = ("after", "freshness", "level", "limit", "prefix")
@@ -73,6 +79,7 @@ class Permissions:
     Identifies the user of each request, and rejects what that user may not do.
 
     :ivar insecure_requests: how many unencrypted or anonymous requests were served.
+    :ivar tokens: issues and verifies the tokens of etcd's clients.
     """
 
     _log = Logger()
@@ -83,8 +90,14 @@ class Permissions:
         limits: Limits,
         clock: IReactorTime,
         has_route: Callable[[bytes, Sequence[bytes | str]], bool],
+        server: RaftServer,
     ) -> None:
         """:param has_route: whether a route serves a method and a path's segments."""
+        # A recovery keeps the original part of the cluster's id.
+        self.tokens = Tokens(
+            lambda: security.current.users,
+            lambda: (server.cluster_id or "").partition(".")[0],
+        )
         self._has_route = has_route
         self._security = security
         self._limits = limits
@@ -108,10 +121,16 @@ class Permissions:
         """
         if authorization is None and self.insecure_too:
             return None
-        user = self._security.current.users.find(authorization)
+        user = self._identify(authorization)
         if user is None:
             raise LookupError
         return user
+
+    def _identify(self, authorization: bytes | None) -> User | None:
+        """Return the user of a token or a password; ``None`` if it is not valid."""
+        if authorization is not None and is_token(authorization):
+            return self.tokens.find(authorization)
+        return self._security.current.users.find(authorization)
 
     def find_for_any_address(self, authorization: bytes | None) -> User | None:
         """
@@ -144,13 +163,16 @@ class Permissions:
         except LookupError:
             return None
 
-    def _check_throttle(self, address: str) -> None:
+    def _check_throttle(self, request: AnyRequest) -> None:
         """
-        Raise a 429 refusal if ``address`` has sent too many wrong passwords.
+        Raise a refusal if a request's address has sent too many wrong passwords.
 
         This applies even if the current request has the right password.
         """
-        if seconds := self._login_throttle.wait(address):
+        if seconds := self._login_throttle.wait(request.address):
+            if is_token(_authorization(request)):
+                # Only this makes a client with an outdated token log in again.
+                raise _unauthorized(request, _WRONG_PASSWORD)
             raise Refusal(
                 ErrorCode.LOGIN_THROTTLED,
                 f"too many wrong passwords from this address; try again in {seconds} s",
@@ -187,7 +209,6 @@ class Permissions:
         is_read = request.method in (b"GET", b"HEAD")
         if request.method == b"OPTIONS" or (is_read and _is_public(request.path)):
             return
-        address = request.address
         if (owner := self._certificate_owner(request)) is not None:
             request.as_user = owner
             self._check_rights(request, owner, segments(request.path))
@@ -195,14 +216,14 @@ class Permissions:
         try:
             user = self.find(_authorization(request))
         except LookupError:
-            self._check_throttle(address)
-            self._record_failed_login(address)
-            raise _unauthorized(request, "wrong user name or password") from None
+            self._check_throttle(request)
+            self._record_failed_login(request.address)
+            raise _unauthorized(request, _WRONG_PASSWORD) from None
         if user is None:
             request.is_insecure = True
             return
         if user.is_guessable and request.as_user is None:
-            self._check_throttle(address)
+            self._check_throttle(request)
         request.as_user = user
         self._check_rights(request, user, segments(request.path))
 
@@ -246,8 +267,8 @@ class Permissions:
         """Return whether the current access rights still allow an earlier request."""
         if request.as_user is None:
             return True
-        users = self._security.current.users
-        user = self._certificate_owner(request) or users.find(_authorization(request))
+        authorization = _authorization(request)
+        user = self._certificate_owner(request) or self._identify(authorization)
         try:
             if user is not None:
                 self._check_rights(request, user, segments(request.path))
@@ -310,7 +331,7 @@ class Permissions:
                     )
             case b"POST", bytes(path) if path.startswith(b"v3%2F"):
                 # hraftd.etcd_api checks the keys in the body.
-                if not user.read and request.path != b"/v3/auth/authenticate":
+                if not user.read and request.path != _LOGIN_PATH:
                     raise _refusal(request, user, "is not allowed to read any keys")
             case b"GET", b"status" | b"nodes" | b"leader" | b"metrics" | b"events":
                 if not user.is_known:
@@ -350,18 +371,21 @@ class Permissions:
         """Log that a request was denied access; these messages are throttled."""
         address = request.address
         user, authorization = request.as_user, _authorization(request)
+        has_token = is_token(authorization)
         if user is not None and user.is_known:
             kind = f"permission denied for {user.name}"
         elif _certificate(request) is not None:
             kind = "unknown or removed client certificate"
         elif authorization is None:
             kind = "no credentials provided"
+        elif has_token:
+            kind = "invalid or outdated token"
         else:
             kind = "unknown password"
 
         def write(left_out: str) -> None:
             reason = kind
-            if user is None and authorization is not None:
+            if user is None and authorization is not None and not has_token:
                 reason = self._security.current.users.describe(authorization)
             line = b"%b %b" % (request.method, request.path)
             self._log.info(
@@ -449,5 +473,8 @@ def _is_public(path: bytes) -> bool:
 
 def _authorization(request: AnyRequest) -> bytes | None:
     values = request.requestHeaders.getRawHeaders(b"Authorization")
+    # Go's client sends its outdated token along when it asks for a new one.
+    if values is None or (request.path == _LOGIN_PATH and any(map(is_token, values))):
+        return None
     # Joining duplicate headers gives a value that matches no user.
-    return None if values is None else b", ".join(values)
+    return b", ".join(values)

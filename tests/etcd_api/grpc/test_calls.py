@@ -169,6 +169,11 @@ class RightsTests(WithClient):
             ("ann", "POST /v3/kv/put", "refused"),
         ]
 
+    def test_outdated_token_does_not_prevent_a_login(self):
+        request = message((1, b"ann"), (2, f"ann{SECRET}".encode()))
+        call = self.client.call("Auth/Authenticate", request, token="hraftd1.0")
+        assert call.status == (Code.OK, "")
+
     def test_missing_or_wrong_credentials_get_the_errors_that_clients_expect(self):
         assert self.client.put(b"a").status == (
             Code.INVALID_ARGUMENT,

@@ -1,0 +1,156 @@
+"""The tokens from ``auth/authenticate``, at nodes whose users and releases differ."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from hashlib import sha256
+from types import SimpleNamespace
+
+import pytest
+
+from hraftd.security import tokens
+from hraftd.security.users import Users, basic_authorization, user_line
+from hraftd.web.access.login_throttle import FIRST
+from tests.etcd_api import b64
+from tests.web import received
+from tests.web.secure import SecureNodes, request
+
+OLD, NEW, SHORT = "the old admin password", "the new admin password", "short"
+
+
+@pytest.fixture(autouse=True)
+def quick_keys(monkeypatch) -> None:
+    real = tokens.scrypt
+    monkeypatch.setattr(tokens, "scrypt", lambda *a, **k: real(*a, **k | {"n": 2}))
+
+
+class Node:
+    """A node with its own security directory. All have the same cluster id."""
+
+    def __init__(self, *admin: str, **passwords: str) -> None:
+        self._nodes = SecureNodes()
+        self.node = self._nodes.nodes[0]
+        self.load(*admin, **passwords)
+
+    def load(self, *admin: str, **passwords: str) -> None:
+        lines = [user_line(*each, ["write:etcd/"]) + "\n" for each in passwords.items()]
+        self._nodes.directory.use(Users.parse("".join(lines), admin))
+
+    def begin(self, method: str, token: str | None, **fields: object):
+        headers = [] if token is None else [f"Authorization: {token}"]
+        connection = self._nodes.connect()[0]
+        connection.send(
+            request(f"POST /v3/{method}", None, json.dumps(fields), *headers)
+        )
+        return connection.transport
+
+    def log_in(self, name="app", password="secret", token=None):
+        fields = {"name": name, "password": password}
+        [answer] = received(self.begin("auth/authenticate", token, **fields).value())
+        return answer.json.get("token", answer.code)
+
+    def status(self, token: str) -> int:
+        [answer] = received(self.begin("kv/range", token, key=b64("a")).value())
+        return answer.code
+
+
+@pytest.mark.parametrize("admin", [OLD, SHORT])
+def test_token_depends_on_more_than_the_password(admin: str) -> None:
+    node, other = Node(admin), Node(admin)
+    other.node.server._identity.cluster_id = "another"
+    token = node.log_in("admin", admin)
+    assert (node.status(token), other.status(token)) == (200, 401)
+    assert b64encode(f"admin:{admin}".encode()).decode() not in token
+    assert sha256(admin.encode()).hexdigest()[:8] not in token
+    assert node.log_in("admin", token) == 400
+
+
+def test_users_file_is_not_enough_to_make_a_token() -> None:
+    forged = Node(NEW, app="secret").log_in()
+    assert Node(OLD, app="secret").status(forged) == 401
+
+
+def test_users_token_says_nothing_about_a_short_admin_password() -> None:
+    assert Node(SHORT, app="secret").log_in() == Node("other", app="secret").log_in()
+
+
+def test_token_outlasts_a_recovery() -> None:
+    token, recovered = Node(OLD, app="secret").log_in(), Node(OLD, app="secret")
+    recovered.node.server._identity.cluster_id += ".1.2.3.abc"
+    assert recovered.status(token) == 200
+
+
+@pytest.mark.parametrize("change", [{}, {"app": "changed"}])
+def test_token_is_valid_wherever_and_while_its_password_is(change) -> None:
+    token = Node(OLD, app="secret").log_in()
+    node = Node(OLD, someone="else", app="secret")
+    watch = node.begin("watch", token, create_request={"key": b64("a")})
+    assert (node.status(token), watch.disconnecting) == (200, False)
+    for damaged in (token[:-1], token + "0", "hraftd1.", "hraftd1.."):
+        assert node.status(damaged) == 401
+    node.load(OLD, **change)
+    assert node.status(token) == 401
+    assert watch.disconnecting
+
+
+def test_nodes_accept_each_others_tokens_while_the_admin_password_changes() -> None:
+    during = Node(OLD, NEW, app="secret")
+    for admin in OLD, NEW:
+        other = Node(admin, app="secret")
+        assert during.status(other.log_in()) == other.status(during.log_in()) == 200
+
+
+def test_new_admin_password_ends_only_the_admins_token_until_a_restart() -> None:
+    node = Node(OLD, app="secret")
+    token, of_admin = node.log_in(), node.log_in("admin", OLD)
+    node.load(NEW, app="secret")
+    assert (node.status(token), node.status(of_admin)) == (200, 401)
+    restarted = Node(NEW, app="secret")
+    assert restarted.status(token) == 401
+    # Go's client sends the rejected token along.
+    assert node.status(restarted.log_in(token=token)) == 200
+
+
+def test_outdated_token_leads_to_a_login_even_at_a_throttled_address() -> None:
+    node = Node(OLD, app="secret")
+    assert {node.status("hraftd1.0") for _ in range(2 * FIRST)} == {401}
+    assert node.log_in(password="wrong") == 429
+    assert node.status(node.log_in()) == 200
+
+
+def test_short_password_cannot_be_guessed_with_logins_or_tokens() -> None:
+    node = Node(SHORT)
+    token = node.log_in("admin", SHORT)
+    assert [node.log_in("admin", "wrong") for _ in range(FIRST)] == [400] * FIRST
+    assert node.log_in("admin", SHORT) == node.log_in("admin", "wrong") == 429
+    assert node.status(token) == node.status("hraftd1.0") == 401
+
+
+@pytest.mark.parametrize(
+    ("wire_version", "release", "is_older"),
+    [(5, "0.9.0", True), (4, None, True), (5, "1.0.0", False), (5, None, False)],
+)
+def test_token_is_the_password_only_beside_an_older_member(
+    wire_version: int, release: str | None, is_older: bool, monkeypatch
+) -> None:
+    """The node has just started, and reaches the other member during the login."""
+    node = Node(OLD, app="secret")
+    server, site, gate = node.node.server, node.node.site, node.node.gateway.gate
+    members = [*server.configuration.servers, SimpleNamespace(id="other")]
+    node.status(node.log_in())
+    configuration = SimpleNamespace(servers=members, get=server.configuration.get)
+    monkeypatch.setattr(type(server), "configuration", configuration)
+    gate._version_of_peer = lambda _: None
+    login = node.begin("auth/authenticate", None, name="app", password="secret")
+    assert not login.value()
+    gate._version_of_peer, site._release_of = lambda _: wire_version, lambda _: release
+    node.node.clock.advance(0.1)
+    [answer] = received(login.value())
+    password = basic_authorization("app:secret").decode()
+    assert (answer.json["token"] == password) == is_older
+
+    # A member that is down does not count.
+    gate._version_of_peer = site._release_of = lambda _: None
+    node.node.clock.advance(1)
+    assert node.log_in().startswith("hraftd1.")
