@@ -16,10 +16,13 @@ if TYPE_CHECKING:
 
 #: - ``secure``: the node requires TLS and authentication. Empty.
 #: - ``quota``: the node enforces its default quota. Empty.
+#: - ``key-sizes``: its quota counts non-ASCII keys in full. Empty.
 #: - ``outvoted``: its data differs from the majority's. Holds the cluster's id.
 #: - ``witness``: the latest snapshot that is not an unconfirmed copy of another node's.
 #: - ``revisions``: the latest term in which etcd's revisions needed no floor.
-MarkerName: TypeAlias = Literal["secure", "quota", "outvoted", "witness", "revisions"]
+MarkerName: TypeAlias = Literal[
+    "secure", "quota", "key-sizes", "outvoted", "witness", "revisions"
+]
 
 
 class Marker:

@@ -34,6 +34,7 @@ class RestoreQuota:
 
     def check_size(self, size: int) -> None:
         """Check that the backup's data, or the part that has arrived, fits."""
+        size -= self._uncounted_bytes
         # Data can exceed its own cluster's quota, as after the quota was lowered.
         needed = min(size, self._header.quota_bytes or inf)
         if needed > self._ceiling and size > self._gateway.store.data_bytes:
@@ -42,7 +43,8 @@ class RestoreQuota:
     async def check_leases(self, clock: IReactorTime) -> None:
         """Check that the uploaded backup fits beside the leased keys, which stay."""
         store = self._gateway.store
-        allowed = max(self._ceiling, store.data_bytes, store.staged_bytes)
+        ceiling = self._ceiling + self._uncounted_bytes
+        allowed = max(ceiling, store.data_bytes, store.staged_bytes)
         if store.data_bytes + store.staged_bytes <= allowed:
             return
         size = await run_in_steps(store.measure_restore(), clock.callLater)
@@ -52,6 +54,13 @@ class RestoreQuota:
                 f"would take {format_size(size)}",
                 way_out="revoke the leases, restore into a new cluster, or ",
             )
+
+    @property
+    def _uncounted_bytes(self) -> int:
+        """What a backup from before 1.0.0 may take beyond its own release's count."""
+        store = self._gateway.store
+        is_older = store.staged_bytes > self._header.data_bytes
+        return store.staged_extra_bytes if is_older else 0
 
     @property
     def _ceiling(self) -> float:

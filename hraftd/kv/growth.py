@@ -13,7 +13,9 @@ at such keys is therefore evaluated without them too, and the larger growth coun
 
 from __future__ import annotations
 
+import struct
 from collections import deque
+from contextlib import suppress
 from enum import IntEnum
 from heapq import merge
 from itertools import groupby, islice
@@ -24,7 +26,8 @@ import msgspec
 
 from hraftd.common.steps import run_to_completion
 from hraftd.encoding.entries import CodecError
-from hraftd.kv.codec import count_pairs, decode_command, needs_stamp
+from hraftd.kv.codec import count_pairs, decode_command, needs_stamp, read_envelope
+from hraftd.kv.codec.sets import read_long_set
 from hraftd.kv.commands import (
     BackupChunk,
     Delete,
@@ -39,13 +42,14 @@ from hraftd.kv.etcd.commands import EtcdCommand, evaluate
 from hraftd.kv.etcd.layout import COMPACTED, KEYS, LEASED, LEASES, MEMBERS, KeyValue
 from hraftd.kv.etcd.state import stored_in
 from hraftd.kv.etcd.view import MAX_EXAMINED_BY_WRITE, View
-from hraftd.kv.records import INDEX_BYTES, record_of
+from hraftd.kv.records import INDEX_BYTES, extra_bytes_of, record_of
 from hraftd.kv.staged_backup import CANCEL
 from hraftd.kv.state import ITEM_BYTES, SAME_DEADLINE, run
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from hraftd.common.tuning import Tuning
     from hraftd.kv.declarations import Part
     from hraftd.kv.etcd.layout import Stored
     from hraftd.kv.state import Changes
@@ -215,10 +219,8 @@ class _Evaluation:
 
     def measure(self, command: bytes) -> Growth:
         if (pairs := count_pairs(command)) > self._keys_left:
-            # All of them count as new.
-            size = len(command) + pairs * (ITEM_BYTES + INDEX_BYTES)
-            # A deadline needs less than twice as much as its key.
-            return Growth(3 * size if needs_stamp(command) else size, Purpose.INSERT)
+            size = _size_if_all_new(command, pairs, self._store.tuning)
+            return Growth(size, Purpose.INSERT)
         try:
             return self._of_part(decode_command(command))
         except CodecError:
@@ -368,8 +370,21 @@ def _size_of(key: str, item: _Item | None) -> int:
     if item is None:
         return 0
     record, ttl = item
-    deadline = 0 if ttl is None else ITEM_BYTES + 2 * (len(key) + INDEX_BYTES)
-    return ITEM_BYTES + len(key) + len(record) + deadline
+    key_bytes = len(key) if key.isascii() else len(key) + extra_bytes_of((key,))
+    deadline = 0 if ttl is None else ITEM_BYTES + 2 * (key_bytes + INDEX_BYTES)
+    return ITEM_BYTES + key_bytes + len(record) + deadline
+
+
+def _size_if_all_new(command: bytes, pairs: int, tuning: Tuning) -> int:
+    """Estimate what a ``Set`` adds if none of its keys exists."""
+    size = len(command) + pairs * (ITEM_BYTES + INDEX_BYTES)
+    # Decoding all keys would delay heartbeats, so the first ones stand for the rest.
+    with suppress(ValueError, struct.error, StopIteration):
+        *_, position = read_envelope(command)
+        keys, _ = next(read_long_set(command, position, b"", tuning).columns)
+        size += extra_bytes_of(keys) * pairs // len(keys)
+    # A deadline needs less than twice as much as its key.
+    return 3 * size if needs_stamp(command) else size
 
 
 def _bookkeeping_bytes(key: str, record: bytes) -> int:

@@ -56,6 +56,20 @@ class QuotaTests(Cluster):
         self.count_accepted(lambda n: put(f"large{n}", VALUE))
         self.count_accepted(lambda n: put(f"small{n}"))
 
+    def test_non_ascii_keys_count_in_full_unless_they_are_exempt(self) -> None:
+        def wide(number: int) -> Set:
+            return put(f"\U0001f600{number:0500}")
+
+        count = self.count_accepted(wide)
+        # Four bytes for each character, and a copy in UTF-8.
+        assert 0.9 * QUOTA < count * 5 * 500 < QUOTA
+        quota, store = self.requests["a"].quota, self.group.stores["a"]
+        quota.exempt_bytes = lambda: store.extra_bytes
+        assert not quota.is_full
+        assert self.count_accepted(lambda n: wide(count + n)) > 2 * count
+        assert quota.is_full
+        assert self.size - store.extra_bytes <= QUOTA
+
     def test_inserts_are_refused_at_the_quota_until_keys_are_deleted(self) -> None:
         self.fill()
         assert 0.99 * QUOTA < self.size <= QUOTA

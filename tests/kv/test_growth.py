@@ -66,7 +66,7 @@ def etcd_put(key, value=b"v", *, lease=0, compare=()):
 
 
 def random_operation(rng):
-    key, ttl = f"k{rng.randrange(20)}", rng.choice([None, HOUR])
+    key, ttl = f"{rng.choice('kkké€😀')}{rng.randrange(20)}", rng.choice([None, HOUR])
     value = rng.choice("aé€") * rng.choice([0, 1, 50, 3000])
     return rng.choice(
         [put(key, value, ttl), SetKeepingTTL(key, value), Expire(key, ttl), Delete(key)]
@@ -197,8 +197,10 @@ def test_waiter_that_takes_a_lock_adds_nothing() -> None:
 
 
 @pytest.mark.parametrize("ttl", [None, HOUR])
-def test_very_many_keys_count_as_new(ttl) -> None:
-    store, command = Store(), Set(tuple((f"{n}", "") for n in range(10_001)), ttl)
+@pytest.mark.parametrize("prefix", ["", "😀" + "k" * 50], ids=["ASCII", "emoji"])
+def test_very_many_keys_count_as_new(ttl, prefix) -> None:
+    pairs = tuple((f"{prefix}{n:05}", "") for n in range(10_001))
+    store, command = Store(), Set(pairs, ttl)
     estimate = store.growth(command)
     store.run(command)
     assert store.data_bytes <= estimate.size <= 2 * store.data_bytes

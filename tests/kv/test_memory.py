@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import sys
 from random import Random
 from typing import TYPE_CHECKING
 
+import msgspec
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.kv.records import OrderedRecords
+from hraftd.kv.records import OrderedRecords, extra_bytes_of
 from tests.memory import reachable_bytes
 
 if TYPE_CHECKING:
@@ -92,3 +94,39 @@ def test_queue_of_a_steady_length_is_not_rebuilt_on_every_write(backlog: int) ->
         kept = {id(leaf) for leaf in leaves}
         replaced += sum(len(leaf) for leaf in records._leaves if id(leaf) not in kept)
     assert replaced <= 4 * (backlog + rounds)
+
+
+@pytest.mark.parametrize("prefix", ["", "etcd/key/"])
+@pytest.mark.parametrize("text", ["k", "é", "я" * 99, "é€", "\U0001f600"])
+@pytest.mark.parametrize("length", [0, 900])
+def test_extra_bytes_are_what_python_needs(prefix: str, text: str, length: int) -> None:
+    key = "".join([prefix, text, "k" * length, "/"])
+    if not prefix:
+        # As a listing does.
+        msgspec.json.encode(key)
+    measured = sys.getsizeof(key) - sys.getsizeof("k" * len(key))
+    # The header's size depends on the version of Python.
+    assert abs(extra_bytes_of([key]) - measured) <= 8
+
+
+def test_extra_bytes_follow_every_kind_of_change() -> None:
+    rng, records = Random(1), OrderedRecords(Tuning(leaf_keys=16, keys_at_once=4))
+    names = sorted(f"{first}{n}" for first in "ké€\U0001f600" for n in range(50))
+    assert records.append_all(names, [b"v"] * len(names))
+    for _ in range(300):
+        changed = records.draft() if rng.random() < 0.3 else records
+        keys = rng.sample(names, rng.choice([1, 40]))
+        match rng.randrange(4):
+            case 0:
+                changed.put_all(keys, [b"v"] * len(keys))
+            case 1:
+                changed.update(dict.fromkeys(keys, b"v"))
+            case 2:
+                changed.remove_all(keys)
+            case 3:
+                changed.remove_batch(keys[0][:2])
+        if changed is not records and rng.random() < 0.5:
+            records.adopt(changed)
+        assert records.extra_bytes == extra_bytes_of(records.keys("", ""))
+    records.release()
+    assert records.extra_bytes == 0

@@ -64,6 +64,7 @@ NOT_TUNED = {
         kv.etcd.view._KEY_OVERHEAD
         kv.etcd.view._RANGE_WORK
         kv.history._OVERHEAD
+        kv.records._WIDE_HEADER_BYTES
         kv.state.ITEM_BYTES
         server.condition._KEPT_FOR_DELETES_BYTES
         server.condition._KEPT_FOR_SNAPSHOT_BYTES

@@ -228,3 +228,19 @@ def test_restore_borrows_from_the_budget_for_responses() -> None:
     channel.connectionLost(Failure(ConnectionLost()))
     node.wait(1)
     assert budget.take(QUOTA // 2)
+
+
+@pytest.mark.parametrize("release", ["0.8.0", "0.9.0", "current"])
+def test_backup_with_non_ascii_keys_is_measured_as_by_its_release(release) -> None:
+    source, node = Node(inf), Node()
+    pairs = {f"\U0001f600{number:0500}": "" for number in range(200)}
+    assert source.ask("POST", "/key", json.dumps(pairs).encode()).code == 200
+    size, backup = source.store.data_bytes, source.backup()
+    formerly = size - source.store.extra_bytes
+    assert formerly < QUOTA < size / 2
+    if release == "0.8.0":
+        backup = as_in_0_8(backup)
+    elif release == "0.9.0":
+        backup = backup.replace(b"%d" % size, b"%d" % formerly, 1)
+    node.fill(10_000, lease=1)
+    assert node.restore(backup).code == (409 if release == "current" else 200)

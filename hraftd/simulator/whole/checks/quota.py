@@ -25,6 +25,7 @@ SMALL_QUOTA = 400_000
 QUOTA_EXCEEDED = "quota_exceeded"
 
 _KEY_BYTES = 158
+_NON_ASCII_BYTES = 24
 _MARGIN = 0.05
 
 #: The smaller of two unequal quotas, as a share of the larger.
@@ -36,7 +37,13 @@ _TOLERANCE = 0.01
 
 
 def _key_size(key: str, value: str = "") -> int:
-    return _KEY_BYTES + len(f"{key}{value}".encode(errors="surrogateescape"))
+    size = _KEY_BYTES + len(value.encode(errors="surrogateescape"))
+    if key.isascii():
+        return size + len(key)
+    widest = ord(max(key))
+    width = 1 if widest <= 0xFF else 2 if widest <= 0xFFFF else 4
+    as_utf8 = b"" if key.startswith("etcd/") else key.encode(errors="surrogateescape")
+    return size + _NON_ASCII_BYTES + width * len(key) + len(as_utf8)
 
 
 def _data_size(state: State) -> int:
