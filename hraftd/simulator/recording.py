@@ -142,7 +142,7 @@ class Recording:
 
     # Servers.
 
-    def _entered(self, core: ConsensusModule, _: object) -> None:
+    def _entered(self, core: ConsensusModule, *_: object) -> None:
         self.cores[core.server_id] = core
         self._polled(core.server_id)
 

@@ -15,7 +15,7 @@ are simulated:
   they drift apart faster than a leader's read lease can tolerate, so ``lease`` reads
   are sometimes stale.
 - **The network** blocks links in one direction or both, and delays, loses, duplicates
-  and reorders messages.
+  and reorders messages. It also aims at the messages of a leadership transfer.
 - **Disks** fail, fill up or slow down, and an arbitrary number of their pending writes
   survive a crash.
 - **Servers** are killed, stopped and paused, even while the others elect another

@@ -282,6 +282,17 @@ class Faults:
         others = [other for other in self.cluster.machines if other not in names]
         return _both_ways(names, others)
 
+    def disrupt_transfer(self, leader_id: str, target_id: str) -> None:
+        """Sometimes hold up a TimeoutNow that is about to be sent, or its effects."""
+        if self.is_over or self.rng.random() < 0.25:
+            return
+        others = [name for name in self.cluster.machines if name != target_id]
+        from_target = [(target_id, other) for other in others]
+        pairs = self.rng.choice(([(leader_id, target_id)], from_target))
+        self.cluster.transcript.count("held transfer", "*", "trouble: held transfer")
+        self._block(pairs)
+        self.cluster.world.after(self.rng.uniform(0.2, 3), None, self._unblock, pairs)
+
     def make_unreliable(self, how: str) -> bool:
         """Make some network paths lose, duplicate or reorder some messages."""
         network = self.cluster.network

@@ -56,7 +56,7 @@ class SimulatedPeers(PeerLinks):
 
     def call(self, call: Call) -> Deferred[Response]:
         if self.is_linked(call.to) or awaits_connection(call):
-            self._monitor.called(self._server_id, call.request)
+            self._monitor.called(self._server_id, call)
         return super().call(call)
 
     def _dial(self, server: Server) -> Deferred[Any]:

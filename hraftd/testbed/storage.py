@@ -272,6 +272,11 @@ class SimulatedStorage:
             witness=compacted,
         )
 
+    def note_committed(self, index: int) -> Deferred[None]:
+        """Check the index, which a storage is free to lose in a crash."""
+        self._disk.monitor.noted_commit(self._disk.server_id, index)
+        return succeed(None)
+
     def read_piece(self, *which: Any) -> Deferred[bytes]:
         return self._do(lambda: self._platter.read_piece(*which))
 

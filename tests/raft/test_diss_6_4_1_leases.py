@@ -132,3 +132,15 @@ def test_leader_assumes_a_transfer_target_is_campaigning_until_it_responds() -> 
     core.handle(AppendEntries(core.current_term + 1, "b", 1, 1, (), 0))
     core.response_received(call, TimeoutNowResponse(core.current_term))
     assert core.told_to_campaign == 0
+
+
+def test_response_from_an_earlier_term_says_nothing_about_a_later_transfer() -> None:
+    core = server()
+    lead(core)
+    earlier = core.check_leader().send_timeout_now("b")
+    response = TimeoutNowResponse(core.current_term)
+    core.step_down()
+    lead(core)
+    core.check_leader().send_timeout_now("b")
+    core.response_received(earlier, response)
+    assert core.told_to_campaign == 1

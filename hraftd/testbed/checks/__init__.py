@@ -8,6 +8,7 @@ about disks and messages are in :mod:`~hraftd.testbed.checks.observed_disks`.
 using a :mod:`~hraftd.testbed.checks.model` of the store and the check for
 :mod:`~hraftd.testbed.checks.linearizability`.
 
-:mod:`~hraftd.testbed.checks.liveness` checks progress while a minority is slow, and
-:mod:`~hraftd.testbed.checks.vote_rules` checks promotions and demotions.
+:mod:`~hraftd.testbed.checks.liveness` checks progress while a minority is slow,
+:mod:`~hraftd.testbed.checks.vote_rules` checks promotions and demotions, and
+:mod:`~hraftd.testbed.checks.lease_rules` checks leases during leadership transfers.
 """

@@ -209,6 +209,20 @@ class ObservedDisks:
             entry = self.committed.get(index)
         return index == 0 or (entry is not None and entry.term == term)
 
+    def noted_commit(self, server_id: str, index: int) -> None:
+        """
+        Check that a commit index to be stored covers only what is on the disk.
+
+        After a crash, the server applies whichever entries it finds up to that index.
+        """
+        entry = self.committed.get(index)
+        require(
+            entry is not None
+            and self._holds(self._disks[server_id], index, entry.term),
+            f"{server_id} stores {index} as its commit index, but the committed entry "
+            "with that index is not on its disk",
+        )
+
     def called(self, server_id: str, request: Request) -> None:
         """Check that an RPC's sender has saved its term and its vote for itself."""
         if isinstance(request, RequestVote) and request.pre_vote:

@@ -68,6 +68,7 @@ class Acknowledgements:
         self.synced(is_wal=False)
         alongside(server, "handle", handling)
         before(server.consensus, "commit_to", partial(self._committing, server))
+        before(server._driver._storage, "note_committed", partial(self._noting, server))
 
     def synced(self, *, is_wal: bool) -> None:
         """Check that a node could start from the synced data, and keep its word."""
@@ -119,6 +120,15 @@ class Acknowledgements:
             holders |= voters & {me}
         if 2 * len(holders) <= len(voters):
             self._fail(f"commits entry {index}, synced only by {sorted(holders)}")
+
+    def _noting(self, server: RaftServer, index: int) -> None:
+        """Check that a commit index to be stored covers only synced entries."""
+        # After a crash, the node applies whichever entries it finds up to that index.
+        log = server.consensus.log
+        if index < log.snapshot_index:
+            return
+        if not self._log.holds(index, log.term_at(index) or 0):
+            self._fail(f"stores {index} as its commit index before syncing that entry")
 
     def _fail(self, details: str) -> None:
         # The code of a node that has crashed runs on until it returns.
