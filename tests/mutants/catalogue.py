@@ -10,6 +10,7 @@ if the code changes, a test reports that the catalogue is out of date.
 from __future__ import annotations
 
 from tests.mutants.mutant import Mutant
+from tests.mutants.races import RACE_MUTANTS
 from tests.mutants.whole import WHOLE_MUTANTS
 
 _BATCHES = "hraftd.gateway.write_batches"
@@ -605,5 +606,6 @@ MUTANTS = (
         ("take snapshot", "partition"),
         agrees=True,
     ),
+    *RACE_MUTANTS,
     *WHOLE_MUTANTS,
 )

@@ -25,3 +25,5 @@ class Mutant:
     is_whole: bool = False
     #: How long the faults of such a schedule must go on, if longer than usual.
     seconds: float | None = None
+    #: A test module whose ``run(seed)`` finds it, if the simulator seldom does.
+    test: str | None = None

@@ -13,6 +13,7 @@ import json
 import re
 import subprocess
 import sys
+from importlib import import_module
 from importlib.abc import MetaPathFinder
 from importlib.machinery import PathFinder, SourceFileLoader
 from importlib.util import find_spec
@@ -145,7 +146,9 @@ def _run_here(mutant: Mutant, first_seed: int, schedules: int) -> Verdict:
     for seed in range(first_seed, first_seed + schedules):
         gc.collect()
         try:
-            if mutant.is_whole:
+            if mutant.test is not None:
+                _run_test(mutant.test, seed)
+            elif mutant.is_whole:
                 WholeSchedule(seed, mutant.seconds or SECONDS, only=mutant.only).run()
             else:
                 Schedule(seed, only=mutant.only, agrees=mutant.agrees).run()
@@ -156,6 +159,17 @@ def _run_here(mutant: Mutant, first_seed: int, schedules: int) -> Verdict:
             sentence = f"{type(wrong).__name__}: {text.rstrip()}"
             return Verdict(seed - first_seed + 1, seed, sentence[:300])
     return Verdict(schedules, None, "")
+
+
+def _run_test(module: str, seed: int) -> None:
+    """Run a randomized test with one seed, and fail as a schedule does."""
+    from hraftd.simulator.schedule import ScheduleFailed
+
+    run = import_module(module).run
+    try:
+        run(seed)
+    except Exception as error:
+        raise ScheduleFailed(str(error)) from error
 
 
 def _main(number: str, how: str, *numbers: str) -> None:
