@@ -594,6 +594,28 @@ WHOLE_MUTANTS = (
         "Purpose.LOCK: 0,",
         only="fill disks",
     ),
+    # Impaired nodes.
+    _bug(
+        "an etcd read waits at a node that cannot catch up",
+        "etcd_api.execution",
+        "is_in_time and self._gateway.obstacle(Need.LONG_WAIT) is None",
+        "is_in_time",
+        only="hung node",
+    ),
+    _bug(
+        "a node that is far behind saves an etcd snapshot",
+        "gateway.availability",
+        "(_broken, _outsider, _forming, _lagging, _left_out)",
+        "(_broken, _outsider, _forming, _left_out)",
+        only="full node",
+    ),
+    _bug(
+        "a leader blames its links for followers with full disks",
+        "server.failover",
+        "others - self._slow_parts.hung",
+        "others",
+        only="full followers",
+    ),
     # Old disks.
     _bug(
         "floors are not enforced, so an old disk votes",

@@ -51,6 +51,8 @@ A schedule contains the following:
 - **Disks** also fail to sync, fill up, hang and get damaged, while the operator polls
   the nodes' status, and upgrades the replicated class after trying edits on a backup or
   a data directory.
+- **A node stays impaired** by its disk, its replica or a link, and then gets the calls
+  of a client that takes the nodes in turn. That schedule may have no other users.
 - **A small quota**, not always the same on each node, is filled by the operator, who
   may then restore or recover the full cluster. The users go on meanwhile.
 - **Some partitions are aimed** at a leader that has replicated only part of a batch, or

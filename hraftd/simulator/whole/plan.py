@@ -15,6 +15,7 @@ from attrs import evolve, frozen
 
 from hraftd.simulator.whole.faults import KINDS, FaultPlan
 from hraftd.simulator.whole.machines import Moment
+from hraftd.simulator.whole.operations.impairments import IMPAIRMENTS
 from hraftd.simulator.whole.operations.operator import ACTIONS, RETIREMENTS, SLIPS
 
 if TYPE_CHECKING:
@@ -61,6 +62,8 @@ class Plan:
     class_chance: float = 0.17
     #: Whether the nodes run with ``--inmem``, so that none may ever restart.
     is_in_memory: bool = False
+    #: Whether users are at work. Their keys do not fit into a snapshot for etcd.
+    has_users: bool = True
 
     @property
     def fills_quota(self) -> bool:
@@ -79,7 +82,7 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
     :param only: a theme, or the only faults and actions; ``None`` for a random theme.
     """
     # These take most of a schedule, so only some themes add them.
-    lengthy = *SLIPS, *RETIREMENTS, "start old disk"
+    lengthy = *SLIPS, *RETIREMENTS, "start old disk", *IMPAIRMENTS
     by_the_book = [action for action in ACTIONS if action not in lengthy]
     # An older backup or copy would need an older version of the class.
     by_the_book.remove("upgrade class")
@@ -115,7 +118,9 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
     if theme is None:
         kinds = tuple(kind for kind in KINDS if kind in only)
         actions = tuple(action for action in ACTIONS if action in only)
-        return evolve(plan, faults=evolve(plan.faults, kinds=kinds), actions=actions)
+        plan = evolve(plan, faults=evolve(plan.faults, kinds=kinds), actions=actions)
+        is_drill = actions and not kinds and set(actions) <= set(IMPAIRMENTS)
+        return _impaired_nodes(plan, rng, actions) if is_drill else plan
     narrow, _ = THEMES[theme]
     return narrow(evolve(plan, theme=theme), rng)
 
@@ -388,6 +393,22 @@ def _bad_disks(plan: Plan, rng: Random) -> Plan:
     )
 
 
+def _impaired_nodes(
+    plan: Plan, rng: Random, kinds: Iterable[str] = IMPAIRMENTS
+) -> Plan:
+    """Impair a node for a long time, with no other fault to excuse what it does."""
+    return evolve(
+        plan,
+        size=max(plan.size, 3),
+        faults=evolve(plan.faults, kinds=()),
+        actions=tuple(kinds),
+        operator_pause=0.2,
+        tasks=plan.tasks[:1],
+        class_chance=0,
+        has_users=rng.random() < 0.4,
+    )
+
+
 def _no_room(plan: Plan, rng: Random) -> Plan:
     """Leave a disk no room for entries or snapshots, while nodes restart."""
     return evolve(
@@ -472,6 +493,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "split batches": (_split_batches, 1),
     "late attempts": (_late_attempts, 2),
     "bad disks": (_bad_disks, 1),
+    "impaired nodes": (_impaired_nodes, 4),
     "no room": (_no_room, 1),
     "damaged replicas": (_damaged_replicas, 2),
     "in memory": (_in_memory, 1),

@@ -54,6 +54,9 @@ class Situation(Enum):
     # Monitoring.
     MONITORED_IN_CALM = "a status request in a settled cluster"
 
+    # Impairments.
+    IMPAIRED_NODE = "a client that takes its turn at an impaired node"
+
     # Comparisons.
     OUTVOTED = "a node that is outvoted"
     COPIED_FLAW = "a snapshot that spreads a damaged replica"

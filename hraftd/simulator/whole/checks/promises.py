@@ -100,6 +100,11 @@ class Promise(Enum):
     #: While the faults stay the same, a client waits at most twice for a node that is
     #: unreachable.
     ONE_DELAY = "a bad node costs a client one delay"
+    #: Once the cluster has had time to notice a bad disk, replica or link, the healthy
+    #: nodes answer every call, and the impaired node answers it or refuses it within
+    #: four seconds. While that node has a leader, its backups and its open watches
+    #: lack no write from before that time. Full followers do not depose their leader.
+    IMPAIRED = "an impaired node is no worse than a stopped one"
     #: It stops after a failed sync, and refuses damaged files unless they still give
     #: all its data. It reports a full or hung disk until that is repaired. A cluster
     #: with full disks refuses new keys but accepts deletes and renewals, and a leader

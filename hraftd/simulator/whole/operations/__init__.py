@@ -8,9 +8,10 @@ returns whether it was carried out.
 :mod:`.old_disks` reuses names, and starts the disks that had them before.
 
 :mod:`.drills`, :mod:`.quota` and :mod:`.divergence` fill disks, fill the quota and
-damage a replica. :mod:`.slips` and :mod:`.wrong_starts` are the operator's mistakes,
-after which :mod:`.advice` follows the nodes' messages and :mod:`.inspection` checks
-their status. :mod:`.upgrades` and :mod:`.edits` change the replicated class, and
-:mod:`.monitoring` polls the nodes. :mod:`.addresses`, :mod:`.clocks` and
-:mod:`.members_file` support moves and recoveries.
+damage a replica, and :mod:`.impairments` calls a node that has such a fault for long.
+:mod:`.slips` and :mod:`.wrong_starts` are the operator's mistakes, after which
+:mod:`.advice` follows the nodes' messages and :mod:`.inspection` checks their status.
+:mod:`.upgrades` and :mod:`.edits` change the replicated class, and :mod:`.monitoring`
+polls the nodes. :mod:`.addresses`, :mod:`.clocks` and :mod:`.members_file` support
+moves and recoveries.
 """

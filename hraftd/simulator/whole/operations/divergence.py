@@ -51,7 +51,7 @@ class Divergence:
                 machine = rng.choice(absent or cluster.members)
                 machine.restart()
                 await self._until_reported()
-            await self._correct()
+            await self.correct()
         return True
 
     async def _write(self) -> None:
@@ -99,7 +99,7 @@ class Divergence:
                 return
             await self._user.sleep(_PAUSE)
 
-    async def _correct(self) -> None:
+    async def correct(self) -> None:
         """Overwrite the wrong value, and wait until all nodes have noticed."""
         await self._upkeep.until_whole()
         members = self._cluster.members

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from operator import methodcaller
 from typing import TYPE_CHECKING
 
 from hraftd.client.errors import HraftdError
@@ -11,6 +12,7 @@ from hraftd.simulator.whole.operations.backups import Backups
 from hraftd.simulator.whole.operations.disasters import Disasters
 from hraftd.simulator.whole.operations.divergence import Divergence
 from hraftd.simulator.whole.operations.drills import Drills
+from hraftd.simulator.whole.operations.impairments import IMPAIRMENTS, Impairment
 from hraftd.simulator.whole.operations.inspection import get
 from hraftd.simulator.whole.operations.members import Members
 from hraftd.simulator.whole.operations.monitoring import Monitoring
@@ -64,6 +66,7 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "start wrongly": lambda operator: operator.start_wrongly(),
     "start old disk": lambda operator: operator.old_disks.start_old_disk(),
     **RETIREMENTS,
+    **{kind: methodcaller("impair", kind) for kind in IMPAIRMENTS},
 }
 
 #: The actions in which the operator makes mistakes. They take most of a schedule.
@@ -159,6 +162,17 @@ class Operator:
         if not before["snapshot_index"] <= taken["index"] <= after["snapshot_index"]:
             details = f"{machine.id} reports {taken}, and then {after}"
             self._user.verdict.fail(Promise.STATUS, details)
+        return True
+
+    async def impair(self, kind: str) -> bool:
+        members, period = self._cluster.members, self._cluster.availability.current
+        leaders = [one for one in members if one.running and one.running.leads]
+        if len(members) < 3 or not leaders or period.impaired or not period.is_healthy:
+            return False
+        async with self._upkeep.working_on(None):
+            await Impairment(self._user, kind, self.divergence.flaws, leaders[0]).run()
+            if kind == "outvoted node":
+                await self.divergence.correct()
         return True
 
     async def start_wrongly(self) -> bool:

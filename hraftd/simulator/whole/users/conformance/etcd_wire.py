@@ -21,7 +21,7 @@ _ENUMS = {
     "filters": ("NOPUT", "NODELETE"),
     "type": ("PUT", "DELETE"),
 }
-_BYTES = "key", "range_end", "value", "keys"
+_BYTES = "key", "range_end", "value", "keys", "blob"
 _TEXT = "cancel_reason", "name", "peerURLs", "clientURLs"
 _REPEATED = (
     *("kvs", "prev_kvs", "responses", "keys", "leases", "events", "members"),
@@ -63,6 +63,7 @@ _MESSAGES = {
     "cancel_request progress_request": "watch_id",
     "response_watch": "header watch_id created canceled compact_revision cancel_reason "
     "fragment 11=events",
+    "response_snapshot": "header remaining_bytes blob",
     "events": "type kv prev_kv",
 }
 _NUMBERS = {
