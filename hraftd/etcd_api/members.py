@@ -119,7 +119,17 @@ class MemberService:
         record, server = await self._target(request, fields.ID)
         others = [it for it in self._members(request) if it.record.id != record.id]
         self._check_releases(others)
-        index = await self._store(lambda: replace(record, is_removed=True))
+        is_only_removal = True
+
+        def mark() -> Record:
+            nonlocal is_only_removal
+            records = self._roster.read().records
+            is_only_removal = not any(
+                it.is_removed for it in records if it.id == record.id
+            )
+            return replace(record, is_removed=True)
+
+        index = await self._store(mark)
         # A member that had not started may have joined before that write.
         if member := self._find(request, record.id):
             server = member.server
@@ -129,13 +139,21 @@ class MemberService:
             except Refusal as refusal:
                 if refusal.is_unknown:
                     raise
-                with suppress(Refusal):
-                    await self._store(lambda: record)
+                if is_only_removal:
+                    await self._undo_removal(record, index)
                 if refusal.code is ErrorCode.MEMBERSHIP_CONFLICT:
                     raise _lost_quorum(others) from None
                 raise
         request.record_outcome(index, ran_else=False)
         return self._respond(request, without=record.id)
+
+    async def _undo_removal(self, record: Record, recorded_at: int) -> None:
+        """Restore a record, unless another removal may have written it since."""
+        with suppress(Refusal):
+            await self._backend.until_fresh()
+            roster = self._roster.read()
+            if self._roster.written_at == recorded_at:
+                await self._roster.replace(roster.with_record(record), _FORWARD)
 
     async def _leave(self, name: str, recorded_at: int) -> int:
         """Remove a server; return that index, or ``recorded_at`` if it has left."""

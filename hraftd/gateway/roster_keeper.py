@@ -83,6 +83,11 @@ class RosterKeeper:
                 self._records = self._valid.records
         return Roster(1, origin, self._records)
 
+    @property
+    def written_at(self) -> int | None:
+        """The index of the key's last change as of :meth:`read`, if it exists."""
+        return self._stored[0] if self._stored else None
+
     async def replace(self, roster: Roster, policy: OnFollower) -> int | None:
         """
         Store a roster, unless the key has changed since :meth:`read`.

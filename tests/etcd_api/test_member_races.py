@@ -17,6 +17,7 @@ import pytest
 from attrs import define
 
 from hraftd.interfaces import AddServer, ClientRequest, CommandList, RemoveServer
+from hraftd.raft.errors import ChangeInProgress
 from hraftd.server.raft_server import RaftServer
 from tests.etcd_api.test_members import ADD, LIST, PROMOTE, REMOVE, Members, url_of
 from tests.seeds import SEED
@@ -167,9 +168,6 @@ class Races:
             if rng.random() < 0.2:
                 history.append(self.ask(Request(JOIN, name)))
         chosen = [(JOIN, name), *rng.choices(calls, k=rng.choice((1, 2, 3)))]
-        # A refused removal can still undo an overlapping one of the same member.
-        while chosen.count((REMOVE, name)) > 1:
-            chosen.remove((REMOVE, name))
         racing = [Request(*call, number, rng.random() < 0.5) for call in chosen]
         rng.shuffle(racing)
         for request in racing:
@@ -309,3 +307,15 @@ def test_new_leader_admits_nobody_until_it_has_applied_its_log(
     cluster = Members()
     monkeypatch.setattr(RaftServer, "is_established_leader", False)
     assert "still applying its log" in cluster.join("d", "a").json["error"]
+
+
+def test_refused_removal_does_not_undo_an_overlapping_one() -> None:
+    races, number = with_learner()
+    refused = Request(REMOVE, "d", number)
+    late = held_call(races, refused, lambda it: isinstance(it.request, RemoveServer))
+    assert races.ask(Request(REMOVE, "d", number)).outcome == "ok"
+    busy = ChangeInProgress("another change is in progress; try again")
+    late._connection.answered(late._number, busy)
+    races.wait_for(refused)
+    races.group.ticks(12)
+    assert races.ask(Request(JOIN, "d")).outcome == "stays out"

@@ -569,8 +569,8 @@ WHOLE_MUTANTS = (
     _bug(
         "the quota ignores the entries in flight",
         "gateway.quota",
-        "used = self._store.data_bytes + self._measure_in_flight()",
-        "used = self._store.data_bytes",
+        "used = self._store.data_bytes - exempt + self._measure_in_flight()",
+        "used = self._store.data_bytes - exempt",
         only="full quota",
     ),
     _bug(
