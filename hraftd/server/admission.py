@@ -54,6 +54,12 @@ class Admission:
             raise NotLeader(None)
         if forming := condition.forming:
             raise Overloaded(f"{forming.reason}; try again")
+        if condition.is_blocked_by_follower and (full := condition.full_follower):
+            raise Overloaded(
+                f"the disk of a voter that the majority needs, {full[0]}, is full, and "
+                "has no room even for deletes; enlarge it",
+                Cause.DISK_FULL,
+            )
         if condition.free_disk_bytes is not None:
             self._charge_disk_space(command, condition.free_disk_bytes)
         elif (full := condition.full_follower) and not self.allowed_when_full(command):

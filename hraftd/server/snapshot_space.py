@@ -116,6 +116,11 @@ class SnapshotRoom:
     #: Whether a refusal has been logged since the latest snapshot.
     _has_refused_own: bool = False
     _has_refused_received: bool = False
+    _advice: str | None = None
+
+    def record_advice(self, advice: str | None) -> None:
+        """Record the advice for a disk on which deleting keys would not be enough."""
+        self._advice = advice
 
     @property
     def can_measure(self) -> bool:
@@ -150,7 +155,7 @@ class SnapshotRoom:
             return
         size = least if least > limit else await self._exact_size()
         if size > limit:
-            raise self.refuse_own(_too_large(size, room))
+            raise self.refuse_own(self._too_large(size, room))
 
     async def _exact_size(self) -> int:
         size = 0
@@ -186,7 +191,7 @@ class SnapshotRoom:
             measure(size).addCallbacks(self._measured, lambda _: None)
         if size > self._room_to_receive:
             self._trim_log()
-            reason = _too_large(size, self._room_to_receive)
+            reason = self._too_large(size, self._room_to_receive)
             if not self._has_refused_received:
                 self._has_refused_received = True
                 _log.warn("cannot receive a snapshot: {reason}", reason=reason)
@@ -203,9 +208,9 @@ class SnapshotRoom:
         """Record that this server has stored a snapshot from the leader."""
         self._has_refused_received, self._room_to_receive = False, inf
 
-
-def _too_large(size: int, room: float) -> str:
-    return (
-        f"the snapshot needs {size / 1e6:.1f} MB, but the disk has only "
-        f"{room / 1e6:.1f} MB free; delete more keys, or enlarge the disk"
-    )
+    def _too_large(self, size: int, room: float) -> str:
+        advice = self._advice or "delete more keys, or enlarge the disk"
+        return (
+            f"the snapshot needs {size / 1e6:.1f} MB, but the disk has only "
+            f"{room / 1e6:.1f} MB free; {advice}"
+        )

@@ -169,6 +169,41 @@ def test_last_megabytes_of_two_followers_serve_renewals_and_deletes(
     assert "error" not in a.ask("DELETE", "/key/kept")
 
 
+def test_last_megabyte_of_a_leader_serves_renewals(hosts: Hosts, disks: Disks) -> None:
+    [node] = hosts.cluster("a")
+    etcd(node, "lease/grant", ID=1, TTL=60)
+    disks.fill(node, leaving=MB)
+    for _ in range(20):
+        assert "result" in etcd(node, "lease/keepalive", ID=1)
+    assert "is full" in put(node, 0)
+
+
+def test_full_follower_catches_up_when_the_majority_needs_it(
+    hosts: Hosts, disks: Disks
+) -> None:
+    a, b, c = hosts.cluster()
+    disks.fill(c, leaving=MB // 2)
+    hosts.write(a, missed="1")
+    a.reports("c has no room for the leader's entries")
+    wait(hosts, 10)
+    b.kill()
+    assert "error" not in a.ask("DELETE", "/key/kept")
+    assert c.ask("GET", "/key/missed?level=linearizable") == {"missed": "1"}
+
+
+def test_no_message_advises_deleting_keys_if_that_cannot_help(
+    hosts: Hosts, disks: Disks
+) -> None:
+    a, _, c = hosts.cluster()
+    load(a, 2)
+    disks.fill(c, leaving=0)
+    hosts.write(a, missed="1")
+    a.reports("c has no room for the leader's entries")
+    refusal = c.ask("POST", "/snapshot")["error"]
+    assert "deleting keys would not free enough" in refusal
+    assert not re.search("delete (more )?keys", f"{a.status()} {c.status()} {refusal}")
+
+
 def test_leader_stays_although_its_followers_decline_every_entry(
     hosts: Hosts, disks: Disks
 ) -> None:
@@ -177,6 +212,7 @@ def test_leader_stays_although_its_followers_decline_every_entry(
     disks.fill(b, leaving=0)
     disks.fill(c, leaving=0)
     assert a.ask("DELETE", "/key/kept")["code"] == "outcome_unknown"
+    assert "no room even for deletes" in a.ask("DELETE", "/key/kept")["error"]
     wait(hosts, 10)
     for node in a, b, c:
         assert node.ask("GET", "/key/kept?level=linearizable") == {"kept": "1"}

@@ -65,7 +65,7 @@ class Machine:
         files = sum(file.stat().st_size for file in self.directory.iterdir())
         return TOTAL - self.others - files
 
-    def record_disk_room(self, snapshot: float, log: float, advice: str) -> None:
+    def record_disk_room(self, snapshot: float, log: float, advice: str, **_) -> None:
         """Ignore the room, since no snapshot is taken here."""
 
     def record_disk_space(self, free_bytes: int | None) -> None:

@@ -14,17 +14,16 @@ from hraftd.etcd_api.snapshots.saving import SnapshotFile, cannot_hold, revision
 from hraftd.etcd_api.wire import etcd_refusal
 from hraftd.gateway import availability
 from hraftd.gateway.availability import Need
-from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
 from hraftd.web.routes.backups import STALLED_SECONDS
 
 if TYPE_CHECKING:
     from hraftd.web.context import SiteContext
 
-#: The sentence that follows a refusal for old data.
+#: The sentence that follows the advice to use that level.
 _ANYWAY = (
     ". etcdctl cannot name a level; to save whatever this node has, run `hraftd "
-    "backup --level none FILE`"
+    "backup --level none --endpoint HOST:PORT FILE`"
 )
 
 
@@ -57,7 +56,7 @@ class SnapshotCall(Call, kw_only=True):
             await backend.requests.until_fresh(gateway.read_level)
         except Refusal as refusal:
             # After "unavailable", etcdctl would ask this node again for ever.
-            advice = _ANYWAY if refusal.code is ErrorCode.STALE else ""
+            advice = _ANYWAY if "level=none" in refusal.message else ""
             raise etcd_refusal(412, refusal.message + advice) from refusal
         if backend.store.journal.application is not None:
             raise cannot_hold("a replicated class")
