@@ -44,7 +44,7 @@ CONDITIONS = {
     "stopping": ("a", Node.drain, "_stopping"),
     "failed": ("b", Node.fail, "_broken"),
     "full disk": ("b", Node.fill_disk, "_lagging"),
-    "far behind": ("b", Node.fill_disk_for_long, "_far_behind"),
+    "far behind": ("b", Node.fill_disk_for_long, "_long_lagging _far_behind"),
     "one-way link": ("b", Node.block_link_to_leader, "_unlinked"),
     "left out": ("b", Node.isolate_from_working_cluster, "_left_out"),
     "long cut off": ("b", Node.isolate_for_long, "_cut_off"),
@@ -167,12 +167,13 @@ TABLE = """
     POST /v3/kv/txn PUT_IF
     POST /v3/lease/grant {"TTL": "99"}
     POST /v3/lease/revoke {"ID": "1"}
-    POST /v3/lease/keepalive {"ID": "1"}
     POST /v3/kv/lease/grant {"TTL": "99"}
     POST /v3/kv/lease/revoke {"ID": "1"}
-    POST /v3/kv/lease/keepalive {"ID": "1"}
     POST /v3/election/proclaim {"leader": {"key": "Yg==", "lease": "1"}}
     POST /v3/election/resign {"leader": {"key": "Yg=="}}
+.. oo --m - rr .-- .d wll
+    POST /v3/lease/keepalive {"ID": "1"}
+    POST /v3/kv/lease/keepalive {"ID": "1"}
 .. oo --m - rr h-- dd wll
     POST /v3/lock/unlock {"key": "Yg=="}
     POST /v3/lock/lock {"name": "UNIQUE"}

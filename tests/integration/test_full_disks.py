@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import count
 from typing import TYPE_CHECKING
@@ -111,8 +112,9 @@ def test_nodes_with_full_disks_rejoin_once_space_is_freed(
         )
         leader.kill()
         disks[leader.id].fill()
-        refused = "cannot be opened because the disk is full"
-        until(lambda: written() and refused in leader.log, "it cannot start")
+        # It can start only if its last write happened to end with a checkpoint.
+        starts = "cannot be opened because the disk is full|resumed as a member"
+        until(lambda: written() and re.search(starts, leader.log), "it tries to start")
     else:
         until(
             lambda: (
@@ -146,6 +148,23 @@ def _node_on_small_disk(
         if has_reserve:
             (disk.path / RESERVE).touch()
         yield node, disk
+
+
+def test_node_without_room_for_its_checkpoint_starts_once_space_is_freed(
+    processes: Processes,
+) -> None:
+    with _node_on_small_disk(processes, has_reserve=False) as (node, disk):
+        until(node.start().leads, "it leads")
+        write([node], kept="x" * 900_000)
+        node.kill()
+        disk.fill()
+        node.launch()
+        assert node.ended() == 1
+        assert "cannot be opened because the disk is full" in node.log
+        assert "never the node's own" in node.log
+        disk.free()
+        node.start()
+        until(lambda: node.ask("GET", "/key/kept").status == 200, "it has the key")
 
 
 @pytest.mark.parametrize("enlarges", [True, False])
