@@ -79,7 +79,7 @@ RACE_MUTANTS = (
         _NEW_VALUE,
         f"if self._reason != 'released':\n            {_NEW_VALUE}",
         "hraftd",
-        test=_LOCKS,
+        is_whole=True,
     ),
     Mutant(
         "the cleanup after a cancelled acquisition overtakes its request",

@@ -198,6 +198,15 @@ class TestCommitted:
         database.write(HardState(1, None, votes_from=3), commands(1, 2), CLUSTER)
         assert after_a_crash().committed == 0
 
+    def test_commit_index_never_lowers_the_index_from_which_a_server_votes(
+        self, database: Database, after_a_crash: Callable[[], PersistentState]
+    ) -> None:
+        database.write(HardState(1, None, votes_from=9), commands(1, 2), CLUSTER)
+        database.note_committed(2)
+        assert not database.sweep()
+        database.write(HardState(2, None, votes_from=9), [], None)
+        assert after_a_crash().hard_state.votes_from == 9
+
 
 def check_refuses_all(database: Database, failure: str) -> None:
     """Check that the database refuses every operation and names its first failure."""

@@ -25,6 +25,8 @@ class Locks:
         self._cluster = cluster
         #: For each lock, its last holder and what was known when that one asked for it.
         self._holders: dict[str, tuple[Lock, Start]] = {}
+        #: The conditions with which the holders so far have guarded their writes.
+        self._conditions: set[object] = set()
         cluster.listeners.append(lambda *_: self._check_holders())
 
     def _check_holders(self) -> None:
@@ -45,10 +47,13 @@ class Locks:
 
     async def use(self, user: User, who: str) -> None:
         rng = user.rng
+        lock: Lock | None = None
         while await user.continues():
-            name = LOCKS + rng.choice(("shared", "shared", who))
-            ttl, wait = rng.choice((2, 6)), rng.choice((0, 0, 2, 8))
-            lock = user.client.lock(name, ttl, holder=who, wait=wait)
+            # The requests of an object's earlier use may still be on their way.
+            if lock is None or rng.random() < 0.5:
+                name = LOCKS + rng.choice(("shared", "shared", who))
+                ttl, wait = rng.choice((2, 6)), rng.choice((0, 0, 2, 8))
+                lock = user.client.lock(name, ttl, holder=who, wait=wait)
             start = user.history.start()
             try:
                 with user.calling(who, "lock", may_wait=True):
@@ -72,6 +77,10 @@ class Locks:
     async def _hold(self, user: User, who: str, lock: Lock, start: Start) -> None:
         history = user.history
         history.record_new_index(f"the lock of {who}", lock.token, start)
+        if lock.condition in self._conditions:
+            details = f"a late write of an earlier holder would pass for one by {who}"
+            user.verdict.fail(Promise.LOCKS, details)
+        self._conditions.add(lock.condition)
         if lock.is_held and not history.is_undone_since(start):
             other, other_start = self._holders.get(lock.name, (lock, start))
             if other is not lock and not history.is_undone_since(other_start):
