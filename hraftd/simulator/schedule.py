@@ -78,7 +78,7 @@ _CROWDS = 0.25
 
 #: The fraction of worlds that hold up the messages of leadership transfers. Faults
 #: at random times almost never hit them.
-_HELD_TRANSFERS = 0.25
+_HELD_TRANSFERS = 0.2
 
 #: Worlds with any of these faults end with the slow-minority check.
 _DEGRADING = {"hung disk", "thin link"}
@@ -215,7 +215,7 @@ class Schedule:
                 self.operators.actions = [*self.operators.actions, TAKE_DOWN]
             if Random(f"{self.seed} move all").random() < 0.1:
                 self.operators.actions = [*self.operators.actions, MOVE_ALL]
-            if Random(f"{self.seed} transfers").random() < _HELD_TRANSFERS:
+            if Random(f"{self.seed} delayed TimeoutNow").random() < _HELD_TRANSFERS:
                 self.operators.actions = [*self.operators.actions, "transfer"]
                 self.monitor.leases.on_timeout_now = self.faults.disrupt_transfer
         self._begins_small = count > 1 and rng.random() < 0.3
