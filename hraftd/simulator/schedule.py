@@ -217,6 +217,7 @@ class Schedule:
                 self.operators.actions = [*self.operators.actions, MOVE_ALL]
             if Random(f"{self.seed} delayed TimeoutNow").random() < _HELD_TRANSFERS:
                 self.operators.actions = [*self.operators.actions, "transfer"]
+                self.operators.at_once = self.operators.pace = 3
                 self.monitor.leases.on_timeout_now = self.faults.disrupt_transfer
         self._begins_small = count > 1 and rng.random() < 0.3
         if self.agrees is None:

@@ -61,7 +61,7 @@ class LeaseRules:
 
     def check(self, core: ConsensusModule, has_lease: Callable[[], bool]) -> None:
         """Check that a server has no lease if a successor may be campaigning."""
-        term = core.led_term
+        term = core.led_term or 0
         if term in self._open and (targets := +self._open[term]):
             require(
                 not has_lease(),
