@@ -12,9 +12,11 @@ from itertools import permutations
 from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
+from unittest.mock import patch
 
 import pytest
 from attrs import define
+from twisted.internet.defer import Deferred
 
 from hraftd.interfaces import AddServer, ClientRequest, CommandList, RemoveServer
 from hraftd.raft.errors import ChangeInProgress
@@ -319,3 +321,16 @@ def test_refused_removal_does_not_undo_an_overlapping_one() -> None:
     races.wait_for(refused)
     races.group.ticks(12)
     assert races.ask(Request(JOIN, "d")).outcome == "stays out"
+
+
+def test_slow_join_does_not_promote_a_learner_that_has_joined_meanwhile() -> None:
+    races, slow = Races(Random(0)), Request(JOIN, "d")
+    races.group.start("d")
+    peers, probing = races.group.servers["a"].address_book, Deferred[None]()
+    with patch.object(peers, "probe", lambda _: probing):
+        races.send(slow, "a")
+    added = races.ask(Request(ADD, "d", is_learner=True))
+    assert races.ask(Request(JOIN, "d")).outcome == "ok"
+    probing.callback(None)
+    races.wait_for(slow)
+    assert races.cluster.listed("a")[url_of("d")] == (added.id, "d", True)
