@@ -43,6 +43,9 @@ _log = Logger()
 #: short of room, it must free this share of its own size.
 _GAIN_SHARE = 1 / 16
 
+#: The share of the last space that a snapshot can fill, given its overhead on disk.
+_USABLE_SHARE = 7 / 8
+
 
 @define(eq=False)
 class Waste:
@@ -106,8 +109,8 @@ class SnapshotRoom:
     _storage: IStorage
     _state_machine: IStateMachine
     _clock: IReactorTime
-    #: A snapshot up to this size is never refused.
-    _small_bytes: int
+    #: A snapshot up to this size may use the margin that a node leaves for its log.
+    _most_small_bytes: int
     #: Discards the trailing entries.
     _trim_log: Callable[[], object]
     #: The latest measurement for a snapshot from the leader; whether one is running.
@@ -116,11 +119,21 @@ class SnapshotRoom:
     #: Whether a refusal has been logged since the latest snapshot.
     _has_refused_own: bool = False
     _has_refused_received: bool = False
+    _log_room: float = inf
     _advice: str | None = None
 
-    def record_advice(self, advice: str | None) -> None:
-        """Record the advice for a disk on which deleting keys would not be enough."""
-        self._advice = advice
+    def record_disk(self, log_room: float, advice: str | None) -> None:
+        """
+        Record all the space that is left, which is infinite unless the disk is full.
+
+        :param advice: what to do, if deleting keys would not be enough.
+        """
+        self._log_room, self._advice = log_room, advice
+
+    @property
+    def _small_bytes(self) -> float:
+        """The size up to which a snapshot is accepted without measuring the room."""
+        return min(self._most_small_bytes, self._log_room * _USABLE_SHARE)
 
     @property
     def can_measure(self) -> bool:

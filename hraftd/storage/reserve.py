@@ -45,8 +45,12 @@ _WAL_BYTES = 5 << 20
 #: The size to which it grows on a full disk, where it is checkpointed more often.
 _SMALL_WAL_BYTES = 1 << 20
 
-#: A follower has to store its leader's last deletes, so it leaves only a few pages.
-_FOLLOWER_MARGIN = 16 << 10
+#: A follower leaves less headroom than a leader, whose last deletes it has to store,
+#: but enough for a small snapshot, and to work as usual afterwards.
+_FOLLOWER_MARGIN = _WAL_BYTES + (896 << 10)
+
+#: The space that no entry may take.
+_LAST_BYTES = 16 << 10
 
 #: SQLite's page headers and indexes enlarge data by less than one part in this many.
 _OVERHEAD = 64
@@ -80,8 +84,8 @@ class DatabaseSpace:
         return self.reusable + max(0, self.headroom(free) - margin)
 
     def log_room(self, free: int) -> int:
-        """Return the space that a follower's entries may take on a full disk."""
-        needed = self.pending + max(0, _SMALL_WAL_BYTES - self.wal) + _FOLLOWER_MARGIN
+        """Return all the space that entries can take on a full disk."""
+        needed = self.pending + max(0, _SMALL_WAL_BYTES - self.wal) + _LAST_BYTES
         return self.reusable + max(0, free - needed)
 
     def wal_growth(self, transaction: int) -> int:
@@ -100,6 +104,8 @@ class Room:
     #: The size to which the data must shrink, if the disk is full. Zero if deleting
     #: all keys would not be enough.
     data: float = inf
+    #: The part of :attr:`log` that has to stay free if deleting keys is to be enough.
+    kept: float = 0
 
 
 class Reserve:
@@ -181,9 +187,11 @@ class Reserve:
         # The data's snapshot has to fit now, and leave room for the next one.
         spare = space.available(free, margin) + space.used - _least_spare(target_size)
         data = min(max(snapshot, self._tuning.small_snapshot_bytes), spare // 2)
-        if data < 0 or not _has_headroom(free, target_size, space):
-            data = 0
-        return Room(snapshot, space.log_room(free), data * _ADVISED_SHARE)
+        log = space.log_room(free)
+        if data <= 0 or not _has_headroom(free, target_size, space):
+            return Room(snapshot, log, data=0)
+        kept = max(0, log - space.available(free, _FOLLOWER_MARGIN))
+        return Room(snapshot, log, data * _ADVISED_SHARE, kept)
 
     def room(self, database: DatabaseSpace) -> int:
         """

@@ -178,17 +178,41 @@ def test_last_megabyte_of_a_leader_serves_renewals(hosts: Hosts, disks: Disks) -
     assert "is full" in put(node, 0)
 
 
-def test_full_follower_catches_up_when_the_majority_needs_it(
+def test_full_follower_uses_its_last_space_if_deleting_keys_cannot_help(
     hosts: Hosts, disks: Disks
 ) -> None:
     a, b, c = hosts.cluster()
     disks.fill(c, leaving=MB // 2)
-    hosts.write(a, missed="1")
-    a.reports("c has no room for the leader's entries")
-    wait(hosts, 10)
+    hosts.write(a, late="1")
+    a.kill()
+    hosts.change(b, "DELETE", "/key/kept")
+    assert c.ask("GET", "/key/late?level=linearizable") == {"late": "1"}
+
+
+def test_full_follower_keeps_room_to_recover_until_the_majority_needs_it(
+    hosts: Hosts, disks: Disks
+) -> None:
+    a, b, c = hosts.cluster()
+    disks.sizes[c.data_dir] = 16 * MB
+    for key in range(160):
+        hosts.write(a, **{str(key): "x" * 100_000})
+        wait(hosts, 1)
+        if "c has no room for the leader's entries" in str(a.status()):
+            break
+    c.reports("delete keys until")
     b.kill()
     assert "error" not in a.ask("DELETE", "/key/kept")
-    assert c.ask("GET", "/key/missed?level=linearizable") == {"missed": "1"}
+
+
+def test_small_snapshot_is_refused_if_it_would_overfill_the_disk(
+    hosts: Hosts, disks: Disks
+) -> None:
+    [node] = hosts.cluster("a")
+    assert put(node, 0) is None
+    node.start()
+    hosts.until_healthy(node)
+    disks.fill(node, leaving=MB // 4)
+    assert "the snapshot needs 0.5 MB" in node.ask("POST", "/snapshot")["error"]
 
 
 def test_no_message_advises_deleting_keys_if_that_cannot_help(
