@@ -233,8 +233,8 @@ class SlowParts:
             first, _ = self._declined[server_id]
             seconds = self._since(first - core.timing.stall_timeout)
             # A hung disk is slow at first, and then its member declines heartbeats too.
-            is_fast = progress.sync_ms is None and leader.has_contact(server_id)
-            if is_fast:
+            is_responsive = progress.heard and leader.has_contact(server_id)
+            if is_responsive and progress.sync_ms is None:
                 what = "entries" if progress.sending is None else "snapshot"
                 # A node whose disk is full says itself whether deleting keys helps.
                 other = ", or delete keys" if progress.free_bytes is None else ""

@@ -162,10 +162,15 @@ class Impairment:
     async def _watch(self, machine: Machine) -> None:
         if connection := await Connection.open(self._user, machine.host):
             self._round.resources.callback(connection.close)
-            connection.on_chunk = self._watches.setdefault(machine, bytearray()).extend
+            received = bytearray()
+            connection.on_chunk = received.extend
             watch = post("watch", create_request={"key": _base64(_READ)})
             ended = connection.send(encode(watch, self._rng))
-            ended.addCallback(lambda _: self._watches.pop(machine))
+            await self._user.sleep(0.2)
+            # A watch that is not confirmed yet may begin after the marker's write.
+            if b"created" in received:
+                self._watches[machine] = received
+                ended.addCallback(lambda _: self._watches.pop(machine))
 
     async def _term(self, machine: Machine) -> int | None:
         """Return the term of a node's leader; ``None`` if it reports no leader."""
