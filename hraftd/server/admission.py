@@ -130,3 +130,4 @@ class Admission:
             )
         left = free_bytes - COPIES_ON_DISK * len(command)
         self._condition.record_disk_space(max(0, left))
+        self._condition.charge_save()

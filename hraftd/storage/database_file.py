@@ -345,6 +345,11 @@ class DatabaseFile:
             raise self._latched(self._explain_failure(error, "written")) from error
         return changed
 
+    def wal_room(self) -> int:
+        """Return how much fits into the WAL before it has to grow or be emptied."""
+        limit = min(self._mark.size - _WAL_GROWTH // 4, _CHECKPOINT_BYTES)
+        return max(0, limit - self._mark.end)
+
     def keep_wal_small(self, is_small: bool) -> None:
         """Begin or stop checkpointing so often that the WAL need not grow."""
         self._keeps_wal_small = is_small

@@ -52,6 +52,9 @@ _FOLLOWER_MARGIN = _WAL_BYTES + (896 << 10)
 #: The space that no entry may take.
 _LAST_BYTES = 16 << 10
 
+#: The same in the write-ahead log, which also has to take terms and votes.
+_LAST_WAL_BYTES = 128 << 10
+
 #: SQLite's page headers and indexes enlarge data by less than one part in this many.
 _OVERHEAD = 64
 
@@ -74,6 +77,8 @@ class DatabaseSpace:
     pending: int = 0
     #: The snapshot and the log. The next snapshot is hardly ever larger than their sum.
     used: int = 0
+    #: What the write-ahead log can take without any free space.
+    wal_room: int = 0
 
     def headroom(self, free: int) -> int:
         """Return the space that the write-ahead log and a growing database share."""
@@ -104,8 +109,12 @@ class Room:
     #: The size to which the data must shrink, if the disk is full. Zero if deleting
     #: all keys would not be enough.
     data: float = inf
-    #: The part of :attr:`log` that has to stay free if deleting keys is to be enough.
+    #: The part of :attr:`log` to use only as a last resort, such as the space that
+    #: has to stay free if deleting keys is to be enough.
     kept: float = 0
+    #: Whether the write-ahead log can be moved into the database. If not, all of
+    #: :attr:`log` is in the write-ahead log, and is kept.
+    can_checkpoint: bool = True
 
 
 class Reserve:
@@ -188,6 +197,10 @@ class Reserve:
         spare = space.available(free, margin) + space.used - _least_spare(target_size)
         data = min(max(snapshot, self._tuning.small_snapshot_bytes), spare // 2)
         log = space.log_room(free)
+        if not log:
+            # This is enough for a new leader's first entry, and thus for reads.
+            log = max(0, space.wal_room - _LAST_WAL_BYTES)
+            return Room(0, log, data=0, kept=log, can_checkpoint=False)
         if data <= 0 or not _has_headroom(free, target_size, space):
             return Room(snapshot, log, data=0)
         kept = max(0, log - space.available(free, _FOLLOWER_MARGIN))

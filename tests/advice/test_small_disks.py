@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 from collections import Counter
+from functools import partial
 from itertools import count
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
@@ -178,6 +179,16 @@ def test_last_megabyte_of_a_leader_serves_renewals(hosts: Hosts, disks: Disks) -
     assert "is full" in put(node, 0)
 
 
+def test_leader_without_any_space_stops_renewing_before_a_write_fails(
+    hosts: Hosts, disks: Disks
+) -> None:
+    [node] = hosts.cluster("a")
+    etcd(node, "lease/grant", ID=1, TTL=60)
+    disks.fill(node, leaving=0)
+    assert "result" in etcd(node, "lease/keepalive", ID=1)
+    assert any("error" in etcd(node, "lease/keepalive", ID=1) for _ in range(300))
+
+
 def test_full_follower_uses_its_last_space_if_deleting_keys_cannot_help(
     hosts: Hosts, disks: Disks
 ) -> None:
@@ -228,14 +239,29 @@ def test_no_message_advises_deleting_keys_if_that_cannot_help(
     assert not re.search("delete (more )?keys", f"{a.status()} {c.status()} {refusal}")
 
 
+def test_new_leader_serves_reads_although_its_followers_have_no_space(
+    hosts: Hosts, disks: Disks
+) -> None:
+    a, b, c = hosts.cluster()
+    disks.fill(b, leaving=0)
+    disks.fill(c, leaving=0)
+    a.start()
+    for node in a, b, c:
+        read = partial(node.ask, "GET", "/key/kept?level=linearizable")
+        hosts.until(lambda read=read: read() == {"kept": "1"}, "a fresh read")
+
+
 def test_leader_stays_although_its_followers_decline_every_entry(
     hosts: Hosts, disks: Disks
 ) -> None:
     a, b, c = hosts.cluster()
     term = a.status()["term"]
-    disks.fill(b, leaving=0)
-    disks.fill(c, leaving=0)
-    assert a.ask("DELETE", "/key/kept")["code"] == "outcome_unknown"
+    # The disks count bytes and not blocks, and a marker file may grow by a digit.
+    disks.fill(b, leaving=100)
+    disks.fill(c, leaving=100)
+    # The first few still fit into the followers' write-ahead logs.
+    deletes = (a.ask("DELETE", "/key/absent") for _ in range(300))
+    assert "outcome_unknown" in (each.get("code") for each in deletes)
     assert "no room even for deletes" in a.ask("DELETE", "/key/kept")["error"]
     wait(hosts, 10)
     for node in a, b, c:

@@ -67,6 +67,7 @@ NOT_TUNED = {
         kv.records._WIDE_HEADER_BYTES
         kv.state.ITEM_BYTES
         server.condition._KEPT_FOR_DELETES_BYTES
+        server.condition._LEAST_SAVE_BYTES
         server.slowness._BYTES_PER_SECOND
         server.snapshots.ENTRY_BYTES
     """,
