@@ -129,7 +129,9 @@ class Disasters:
             await self._upkeep.remove_member(old.id)
             await self._user.sleep(0.5)
             await check_former_member(self._user, old)
-            if makes_slip(self._user, "lets a supervisor restart a removed node"):
+            slip = "lets a supervisor restart a removed node"
+            # Without --join, it refuses to start.
+            if old.joins and makes_slip(self._user, slip):
                 old.kill()
                 old.start()
                 await self._user.sleep(self._rng.uniform(0, 2))
