@@ -2,7 +2,8 @@
 The recipes of ``docs/reference/recipes.rst``, on three nodes.
 
 The leader is killed while they run, and then there is no majority for a while.
-``tests/testing/recipe_suite.py`` tests each recipe as its user would.
+``tests/testing/recipe_suite.py`` tests each recipe as its user would, and
+``tests/integration/test_recipe_clients.py`` runs them with each client.
 """
 
 from __future__ import annotations

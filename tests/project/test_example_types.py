@@ -38,6 +38,7 @@ PARAMETERS = {
     "flags": "api.Mirror",
     "config": "Mapping[str, str]",
     "hraftd_client": "hraftd.client.blocking.Client",
+    "work_in_steps.client": "hraftd.client.blocking.Client",
     "member": "hraftd.replicated.MemberProtocol[Queue]",
     "producer.member": "hraftd.replicated.testing.SimulatedMember[Queue]",
     "program.member": "hraftd.replicated.testing.SimulatedMember[Queue]",

@@ -1,0 +1,129 @@
+"""Each recipe of ``docs/reference/recipes.rst``, with each client that it is for."""
+
+from __future__ import annotations
+
+import re
+import sys
+from threading import Event
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd import Client
+from hraftd.testing.store import TemporaryStore
+from tests.client.test_documents import blocks
+from tests.processes import Program, until
+from tests.project.pages import text_of
+from tests.project.test_example_types import as_blocking
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+#: For each client, the code that calls ``main`` with it.
+STARTERS = {
+    "blocking": """
+from time import sleep
+from hraftd import Client
+
+with Client.from_env() as client:
+    main(client)
+""",
+    "asyncio": """
+from asyncio import run, sleep
+from hraftd.client.aio import Client as AsyncClient
+
+async def connect():
+    async with AsyncClient.from_env() as client:
+        await main(client)
+
+run(connect())
+""",
+    "twisted": """
+from twisted.internet import reactor, task
+from hraftd.client import Client as TwistedClient
+
+def sleep(seconds):
+    return task.deferLater(reactor, seconds)
+
+async def connect(reactor):
+    async with TwistedClient.from_env() as client:
+        await main(client)
+
+task.react(connect)
+""",
+}
+
+
+@pytest.fixture
+def endpoint() -> Iterator[str]:
+    with TemporaryStore() as store:
+        yield store.endpoint
+
+
+def program(folder: Path, endpoint: str, client: str, main: str) -> Program:
+    """Return a program that runs one function of ``recipe_program.py``."""
+    recipes = "\n".join(blocks("reference/recipes.rst"))
+    source = text_of("tests/client/recipe_program.py")
+    # The tests wait for these times to pass.
+    recipes = recipes.replace("me, ttl=10", "me, ttl=3").replace("wait=5", "wait=0.1")
+    if client == "blocking":
+        recipes, source = as_blocking(recipes), as_blocking(source)
+    folder.mkdir()
+    (folder / "recipes.py").write_text(recipes)
+    source += f"import recipes as RECIPES\nmain = {main}\n{STARTERS[client]}"
+    (folder / "main.py").write_text(source)
+    line = [sys.executable, "-u", "-W", "error", "main.py"]
+    return Program(folder, line=line, environment={"HRAFTD_ENDPOINTS": endpoint})
+
+
+@pytest.mark.parametrize("client", STARTERS)
+def test_asynchronous_recipes_work_with_every_client(
+    tmp_path: Path, endpoint: str, client: str
+) -> None:
+    with program(tmp_path / "user", endpoint, client, "use_all").running() as user:
+        assert user.ended() == 0
+    busy, *rest = user.log.splitlines()
+    assert "locks/report" in busy
+    assert rest == ["at first: anna", "finished"]
+
+
+def tokens(worker: Program) -> list[int]:
+    """Return the fencing token of each step that a worker has taken as the leader."""
+    return [int(token) for token in re.findall(r"with token (\d+)\n", worker.log)]
+
+
+@pytest.mark.parametrize("client", STARTERS)
+def test_paused_leader_stops_leading_and_stands_again(
+    tmp_path: Path, endpoint: str, client: str
+) -> None:
+    main = "campaign_in_steps" if client == "blocking" else "campaign"
+    first, second = (program(tmp_path / name, endpoint, client, main) for name in "ab")
+    with first.running():
+        old = until(lambda: tokens(first), "the first worker leads")[0]
+        with second.running():
+            with first.suspended():
+                new = until(lambda: tokens(second), "the second worker leads")[0]
+            until(lambda: "stands again" in first.log, "the first worker stops")
+            steps = tokens(first).count(old)
+        until(lambda: tokens(first)[-1] > new, "the first worker leads again")
+    assert tokens(first).count(old) == steps
+
+
+def test_slow_first_configuration_does_not_overwrite_a_newer_one(endpoint: str) -> None:
+    """The blocking client reports a change while the first one is being applied."""
+    recipes: dict[str, object] = {}
+    exec(as_blocking("\n".join(blocks("reference/recipes.rst"))), recipes)
+    applied, has_newer = [], Event()
+
+    def apply(config: object) -> None:
+        if config == {}:
+            client.set("config/app", "2")
+            # This times out if the recipe makes the newer one wait, as it should.
+            has_newer.wait(1)
+        applied.append(config)
+        has_newer.set()
+
+    with Client(endpoint) as client:
+        recipes["configuration"](client, lambda: until(lambda: applied[1:]), apply)
+    assert applied == [{}, 2]
