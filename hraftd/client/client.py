@@ -8,7 +8,6 @@ retry logic is in :mod:`hraftd.client.failover.retry`.
 from __future__ import annotations
 
 from collections.abc import Generator
-from logging import getLogger
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any, cast
 from weakref import finalize
@@ -32,7 +31,6 @@ from hraftd.client.methods import (
 from hraftd.client.presence import Presence
 from hraftd.client.transport.auth import choose_access
 from hraftd.client.transport.connections import Connections
-from hraftd.common.log_escaping import escape_record
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
@@ -45,9 +43,6 @@ if TYPE_CHECKING:
     from hraftd.client.messages.validation import Duration, Level
     from hraftd.client.methods import AnyMethod
     from hraftd.security.access import Latest
-
-# The client's messages quote what nodes and proxies have sent.
-getLogger("hraftd.client").addFilter(escape_record)
 
 
 def _deferred(method: AnyMethod) -> Callable[..., Any]:

@@ -22,13 +22,14 @@ Programs that wait for a lock form a queue (:mod:`hraftd.client.locking.lock_que
 from __future__ import annotations
 
 import gc
+import sys
 from collections.abc import Coroutine, Generator
 from functools import partial
 from logging import getLogger
 from math import inf
 from types import coroutine
 from typing import TYPE_CHECKING, Any, TypeVar, cast
-from weakref import WeakSet, WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from twisted.internet.defer import (
     CancelledError,
@@ -49,15 +50,11 @@ from hraftd.client.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from hraftd.client.locking.diagnosis import (
-    ExpiryCheck,
-    overwrite_problem,
-    warn_if_overwritten,
-    warn_of_deadlock,
-)
+from hraftd.client.locking.diagnosis import ExpiryCheck, overwrite_problem
 from hraftd.client.locking.keepalive import Removal, await_at_shutdown, shield
 from hraftd.client.locking.lock_queue import QueueEntry
-from hraftd.client.locking.tasks import current_task
+from hraftd.client.locking.tasks import caller_in, current_task
+from hraftd.client.log import log_loss
 from hraftd.client.messages.validation import (
     checked_timeout,
     in_path,
@@ -74,10 +71,12 @@ from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
+    from types import FrameType
 
     from twisted.internet.interfaces import IDelayedCall
 
     from hraftd.client.keys import KeyIterators
+    from hraftd.client.locking.tasks import Caller
     from hraftd.client.messages.validation import Duration
     from hraftd.client.transactions import Condition
 
@@ -97,7 +96,7 @@ _held_locks: WeakValueDictionary[str, Lock] = WeakValueDictionary()
 
 
 class _Reentered(NotAcquired, RuntimeError):
-    """A lock with a limited wait was entered by the thread or task that holds it."""
+    """A lock with a limited wait was entered inside its own block."""
 
 
 def parse_holder(value: str) -> str:
@@ -121,8 +120,7 @@ class Lock:
     expires. Inside the lock, a request for it through another object waits like any
     other, and its ``NotAcquired`` error says that this client is the holder.
 
-    A ``RuntimeWarning`` reports a write that has replaced the lock's key, and a wait
-    that cannot end by itself: for a key without a TTL, or for the caller's own block.
+    The loss of the lock is logged as a warning, even if logging is not configured.
 
     :ivar name: the key that represents the lock.
     :ivar token: the fencing token, which increases with each new holder. ``None``
@@ -170,12 +168,9 @@ class Lock:
         self._turn = DeferredLock()
         #: Whether the lock was acquired and not yet released, even if it was lost.
         self._needs_release = False
-        #: The thread or task that has acquired it, and those of its guarded work. The
-        #: references are weak, because collecting an abandoned task releases its lock.
-        self._owners: WeakSet[object] = WeakSet()
-        #: Whether the owner is in a ``with`` block. If not, it may count on another
-        #: thread or task to release the lock.
-        self._is_in_block = False
+        #: The frames of the holder's block and of its guarded work, by thread or task.
+        #: The keys are weak, because collecting an abandoned task releases its lock.
+        self._blocks: WeakKeyDictionary[object, FrameType] = WeakKeyDictionary()
         #: Called after each renewal. ``hraftd lock`` uses this and ``_seconds_left``.
         self._on_renewal: Callable[[], object] = lambda: None
 
@@ -189,11 +184,11 @@ class Lock:
             timeout. After :exc:`~hraftd.client.errors.OutcomeUnknown` or a
             cancellation, the lock may stay unavailable to everyone until its TTL runs
             out.
-        :raises LockLost: if this object has lost the lock and has not been released.
-        :raises RuntimeError: if the calling task already holds this object. If the lock
-            has a ``wait``, the error is also a ``NotAcquired``.
+        :raises RuntimeError: if the statement is inside a block of this same object, in
+            the same task. If the lock has a ``wait``, the error is also a
+            ``NotAcquired``. If the lock has been lost, the error is ``LockLost``.
         """
-        await self._enter_block(current_task())
+        await self._enter_block(caller_in(current_task()))
         return self
 
     def acquire(
@@ -210,7 +205,6 @@ class Lock:
         :param timeout: how many seconds to wait; -1 waits indefinitely. The default is
             the lock's ``wait``.
         :return: whether the lock was acquired.
-        :raises LockLost: if this object has lost the lock and has not been released.
         :raises HraftdError: if the cluster does not respond within the client's
             timeout.
         """
@@ -219,9 +213,7 @@ class Lock:
             failure.trap(NotAcquired)
             return False
 
-        # The caller need not wait for the Deferred, so it may already hold the lock.
-        wait = self._wait_of(blocking, timeout)
-        entering = Deferred.fromCoroutine(self._enter(wait, current_task()))
+        entering = Deferred.fromCoroutine(self._enter(self._wait_of(blocking, timeout)))
         return entering.addCallbacks(lambda _: True, refused)
 
     def release(self) -> Deferred[None]:
@@ -253,26 +245,21 @@ class Lock:
             return self._wait
         return inf if timeout == -1 else _checked_wait(timeout)
 
-    async def _enter_block(self, caller: object) -> None:
-        """Acquire the lock for the ``with`` block of a thread or task."""
-        self._refuse_owner(caller, self._wait)
-        await self._enter(self._wait, caller, is_block=True)
-
-    async def _enter_waiting(self, wait: float, caller: object) -> None:
-        """Acquire the lock for a thread or task that waits in ``acquire``."""
-        if self._is_in_block and wait == inf:
-            self._refuse_owner(caller, wait)
-        await self._enter(wait, caller)
-
-    def _refuse_owner(self, caller: object, wait: float) -> None:
-        """Raise ``RuntimeError`` if a thread or task would wait for itself."""
-        if caller in self._owners and self.is_held:
-            raise (RuntimeError if wait == inf else _Reentered)(
+    async def _enter_block(self, caller: Caller) -> None:
+        """Acquire the lock for a ``with`` block, unless that is inside another."""
+        outer = self._blocks.get(caller.task)
+        if outer is not None and id(outer) in caller.stack:
+            if lost := self._loss():
+                raise LockLost(f"{lost}; release it before acquiring it again")
+            raise (RuntimeError if self._wait == inf else _Reentered)(
                 f"this Lock object for {self.name!r} is already in use by the calling "
                 "thread or task, and is not reentrant (this client is the holder)"
             )
+        await self._enter(self._wait)
+        if caller.block is not None:
+            self._blocks[caller.task] = caller.block
 
-    async def _enter(self, wait: float, caller: object, is_block: bool = False) -> None:
+    async def _enter(self, wait: float) -> None:
         """Acquire the lock within ``wait`` seconds, or raise ``NotAcquired``."""
         deadline = self._seconds() + wait
         is_shared = self._turn.locked
@@ -284,12 +271,11 @@ class Lock:
                 await sleep(self._reactor, 0)
                 wait = max(0.0, deadline - self._seconds())
             remove_at_shutdown(self._reactor, self)
-            await self._acquire(wait, caller)
+            await self._acquire(wait)
         except BaseException:
             self._turn.release()
             raise
-        self._needs_release, self._is_in_block = True, is_block
-        self._owners.add(caller)
+        self._needs_release = True
         _held_locks[self._value] = self
         if self._was_lost:
             self._was_lost = False
@@ -300,9 +286,6 @@ class Lock:
 
     async def _wait_for_turn(self, wait: float) -> None:
         """Wait until the other callers that share this object are done with it."""
-        if self._needs_release and (lost := self._loss()):
-            # The caller may be the former holder, which would wait for itself forever.
-            raise LockLost(f"{lost}; release it before acquiring it again")
 
         async def take_turn() -> None:
             await with_timeout(
@@ -346,7 +329,7 @@ class Lock:
         """
         lost = self._loss()
         # The release may be deferred, and the owner may ask again before it.
-        self._owners.clear()
+        self._blocks.clear()
         await self._client._session.leave(kind, self._release)
         if lost is not None and error is None:
             raise lost
@@ -361,7 +344,7 @@ class Lock:
         if not self._needs_release:
             return shield(self._removing)
         self._needs_release = False
-        self._owners.clear()
+        self._blocks.clear()
         self._stop_renewing()
         if self._reason is None:
             if self._loss() is None:
@@ -450,8 +433,12 @@ class Lock:
 
     async def _as_owner(self, work: Awaitable[_T]) -> _T:
         """Await guarded work, which cannot outlast the holder's turn."""
-        self._owners.add(current_task())
-        return await work
+        task = current_task()
+        self._blocks[task] = sys._getframe()
+        try:
+            return await work
+        finally:
+            self._blocks.pop(task, None)
 
     def _on_loss(
         self, losses: list[LockLost], cancel: Callable[[], object]
@@ -520,7 +507,7 @@ class Lock:
     def _lose(self, reason: str) -> None:
         self._stop_renewing()
         self._was_lost = True
-        _log.warning("the lock %r was lost: %s", self.name, reason)
+        log_loss(self.name, reason)
         self._end(reason, LockLost(f"the lock {self.name!r} is not held: {reason}"))
 
     def _end(self, reason: str, loss: LockLost | None) -> None:
@@ -533,7 +520,7 @@ class Lock:
 
     # Acquiring and renewing the lock.
 
-    async def _acquire(self, wait: float, caller: object) -> None:
+    async def _acquire(self, wait: float) -> None:
         """Acquire the lock if it is free, and otherwise queue for it."""
         self._value = f"{self._client._session.random_hex(16)} {self._holder}"
         deadline = self._seconds() + wait
@@ -556,8 +543,6 @@ class Lock:
                 elif left <= 0:
                     raise self._not_acquired(other.value, expiry.problem)
                 elif not entry.key:
-                    if wait == inf and self._is_held_by(caller, other.value):
-                        warn_of_deadlock(self.name)
                     entry.choose(index)
                 taking = self._client.transact(
                     [condition],
@@ -602,7 +587,7 @@ class Lock:
                     left = min(response_deadline - self._seconds(), self._timeout)
                     await expiry.record(found, max(left, PAUSE))
                     if entry.key:
-                        expiry.warn_once()
+                        expiry.log_once()
                         await entry.wait(index, deadline - self._seconds())
         except BaseException as error:
             if entry.key or not isinstance(error, Failed):
@@ -617,14 +602,6 @@ class Lock:
             raise
         entry.leave()
         self.token = outcome.index
-
-    def _is_held_by(self, caller: object, value: str) -> bool:
-        """Return whether a value is that of a lock whose block the caller is in."""
-        holder = _held_locks.get(value)
-        # A forked child has another reactor, and only a copy of its parent's lock.
-        if holder is None or holder._reactor is not self._reactor:
-            return False
-        return holder._is_in_block and caller in holder._owners
 
     def _is_nearly_over(self, began: float) -> bool:
         """Return whether a request's response leaves the lock valid, but only just."""
@@ -658,7 +635,8 @@ class Lock:
 
     async def _remove_held(self, removal: Removal) -> None:
         found = await self._remove(removal)
-        warn_if_overwritten(removal.condition, found)
+        if problem := overwrite_problem(removal.condition, found):
+            log_loss(self.name, problem)
 
     def _abandon(self) -> Removal | None:
         """See :class:`hraftd.client.shutdown.KeptKey`."""

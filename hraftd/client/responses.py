@@ -9,9 +9,8 @@ from __future__ import annotations
 
 import json
 import re
-import warnings
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 from attrs import field, frozen
@@ -32,7 +31,6 @@ _TTL = re.compile(r"[0-9]{1,17}(\.[0-9]{1,9})?")
 _MARKUP = re.compile(r"<head>.*?</head>|<[^>]*>?", re.DOTALL)
 
 NOT_HRAFTD = "the server does not appear to be hraftd"
-_NOTHING_DELETED = "nothing was deleted; test its .deleted instead"
 
 #: How many characters of a proxy's response an error message quotes, and how many bytes
 #: of the body are searched for them.
@@ -46,36 +44,6 @@ class InvalidResponse(Exception):
 
 class MissingIndex(InvalidResponse):
     """A response has a key's value, but a proxy has removed or replaced its ETag."""
-
-
-#: mypy takes this name to be true, and other type checkers do not.
-MYPY = False
-
-
-class NotACondition:
-    """
-    A result that is always true, and warns if that hides a call which did nothing.
-
-    Such results cannot become false, because a correct program may use ``if result:``
-    to tell a result from ``None``.
-    """
-
-    __slots__ = ()
-
-    def _misreading(self) -> str | None:
-        """Return what a true value would hide, and the attribute to test instead."""
-        raise NotImplementedError
-
-    # pyright rejects a condition whose __bool__ never returns. mypy would silently skip
-    # the code after it, but its "truthy-bool" check rejects a class without __bool__.
-    if not MYPY:
-
-        def __bool__(self) -> NoReturn:
-            if misreading := self._misreading():
-                kind = type(self).__name__
-                message = f"this {kind} object is true even though {misreading}"
-                warnings.warn(message, RuntimeWarning, stacklevel=2)
-            return True
 
 
 @frozen
@@ -101,7 +69,7 @@ class Item:
 
 
 @frozen
-class Page(NotACondition):
+class Page:
     """One page of a listing of keys, sorted by key."""
 
     #: The index of the last change before the page was read.
@@ -109,9 +77,6 @@ class Page(NotACondition):
     items: tuple[Item, ...]
     #: Whether there are more keys after the last one.
     more: bool
-
-    def _misreading(self) -> str | None:
-        return None if self.items else "it has no keys; test its .items instead"
 
 
 async def pages(
@@ -132,27 +97,21 @@ async def pages(
 
 
 @frozen
-class Deleted(NotACondition):
+class Deleted:
     """The result of deleting a key."""
 
     index: int
     #: Whether there was such a key.
     deleted: bool
 
-    def _misreading(self) -> str | None:
-        return None if self.deleted else _NOTHING_DELETED
-
 
 @frozen
-class DeletedKeys(NotACondition):
+class DeletedKeys:
     """The result of deleting all keys with a given prefix."""
 
     index: int
     #: How many keys had that prefix.
     deleted: int
-
-    def _misreading(self) -> str | None:
-        return None if self.deleted else _NOTHING_DELETED
 
 
 @frozen

@@ -13,7 +13,6 @@ from attrs import field, frozen
 from hraftd.client.messages.validation import checked_ttl, in_json, ttl_options, utf8
 from hraftd.client.responses import (
     InvalidResponse,
-    NotACondition,
     VersionedValue,
     index_in,
     parse_optional_value,
@@ -94,7 +93,7 @@ Operation: TypeAlias = Set | Expire | Delete | Get
 
 
 @frozen
-class TransactionResult(NotACondition):
+class TransactionResult:
     """The result of a transaction."""
 
     index: int
@@ -104,11 +103,6 @@ class TransactionResult(NotACondition):
     #: existed for a Delete or an Expire, and for a Get the value, or ``None`` if there
     #: is no such key.
     results: tuple[int | bool | VersionedValue | None, ...]
-
-    def _misreading(self) -> str | None:
-        if self.succeeded:
-            return None
-        return "a condition did not hold; test its .succeeded instead"
 
 
 def as_body(

@@ -7,13 +7,17 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from random import Random
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from hraftd.client import Closed, LockLost, NotAcquired, aio, blocking
 from tests.client.test_locks import RealWorld
+from tests.processes import until
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
 
 
 def outcome(lock: Any, method: str, arguments: tuple[Any, ...]) -> object:
@@ -74,11 +78,26 @@ def test_lost_lock_is_reported_and_can_be_acquired_after_its_release() -> None:
     assert world.result_of(lock.acquire())
     world.result_of(world.other.delete("job"))
     assert isinstance(world.result_of(lock.lost()), LockLost)
-    with pytest.raises(LockLost, match="release it before"):
-        world.result_of(lock.acquire())
+    # Another task that shares the object is not to blame, and waits for its turn.
+    waiting = lock.acquire()
     with pytest.raises(LockLost):
         world.result_of(lock.release())
-    assert world.result_of(lock.acquire())
+    assert world.result_of(waiting)
+
+
+def test_block_of_a_lost_lock_cannot_wait_for_itself() -> None:
+    world = RealWorld()
+    lock = world.client.lock("job", 3)
+
+    async def main() -> None:
+        async with lock:
+            await world.other.delete("job")
+            await lock.lost()
+            async with lock:
+                pass
+
+    with pytest.raises(LockLost, match="release it before"):
+        world.result_of(main())
 
 
 def test_callers_that_share_an_object_stop_waiting_on_cancel_or_close() -> None:
@@ -112,15 +131,73 @@ def test_thread_cannot_wait_for_its_own_block(address: str) -> None:
     with blocking.Client(address) as client:
         lock = client.lock("nested thread", 60)
         with lock:
-            for enter in lock.__enter__, lock.acquire:
-                with pytest.raises(RuntimeError, match="not reentrant"):
-                    enter()
+            with pytest.raises(RuntimeError, match="not reentrant"), lock:
+                pass
             assert not lock.acquire(blocking=False)
             assert lock.is_held
-        assert lock.acquire()
-        with pytest.raises(RuntimeError, match="not reentrant"), lock:
-            pass
-        lock.release()
+
+
+def hold_in_generator(lock: Any) -> Callable[[], object]:
+    """Hold a lock as a dependency of FastAPI does; return how to release it."""
+
+    def dependency() -> Iterator[None]:
+        with lock:
+            yield
+
+    generator = dependency()
+    next(generator)
+    return generator.close
+
+
+def hold_in_stack(lock: Any) -> Callable[[], object]:
+    stack = ExitStack()
+    stack.enter_context(lock)
+    return stack.close
+
+
+def hold_without_block(lock: Any) -> Callable[[], object]:
+    lock.acquire()
+    return lock.release
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+@pytest.mark.parametrize("is_shared", [True, False])
+@pytest.mark.parametrize("hold", [hold_in_generator, hold_in_stack, hold_without_block])
+def test_thread_waits_for_a_lock_that_it_has_handed_over(
+    address: str, hold: Any, is_shared: bool
+) -> None:
+    with blocking.Client(address) as client, ThreadPoolExecutor(1) as pool:
+        first = client.lock("handed over", 60)
+        second = first if is_shared else client.lock("handed over", 60)
+        release = pool.submit(hold, first).result()
+        entering = pool.submit(hold_in_generator, second)
+        kept = second._kept
+        until(
+            lambda: entering.done() or kept._turn.waiting or kept._queue_entry.key,
+            "the second caller waits",
+        )
+        release()
+        entering.result()()
+
+
+def test_task_waits_for_a_lock_that_it_has_handed_over(address: str) -> None:
+    async def main() -> None:
+        async with aio.Client(address) as client:
+            lock = client.lock("handed over", 60)
+
+            async def release_when_wanted() -> None:
+                while not lock._kept._turn.waiting:
+                    await asyncio.sleep(0)
+                await lock.__aexit__(None, None, None)
+
+            async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
+                await lock.__aenter__()
+                tasks.create_task(release_when_wanted())
+                async with lock:
+                    tasks.create_task(release_when_wanted())
+                    assert await lock.acquire()
+
+    asyncio.run(main())
 
 
 def test_task_cannot_wait_for_its_own_block_but_its_child_can(address: str) -> None:
@@ -134,8 +211,6 @@ def test_task_cannot_wait_for_its_own_block_but_its_child_can(address: str) -> N
                 child = asyncio.create_task(enter(lock))
                 with pytest.raises(RuntimeError, match="not reentrant"):
                     await enter(lock)
-                with pytest.raises(RuntimeError, match="not reentrant"):
-                    await lock.acquire()
             await child
 
     asyncio.run(main())

@@ -461,21 +461,27 @@ def run(program: str) -> tuple[str, str]:
 @pytest.mark.medium
 def test_twisted_client_warns_if_no_reactor_is_running() -> None:
     program = """
-import asyncio
 from hraftd.client import Client
 
 client = Client("127.0.0.1:1")
 client.set("a", "1")
-
-async def main():
-    await client.get("a")
-
-try:
-    asyncio.run(main())
-except RuntimeError as error:
-    print(error)
 """
-    printed, warned = run(program)
-    assert printed.startswith("Twisted's reactor is not running; ")
-    assert "<string>:6: RuntimeWarning: this request was never sent" in warned
+    _, warned = run(program)
+    assert "<string>:5: RuntimeWarning: this request was never sent" in warned
     assert warned.count("never sent") == 1
+
+
+@pytest.mark.medium
+def test_reactor_may_be_started_inside_an_asyncio_loop(address: str) -> None:
+    """A notebook runs all of its code inside such a loop."""
+    program = f"""
+import asyncio
+from twisted.internet.task import react
+from hraftd.client import Client
+
+async def cell():
+    react(lambda _: Client({address!r}).value("notebook", "unset").addCallback(print))
+
+asyncio.run(cell())
+"""
+    assert run(program) == ("unset\n", "")

@@ -270,16 +270,14 @@ def test_from_env_reads_the_endpoints_from_the_environment(
             kind.from_env()
 
 
-def test_from_env_accepts_hraftd_endpoint_and_warns_about_misspelled_variables(
-    address: str, monkeypatch: Any
+def test_from_env_accepts_hraftd_endpoint_and_logs_misspelled_variables(
+    address: str, monkeypatch: Any, caplog: Any
 ) -> None:
     monkeypatch.setenv("HRAFTD_ENDPOINT", address)
     monkeypatch.setenv("HRAFTD_USERNAME", "app")
-    with pytest.warns(UserWarning, match="HRAFTD_USERNAME .* mean HRAFTD_USER") as seen:
-        client = blocking.Client.from_env(wait_for_nodes=False)
-    with client:
+    with blocking.Client.from_env(wait_for_nodes=False) as client:
         assert client.leader().id == "node0"
-    assert seen[0].filename == __file__
+    assert "HRAFTD_USERNAME is ignored; did you mean HRAFTD_USER" in caplog.text
 
 
 def test_from_env_takes_the_default_read_level_from_the_environment(

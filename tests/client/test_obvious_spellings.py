@@ -1,14 +1,14 @@
-"""Code that looks right, but is not, gets a warning and behaves as it always has."""
+"""Code that may be a mistake, but may also be meant, gets no error or ``warnings``."""
 
 from __future__ import annotations
 
-import warnings
-
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, TimeoutError
 
 from hraftd.client import Exists, Get, LockLost, NotAcquired
 from tests.client.test_locks import RealWorld, leave, take
+
+pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
 
 TTL = 3
 
@@ -31,38 +31,29 @@ OVERWRITES = {
 }
 
 
-@pytest.fixture(autouse=True)
-def warned():
-    """Yield a list that collects the test's warnings."""
-    with warnings.catch_warnings(record=True, action="always") as caught:
-        warnings.simplefilter("ignore", ResourceWarning)
-        yield caught
-
-
 @pytest.mark.parametrize(("call", "attribute"), CALLS.values(), ids=CALLS)
-def test_result_that_did_nothing_warns_as_a_condition(call, attribute, warned):
+def test_result_that_did_nothing_can_be_told_from_none(call, attribute):
     world = RealWorld()
-    assert world.result_of(call(world.client))
-    [warning] = warned
-    assert (warning.category, warning.filename) == (RuntimeWarning, __file__)
-    assert f"test its .{attribute} instead" in str(warning.message)
 
-    world.result_of(world.client.set("a", "1"))
-    result = world.result_of(call(world.client))
+    @world.client.exclusive("job", TTL, wait=0)
+    async def job():
+        return await call(world.client)
+
+    result = world.result_of(job())
     assert result
-    assert getattr(result, attribute)
-    assert warned == [warning]
+    assert not getattr(result, attribute)
 
 
 @pytest.mark.parametrize("overwrite", OVERWRITES.values(), ids=OVERWRITES)
-def test_release_warns_that_the_lock_was_overwritten(overwrite, warned):
+def test_release_logs_that_the_lock_was_overwritten(overwrite, caplog):
     world = RealWorld()
     lock = take(world, world.client.lock("counter", TTL))
     world.result_of(overwrite(world.client, lock.condition.value))
     written = world.get("counter")
     leave(world, lock)
-    [warning] = warned
-    assert "such as 'locks/counter'" in str(warning.message)
+    [message] = caplog.messages
+    assert message.startswith("the lock 'counter' was lost")
+    assert "such as 'locks/counter'" in message
     assert world.get("counter") == written
 
 
@@ -77,13 +68,13 @@ def test_renewal_reports_that_the_lock_was_overwritten(overwrite):
 
 
 @pytest.mark.parametrize("value", ["1 or more", f"{'0' * 32} a former holder"])
-def test_wait_for_a_permanent_key_warns_once_and_goes_on(value, warned):
+def test_wait_for_a_permanent_key_is_logged_once_and_goes_on(value, caplog):
     world = RealWorld()
     world.result_of(world.other.set("counter", value))
     acquiring = world.client.lock("counter", TTL).acquire()
     world.pass_time(3 * TTL)
-    [warning] = warned
-    assert "has no TTL" in str(warning.message)
+    [message] = caplog.messages
+    assert "has no TTL" in message
     assert not acquiring.called
     world.result_of(world.other.delete("counter"))
     assert world.result_of(acquiring)
@@ -97,7 +88,7 @@ def test_refusal_explains_a_permanent_key_and_names_no_holder(wait):
         take(world, world.client.lock("counter", TTL, wait=wait))
 
 
-def test_waits_that_end_by_themselves_do_not_warn(warned):
+def test_waits_that_end_by_themselves_are_not_logged(caplog):
     """The holders are a plain key with a TTL, a living program and a dead one."""
     world = RealWorld()
     world.result_of(world.other.set("job", "set with curl", ttl=2 * TTL))
@@ -109,47 +100,29 @@ def test_waits_that_end_by_themselves_do_not_warn(warned):
     assert world.result_of(acquiring)
     world.result_of(world.other.close())
     leave(world, take(world, first))
-    assert warned == []
+    assert "no TTL" not in caplog.text
 
 
-def test_release_does_not_warn_of_another_holder(warned):
+def test_release_does_not_warn_of_another_holder(caplog):
     world = RealWorld()
     first = take(world, world.client.lock("job", TTL))
     world.result_of(world.other.delete("job"))
     second = take(world, world.other.lock("job", TTL))
     leave(world, first)
-    assert warned == []
+    assert caplog.messages == []
     assert world.get("job").value == second.condition.value
 
 
-def test_wait_for_the_callers_own_block_through_another_client_warns(warned):
-    world = RealWorld()
-
-    async def nest():
-        async with world.client.lock("job", TTL), world.other.lock("job", TTL):
-            pass
-
-    Deferred.fromCoroutine(nest())
-    world.pass_time(TTL)
-    [warning] = warned
-    assert "already holds" in str(warning.message)
-
-
-def test_only_a_wait_for_the_callers_own_block_warns(warned):
+def test_holder_may_try_another_lock_object_and_give_up():
     world = RealWorld()
 
     @world.client.exclusive("job", TTL)
-    async def job(work):
-        await work()
+    async def job():
+        pass
 
-    proceed = Deferred()
-    Deferred.fromCoroutine(job(lambda: proceed))
-    world.pass_time(1)
-    recursive = Deferred.fromCoroutine(job(lambda: job(Deferred)))
-    world.pass_time(TTL)
-    assert warned == []
-    proceed.callback(None)
-    world.pass_time(TTL)
-    [warning] = warned
-    assert "already holds" in str(warning.message)
-    assert not recursive.called
+    async def nest():
+        async with world.client.lock("job", TTL):
+            with pytest.raises(TimeoutError):
+                await Deferred.fromCoroutine(job()).addTimeout(TTL, world.clock)
+
+    world.result_of(nest())

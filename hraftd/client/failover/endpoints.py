@@ -10,7 +10,7 @@ to the first node in the list. Nodes that have failed to respond come last
 
 from __future__ import annotations
 
-from logging import NullHandler, getLogger
+from logging import getLogger
 from typing import TYPE_CHECKING
 
 from hraftd.client.transport.suspects import Suspect, Suspects
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from hraftd.client.responses import Reply
 
 _log = getLogger("hraftd.client")
-# Log nothing unless the program configures logging.
-_log.addHandler(NullHandler())
 
 
 class Endpoints:

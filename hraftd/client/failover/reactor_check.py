@@ -24,32 +24,13 @@ _ADVICE = (
 _unsent: dict[Deferred[Any], tuple[str, int]] = {}
 
 
-def is_running(reactor: Any) -> bool:
-    """
-    Return whether the reactor is already running.
-
-    :raises RuntimeError: if an asyncio event loop is running instead.
-    """
-    # A test clock has no such attribute.
-    if getattr(reactor, "running", True):
-        return True
-    from asyncio import _get_running_loop
-
-    if _get_running_loop() is not None:
-        from twisted.internet.asyncioreactor import AsyncioSelectorReactor
-
-        if not isinstance(reactor, AsyncioSelectorReactor):
-            raise RuntimeError(f"Twisted's reactor is not running; {_ADVICE}")
-    return False
-
-
 def warn_if_never_sent(reactor: Any, pending: Deferred[Any]) -> None:
     """Warn at exit if the reactor was never started to send the request."""
     if not _unsent:
         reactor.callWhenRunning(_unsent.clear)
         atexit.unregister(_warn)
         atexit.register(_warn)
-    _unsent[pending] = _calling_line()
+    _unsent[pending] = calling_line()
 
     def answered(result: Any) -> Any:
         _unsent.pop(pending, None)
@@ -58,7 +39,7 @@ def warn_if_never_sent(reactor: Any, pending: Deferred[Any]) -> None:
     pending.addBoth(answered)
 
 
-def _calling_line() -> tuple[str, int]:
+def calling_line() -> tuple[str, int]:
     """Return the file name and line number of the calling application code."""
     frame = sys._getframe()
     while frame.f_back is not None:

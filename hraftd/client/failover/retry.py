@@ -53,7 +53,7 @@ from hraftd.client.errors import (
 )
 from hraftd.client.failover.endpoints import read_address
 from hraftd.client.failover.probes import RELAXED_INTERVAL, URGENT_INTERVAL, Prober
-from hraftd.client.failover.reactor_check import is_running, warn_if_never_sent
+from hraftd.client.failover.reactor_check import warn_if_never_sent
 from hraftd.client.failover.rounds import Round
 from hraftd.client.messages.node_errors import is_missing_key
 from hraftd.client.messages.request import RequestKind
@@ -740,11 +740,8 @@ class Session:
             work.close()
             return fail(Closed("the client is closed"))
         if not self._reactor_runs:
-            try:
-                self._reactor_runs = is_running(self.reactor)
-            except RuntimeError:
-                work.close()
-                raise
+            # A test clock has no such attribute.
+            self._reactor_runs = getattr(self.reactor, "running", True)
         pending = Deferred.fromCoroutine(work)
         if pending.called:
             return pending

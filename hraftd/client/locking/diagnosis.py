@@ -1,18 +1,18 @@
 """
-Warns about locks whose keys are used in a way that blocks other programs for ever.
+Explains why a lock's key is not a lock.
 
 A lock and an ordinary key share one namespace, so a write to the lock's name replaces
 the lock. Some programs do that on purpose, to keep others out until someone deletes the
-key, so these are warnings and not errors. They use :mod:`warnings`, because the
-client's logger is silent by default.
+key. So this is never an error of its own: the explanations go into the log, and into
+the error for a lock that is lost or busy.
 """
 
 from __future__ import annotations
 
 import re
 from contextlib import suppress
+from logging import getLogger
 from typing import TYPE_CHECKING
-from warnings import warn
 
 from attrs import define
 
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from hraftd.client.keys import KeyIterators
     from hraftd.client.responses import VersionedValue
     from hraftd.client.transactions import HasValue
+
+_log = getLogger("hraftd.client")
 
 #: A lock's value begins with a random id, which the holder's name follows.
 _LOCK_ID = re.compile(r"[0-9a-f]{32} ")
@@ -48,24 +50,6 @@ def overwrite_problem(own: HasValue, found: str | None) -> str | None:
     return f"a write to the key of the same name has replaced it; {_advice(own.key)}"
 
 
-def warn_if_overwritten(own: HasValue, found: str | None) -> None:
-    """Warn of an :func:`overwrite_problem` that a release has found."""
-    if problem := overwrite_problem(own, found):
-        message = f"the lock {own.key!r} could not be released, because {problem}"
-        warn(message, RuntimeWarning, stacklevel=1)
-
-
-def warn_of_deadlock(name: str) -> None:
-    """Warn that a thread or task waits indefinitely for a lock that it holds."""
-    warn(
-        f"waiting for the lock {name!r}, which the calling thread or task already "
-        "holds through another Lock object; locks are not reentrant, so acquire it "
-        "only once",
-        RuntimeWarning,
-        stacklevel=1,
-    )
-
-
 @define
 class ExpiryCheck:
     """Finds out whether the key that one request for a lock waits for will expire."""
@@ -77,7 +61,7 @@ class ExpiryCheck:
     #: The latest value whose TTL was read, and whether it had none.
     _checked: str | None = None
     _is_permanent: bool = False
-    _has_warned: bool = False
+    _has_logged: bool = False
 
     async def record(self, found: VersionedValue, timeout: float) -> None:
         """
@@ -108,9 +92,8 @@ class ExpiryCheck:
             f"the key, or {_advice(self._name)}"
         )
 
-    def warn_once(self) -> None:
-        """Warn that the wait will not end by itself, if that is so."""
-        if self.problem is not None and not self._has_warned:
-            self._has_warned = True
-            message = f"waiting for the lock {self._name!r}, but {self.problem}"
-            warn(message, RuntimeWarning, stacklevel=1)
+    def log_once(self) -> None:
+        """Log that the wait will not end by itself, if that is so."""
+        if self.problem is not None and not self._has_logged:
+            self._has_logged = True
+            _log.warning("waiting for the lock %r, but %s", self._name, self.problem)

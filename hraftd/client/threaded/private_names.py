@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import warnings
 
+from hraftd.client.failover.reactor_check import calling_line
+
 
 def warn_of_missing(name: str, consequence: str) -> None:
     """Issue a warning, because the client's log is silent unless it is configured."""
-    warnings.warn(
+    warnings.warn_explicit(
         f"this version of Twisted lacks {name}, so {consequence}; upgrade hraftd, or "
         "install an earlier Twisted",
         RuntimeWarning,
-        stacklevel=2,
+        *calling_line(),
     )

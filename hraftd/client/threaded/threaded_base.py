@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
     from pathlib import Path
 
+    from hraftd.client.locking.tasks import Caller
     from hraftd.client.locks import Lock
     from hraftd.client.messages.validation import Duration, Level
     from hraftd.client.methods import Method, RequestMethod
@@ -343,7 +344,7 @@ class BaseKeptKey:
         self._background = background
         self._kept = kept
 
-    def _enter_block(self, caller: object) -> Awaitable[object]:
+    def _enter_block(self, caller: Caller) -> Awaitable[object]:
         """Begin the block of a thread or task. Runs in the reactor's thread."""
         entering: Awaitable[object] = self._kept.__aenter__()
         return entering
@@ -354,7 +355,7 @@ class BaseLock(BaseKeptKey):
 
     _kept: Lock
 
-    def _enter_block(self, caller: object) -> Awaitable[object]:
+    def _enter_block(self, caller: Caller) -> Awaitable[object]:
         return self._kept._enter_block(caller)
 
     @property

@@ -1,7 +1,7 @@
 """
 A program that uses what the manual of 0.9.0 added: ``hraftd.Client``, a temporary
-store, credentials in quotes, the warning for a result that did nothing, member changes
-through etcd's API, and the metric for a snapshot that is due.
+store, credentials in quotes, a result that did nothing, member changes through
+etcd's API, and the metric for a snapshot that is due.
 
 ``python program.py ADDRESS SECURE USER``, for a node of a secure cluster.
 """
@@ -10,7 +10,6 @@ import json
 import os
 import socket
 import sys
-import warnings
 from contextlib import closing
 from http.client import HTTPConnection
 from unittest.mock import patch
@@ -36,10 +35,8 @@ def use_store(store):
     with Client(store.endpoint, timeout=30) as client:
         client.set("taken", "1")
         result = client.transact([Absent("taken")], [Set("taken", "2")])
-        with warnings.catch_warnings(record=True) as caught:
-            warnings.simplefilter("always")
-            bool(result)
-        assert [each.category for each in caught] == [RuntimeWarning]
+        assert result
+        assert not result.succeeded
         store.clear()
         assert client.get("taken") is None
 
