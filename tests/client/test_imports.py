@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import ast
+from pathlib import Path
+from pkgutil import resolve_name
+
 import pytest
 
 import hraftd
-from hraftd.client import blocking
+from hraftd import client
+from hraftd.client import aio, blocking
 from tests.client.test_blocking import run
 
 _HTTP_CLIENT = {"hyperlink", "treq", "twisted.web.client", "twisted.web.http"}
@@ -29,6 +34,32 @@ def test_package_offers_the_blocking_client_without_importing_it() -> None:
     assert hraftd.Client is blocking.Client
     assert not hasattr(hraftd, "Clients")
     assert imported_by("import hraftd") - imported_by("") == {"hraftd"}
+
+
+def test_names_of_the_package_load_no_reactor_treq_or_grpc() -> None:
+    imported = imported_by("from hraftd import *")
+    assert not imported & (_HTTP_CLIENT | _REACTOR | _GRPC)
+
+
+def test_programs_and_type_checkers_get_the_same_names_from_the_package() -> None:
+    tree = ast.parse(Path(hraftd.__file__).read_text("utf-8"))
+    [guarded] = [node for node in tree.body if isinstance(node, ast.If)]
+    declared = {
+        name.asname or name.name: resolve_name(f"{node.module}:{name.name}")
+        for node in guarded.body
+        for name in node.names
+    }
+    assert declared == {name: getattr(hraftd, name) for name in hraftd.__all__}
+
+
+def test_package_offers_every_name_of_the_clients_except_former_names() -> None:
+    offered = [getattr(hraftd, name) for name in hraftd.__all__]
+    for module in (client, aio, blocking):
+        assert [x for x in module.__all__ if getattr(module, x) not in offered] == []
+    assert not {"Found", "NotMet", "Ran", "Taken", "Unknown"} & set(hraftd.__all__)
+    for name in blocking.__all__:
+        assert getattr(hraftd, name) is getattr(blocking, name)
+        assert getattr(hraftd, f"Async{name}") is getattr(aio, name)
 
 
 def test_plain_requests_do_not_load_treq(address: str) -> None:
