@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
 from inspect import isawaitable
+from logging import getLogger
 from math import inf
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 from weakref import WeakValueDictionary
@@ -117,10 +118,13 @@ class Mirror(Mirrored):
     :ivar on_change: called with the mirror whenever its contents have changed.
     """
 
-    def __init__(self, watch: Watch, on_change: OnChange | None) -> None:
+    def __init__(
+        self, watch: Watch, on_change: OnChange | None, *, is_required: bool = True
+    ) -> None:
         self._watch = watch
         watch.lists_first = True
         self.on_change = on_change
+        self._is_required = is_required
         self._values: dict[str, str] = {}
         #: The process that has filled the mirror; ``None`` before that.
         self._pid: int | None = None
@@ -261,7 +265,8 @@ class Mirror(Mirrored):
         Starting a mirror that is already running does nothing.
 
         :return: fires with this mirror once the keys are loaded.
-        :raises Unavailable: if no node responds in time; you can call ``start`` again.
+        :raises Unavailable: if the mirror is ``required`` and no node responds in time;
+            you can call ``start`` again.
         :raises Closed: if the mirror or its client is closed.
         """
         return Deferred.fromCoroutine(self.__aenter__())
@@ -301,19 +306,30 @@ class Mirror(Mirrored):
                 raise RuntimeError(_FORKED)
 
     async def _load(self) -> None:
-        asked = self._watch._session.tick()
+        session = self._watch._session
+        asked = session.tick()
         arrived = self._watch.arrived()
         if self._inherited is not None:
-            arrived.addTimeout(_RELOAD_SECONDS, self._watch._session.reactor)
+            arrived.addTimeout(_RELOAD_SECONDS, session.reactor)
+        elif not self._is_required:
+            # Loading takes several requests, and an outage may begin between them.
+            arrived.addTimeout(session.timeout, session.reactor)
         try:
             await arrived
         except StopAsyncIteration:
             raise Closed("the mirror is closed") from None
-        except (Unavailable, TimeoutError):
-            if self._inherited is None:
+        except (Unavailable, TimeoutError) as error:
+            if self._inherited is not None:
+                # A running mirror keeps its keys during an outage, even across a fork.
+                self._values = self._inherited
+            elif self._is_required:
                 raise
-            # A running mirror keeps its keys during an outage, even across a fork.
-            self._values = self._inherited
+            else:
+                getLogger("hraftd.client").warning(
+                    "the mirror of %r is empty until its keys can be loaded: %s",
+                    self._watch._prefix,
+                    error if isinstance(error, Unavailable) else "timed out",
+                )
         else:
             self._update()
             self._confirmed = asked
@@ -341,8 +357,9 @@ class Mirror(Mirrored):
             while True:
                 if has_changed and self.on_change is not None:
                     await notify(self.on_change)
-                # A watch gives up only on its first connection, which happens here
-                # after a fork.
+                # A watch gives up only on its first listing, which happens here if the
+                # mirror has started during an outage.
+                self._watch._feed.keep_trying()
                 with suppress(Unavailable):
                     await self._watch.advance()
                 has_changed = self._update()

@@ -13,13 +13,15 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.defer import gatherResults
 
-from hraftd.client import Closed, Unavailable, aio, blocking
-from tests.client import HEAD, A, FakeResponse, World
+from hraftd.client import Closed, NotAllowed, Unavailable, aio, blocking
+from tests.client import HEAD, A, FakeResponse, ReceivedRequest, World, busy
 from tests.client.test_documents import run
+from tests.nodes import Node
 from tests.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from pathlib import Path
 
 
 def forks(test: Callable[..., None]) -> Callable[..., None]:
@@ -208,6 +210,104 @@ def test_mirror_in_a_forked_child_serves_the_inherited_keys_during_an_outage() -
     world[A].script.extend([HEAD, page("2")])
     world.pass_time(5)
     assert child == {"k": "2"}
+
+
+#: What a node does with each request during an outage.
+OUTAGES = {
+    "silent": "silent",
+    "lost": "lost",
+    "no leader": busy(),
+    "only streams": lambda asked: HEAD if "/watch" in asked.target else busy(),
+}
+
+
+@pytest.mark.parametrize("outage", OUTAGES)
+def test_optional_mirror_starts_empty_and_fills_after_the_outage(
+    outage: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    world, seen = World(A, timeout=2), []
+    world[A].otherwise = OUTAGES[outage]
+    mirror = world.client.mirror(
+        "k", on_change=lambda keys: seen.append(dict(keys)), required=False
+    )
+    world.result_of(mirror.start(), 2.1)
+    assert "the mirror of 'k' is empty" in caplog.text
+    world.pass_time(25)
+    assert (mirror, mirror.is_current, seen) == ({}, False, [])
+    world[A].otherwise = serve_one_key
+    world.until(lambda: mirror.is_current, 10)
+    assert seen == [mirror] == [{"k": "1"}]
+
+
+def serve_one_key(asked: ReceivedRequest) -> object:
+    return HEAD if "/watch" in asked.target else page("1")
+
+
+def test_optional_mirror_starts_full_if_the_cluster_is_available() -> None:
+    world, seen = World(A), []
+    world[A].otherwise = serve_one_key
+    mirror = world.client.mirror("k", on_change=seen.append, required=False)
+    world.result_of(mirror.start())
+    assert (mirror, mirror.is_current, seen) == ({"k": "1"}, True, [])
+
+
+def test_optional_mirror_starts_in_time_if_an_outage_interrupts_its_listing() -> None:
+    """The changes between the two pages never arrive."""
+    world = World(A, timeout=2)
+    first = FakeResponse(200, page("1").content | {"more": True})
+    second = FakeResponse(200, {"index": 7, "keys": [], "more": False})
+    world[A].script.extend([HEAD, first, second])
+    mirror = world.client.mirror("k", required=False)
+    assert world.result_of(mirror.start(), 2.1) == {}
+
+
+def test_optional_mirror_does_not_hide_a_refusal() -> None:
+    world = World(A)
+    world[A].otherwise = FakeResponse(403, {"error": "not allowed"})
+    with pytest.raises(NotAllowed):
+        world.result_of(world.client.mirror("k", required=False).start())
+
+
+def test_empty_mirror_outlasts_a_proxy_without_nodes() -> None:
+    world = World(A, wait_for_nodes=False)
+    del world.network.sites[A]
+    mirror = world.result_of(world.client.mirror("k", required=False).start(), 1)
+    world.pass_time(5)
+    world.network.sites[A] = world[A]
+    world[A].otherwise = FakeResponse(404, b"no such backend")
+    world.pass_time(20)
+    assert mirror == {}
+    world[A].otherwise = serve_one_key
+    world.until(lambda: mirror == {"k": "1"}, 10)
+
+
+@pytest.mark.slow
+def test_optional_mirrors_without_a_reactor_fill_when_a_node_starts(
+    tmp_path: Path,
+) -> None:
+    node = Node(tmp_path, "node0", options=["--inmem"])
+    seen: Queue[dict[str, str]] = Queue()
+    options = {"on_change": lambda keys: seen.put(dict(keys)), "required": False}
+
+    async def main(client: blocking.Client) -> None:
+        async with (
+            aio.Client(node.http, wait_for_nodes=False) as other,
+            other.mirror("k", **options) as second,
+        ):
+            first = client.mirror("k", **options).start()
+            assert first == second == {}
+            assert not first.is_current
+            assert not second.is_current
+            until(node.start().leads, "it leads")
+            client.set("k", "1")
+            for _ in (first, second):
+                assert await asyncio.to_thread(seen.get, timeout=DEADLINE) == {"k": "1"}
+
+    try:
+        with blocking.Client(node.http, wait_for_nodes=False) as client:
+            asyncio.run(main(client))
+    finally:
+        node.kill()
 
 
 #: Programs that exit while a mirror is running.

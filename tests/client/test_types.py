@@ -62,6 +62,12 @@ async def loop(client: aio.Client) -> None:
 async def react(client: Client) -> None:
     assert_type(await client.value("a", None), str | None)
     assert_type(await client.value("a", default="b"), str)
+    assert_type(client, hraftd.TwistedClient)
+    assert_type(client.watch(), hraftd.TwistedWatch)
+    assert_type(hraftd.AsyncClient().lock("a", 5), hraftd.AsyncLock)
+    assert_type(hraftd.Client().mirror(required=False), hraftd.Mirror)
+    operations: list[hraftd.Operation] = [hraftd.Set("a", "1"), hraftd.Get("b")]
+    assert_type(await client.transact([], operations), hraftd.TransactionResult)
 """
 
 

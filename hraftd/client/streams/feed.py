@@ -73,7 +73,8 @@ class Feed:
         self.cursor = cursor
         self.current_until = -inf
         self._outage = Outage(session, reconnect_timeout)
-        self._has_connected = False
+        #: Whether the feed waits out an outage, as it does once it has connected.
+        self._keeps_trying = False
         self._stream: EventStream | None = None
         #: The wait for that stream's next chunk, while a read is in progress.
         self._reading: Deferred[bytes] | None = None
@@ -87,6 +88,10 @@ class Feed:
     def is_open(self) -> bool:
         """Whether the feed is connected to a node."""
         return self._stream is not None
+
+    def keep_trying(self) -> None:
+        """Treat even the first connection as a reconnection, with its backoff."""
+        self._keeps_trying = True
 
     def record_current(self, time: float) -> None:
         """Record that the reader has every change that was committed by ``time``."""
@@ -129,7 +134,7 @@ class Feed:
         """
         while self._stream is None:
             request = StreamRequest(
-                self._session, self._prefix, self.cursor, self._has_connected
+                self._session, self._prefix, self.cursor, self._keeps_trying
             )
             try:
                 self._stream = await self._connect(request)
@@ -139,14 +144,14 @@ class Feed:
                     raise
                 self._begin_search(error, request.address)
             else:
-                self._has_connected = True
+                self._keeps_trying = True
                 self.cursor = Cursor(self.cursor.index, self._stream.cluster)
         return self._stream
 
     async def _connect(self, request: StreamRequest) -> EventStream:
         if self._search is not None:
             return await self._search.open(request)
-        if self._has_connected:
+        if self._keeps_trying:
             return await self._outage.retry(request.send)
         try:
             return await request.send(self._session.timeout)
