@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import sys
 from contextvars import ContextVar, Token
+from inspect import CO_ASYNC_GENERATOR
 from typing import TYPE_CHECKING
 
 from attrs import frozen
 
 if TYPE_CHECKING:
-    from types import FrameType
+    from types import CodeType, FrameType
 
 
 @frozen
@@ -24,8 +25,7 @@ class Caller:
 
     #: The thread or task.
     task: object
-    #: The frame with the ``with`` statement. ``None`` if the block is entered by a
-    #: call, as in an ``ExitStack``, because any other code may then leave it.
+    #: The frame with the ``with`` statement, if it is safe to keep.
     block: FrameType | None
     #: The ids of all frames on the stack. The frames would keep their variables alive.
     stack: frozenset[int]
@@ -34,13 +34,22 @@ class Caller:
 def caller_in(task: object) -> Caller:
     """Return the caller of the ``__enter__`` or ``__aenter__`` that calls this."""
     frame = block = sys._getframe(1).f_back
-    if block is not None and {"__enter__", "__aenter__"} & {*block.f_code.co_names}:
+    if block is not None and not _is_safe_to_keep(block.f_code):
         block = None
     stack = set()
     while frame is not None:
         stack.add(id(frame))
         frame = frame.f_back
     return Caller(task, block, frozenset(stack))
+
+
+def _is_safe_to_keep(code: CodeType) -> bool:
+    """Return whether the frame of this code is sure to leave the block itself."""
+    # After an explicit call, as in an ExitStack, any other code may leave the block.
+    is_explicit = not {"__enter__", "__aenter__"}.isdisjoint(code.co_names)
+    # Python may discard an asynchronous generator in the middle of its cleanup. Its
+    # variables must then be freed, because their finalizers may release the lock.
+    return not (is_explicit or code.co_flags & CO_ASYNC_GENERATOR)
 
 
 class _Task:
