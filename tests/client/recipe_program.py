@@ -22,7 +22,7 @@ async def until(condition):
 
 
 async def use_flags(client):
-    flags = await client.mirror("flags/").start()
+    flags = await client.mirror("flags/", required=False).start()
     await client.set("flags/checkout", "on")
     await until(lambda: flags.get("flags/checkout") == "on")
 

@@ -31,7 +31,7 @@ with Client.from_env() as client:
 """,
     "asyncio": """
 from asyncio import run, sleep
-from hraftd.client.aio import Client as AsyncClient
+from hraftd import AsyncClient
 
 async def connect():
     async with AsyncClient.from_env() as client:
@@ -41,7 +41,7 @@ run(connect())
 """,
     "twisted": """
 from twisted.internet import reactor, task
-from hraftd.client import Client as TwistedClient
+from hraftd import TwistedClient
 
 def sleep(seconds):
     return task.deferLater(reactor, seconds)

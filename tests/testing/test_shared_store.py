@@ -12,7 +12,7 @@ import pytest
 from hraftd import Client
 from hraftd.testing.store import TemporaryStore
 from tests.processes import ROOT
-from tests.project.pages import blocks
+from tests.project.pages import blocks, text_of
 from tests.testing.test_plugin import ALONE, NO_AUTOLOAD, PYTEST, run
 
 if TYPE_CHECKING:
@@ -22,13 +22,17 @@ pytestmark = pytest.mark.slow
 
 RECIPES = (ROOT / "docs/reference/recipes.rst").read_text("utf-8")
 
-#: The Python code of each section, by the name of a module for it.
+#: The Python code of each section that has any, by the name of a module for it.
 _, *_PARTS = re.split(r"(?m)^(.+)\n-{4,}$", RECIPES)
 MODULES = {
     title.lower().replace(" ", "_"): "\n".join(blocks(text, "python"))
     for title, text in zip(_PARTS[::2], _PARTS[1::2], strict=True)
+    if blocks(text, "python")
 }
-STORE_MODULE = MODULES.pop("testing_these_recipes")
+
+#: The part of the Django example that starts a store.
+_SETTINGS = text_of("docs/examples/django_site/shop/settings_for_tests.py")
+STORE_MODULE = _SETTINGS.partition("from .settings")[0]
 
 
 @pytest.fixture(scope="module")
@@ -178,11 +182,11 @@ import unittest
 from feature_flags import flags, is_enabled
 from settings_for_django import SECRET_KEY
 from hraftd import Client
-from suite import store
+from suite import STORE
 
 class Flags(unittest.TestCase):
     def setUp(self):
-        store.clear()
+        STORE.clear()
 
     def test_first(self):
         self.assertEqual(SECRET_KEY, "only for tests")

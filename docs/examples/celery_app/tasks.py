@@ -1,0 +1,24 @@
+import time
+
+from celery import Celery
+
+from hraftd import Client, HraftdError
+
+app = Celery("tasks")  # Reads CELERY_BROKER_URL.
+client = Client.from_env()
+
+
+@app.task(
+    autoretry_for=(HraftdError,),
+    max_retries=None,
+    default_retry_delay=2,
+    # Deliver the task again if its process is killed.
+    acks_late=True,
+    reject_on_worker_lost=True,
+)
+def write_report(name: str) -> None:
+    with client.lock("locks/report", ttl=15, wait=0) as lock:
+        for page in range(3):
+            lock.check()
+            print(f"page {page} of {name} with token {lock.token}")
+            time.sleep(0.5)  # Your work.
