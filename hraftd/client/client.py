@@ -121,7 +121,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         :param timeout: the timeout for each request in seconds, including all retries.
         :param level: the default read consistency level: ``none``, ``local``, ``weak``,
             ``lease``, ``linearizable``, ``strong`` or ``auto``. If omitted, the node
-            decides.
+            decides, but reads are linearizable while the client holds a lock.
         :param agent: a Twisted agent that makes the HTTP requests, using its own TLS
             trust settings. By default the client uses its built-in transport, which is
             faster.

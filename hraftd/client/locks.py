@@ -276,6 +276,7 @@ class Lock:
             self._turn.release()
             raise
         self._needs_release = True
+        self._client._session.locks.add(self)
         _held_locks[self._value] = self
         if self._was_lost:
             self._was_lost = False
@@ -344,6 +345,7 @@ class Lock:
         if not self._needs_release:
             return shield(self._removing)
         self._needs_release = False
+        self._client._session.locks.discard(self)
         self._blocks.clear()
         self._stop_renewing()
         if self._reason is None:

@@ -311,6 +311,13 @@ WHOLE_MUTANTS = (
         "self._record_renewal(self._seconds())\n                    self._on_renewal()",
         only="lock holders",
     ),
+    _bug(
+        "a lock's holder reads at the node's default level",
+        "client.failover.retry",
+        '"linearizable" if self.locks else None',
+        "None",
+        only="lagging nodes",
+    ),
     # Missing syncs.
     _bug(
         "SQLite syncs only at checkpoints",

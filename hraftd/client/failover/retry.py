@@ -39,7 +39,7 @@ from functools import partial
 from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeAlias, TypeVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from attrs import define, frozen
 from twisted.internet.defer import Deferred, fail
@@ -637,6 +637,8 @@ class Session:
     :ivar last_write: the program's most recent write, not counting renewals.
     :ivar tick: a thread-safe function that returns a higher number at each call.
     :ivar watches: the watches to close along with the client.
+    :ivar locks: the locks that are acquired and not yet released. A lost lock counts,
+        because its block may still be running.
     """
 
     #: How many keys are listed in one request. Tests lower it to get several pages.
@@ -674,6 +676,7 @@ class Session:
         # Dictionaries instead of sets, so that closing happens in a repeatable order.
         self._in_flight: dict[Deferred[Any], None] = {}
         self.watches: WeakKeyDictionary[Any, None] = WeakKeyDictionary()
+        self.locks: WeakSet[object] = WeakSet()
         self.is_closed = False
         self.last_index = 0
         self.last_write: Write | None = None
@@ -712,8 +715,15 @@ class Session:
         return self.rng.randbytes(size).hex()
 
     def level_of(self, level: str | None) -> str | None:
-        """Return the given read level, or the client's default."""
-        return self._level if level is None else checked_level(level)
+        """
+        Return the given read level, or the client's default. Thread-safe.
+
+        The holder of a lock must see the writes of earlier holders, whichever node
+        answers. So if the program has named no level, its reads are then linearizable.
+        """
+        if level is not None:
+            return checked_level(level)
+        return self._level or ("linearizable" if self.locks else None)
 
     def timeout_of(self, timeout: Duration | None) -> float:
         """Return the given timeout in seconds, or the client's default."""

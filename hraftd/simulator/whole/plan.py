@@ -64,6 +64,8 @@ class Plan:
     is_in_memory: bool = False
     #: Whether users are at work. Their keys do not fit into a snapshot for etcd.
     has_users: bool = True
+    #: Whether two more users share a lock, and reach the nodes through a load balancer.
+    has_balancer: bool = False
 
     @property
     def fills_quota(self) -> bool:
@@ -211,6 +213,7 @@ def _lagging_nodes(plan: Plan, rng: Random) -> Plan:
         operator_pause=0.5,
         tasks=_with_tasks(plan, _some(rng, ("poll", "etcd poll", "watch"), 0.6)),
         user_pause=0.5,
+        has_balancer=True,
     )
 
 

@@ -76,6 +76,8 @@ class Promise(Enum):
     #: No program counts on a lock for longer than its key lives, and a free lock is not
     #: refused.
     LOCKS = "a lock has one holder"
+    #: This holds for each way of reading, without a level, through a load balancer.
+    HOLDERS = "a lock's holder sees the writes of earlier holders"
     #: A watch yields exactly the cluster's changes, also when it is resumed. A mirror
     #: shows only states that have existed. Both catch up in the end.
     WATCHES = "watches and mirrors miss and repeat nothing"
