@@ -1,0 +1,129 @@
+"""Two programs that register the same key with ``present``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from tests.client import LOST, RENEWED, A, FakeResponse, World, found
+from tests.client.test_locks import RealWorld, leave, take
+
+if TYPE_CHECKING:
+    from tests.client import ReceivedRequest
+
+TTL = 3
+
+
+def register(world: RealWorld, ttl: float = TTL) -> Any:
+    return take(world, world.new_client((A,)).present("k", "v", ttl))
+
+
+def assert_stays(world: RealWorld, seconds: float) -> None:
+    """Check that the key exists, and that nothing removes it for a while."""
+    end = world.clock.seconds() + seconds
+    while world.clock.seconds() < end:
+        assert world.get("k") is not None
+        world.pass_time(0.25)
+
+
+@pytest.mark.parametrize("overlap", [0, 0.9, 1.2, 4])
+@pytest.mark.parametrize("new_ttl", [1, TTL, 4, 12])
+def test_only_the_successor_removes_the_key(overlap: float, new_ttl: float) -> None:
+    world = RealWorld()
+    old = register(world)
+    world.pass_time(0.5)
+    new = register(world, new_ttl)
+    world.pass_time(overlap)
+    leave(world, old)
+    assert_stays(world, TTL + 0.5)
+    leave(world, new)
+    assert world.get("k") is None
+
+
+def test_predecessor_that_has_registered_again_leaves_the_key() -> None:
+    world = RealWorld()
+    old, _ = register(world), register(world, 3 * TTL)
+    world.pass_time(1.5)
+    world.result_of(world.other.delete("k"))
+    world.until(lambda: world.node.store.get("k") is not None, 1)
+    leave(world, old)
+    assert_stays(world, 2 * TTL)
+
+
+def test_predecessor_takes_over_before_a_dead_successors_key_expires() -> None:
+    world = RealWorld()
+    register(world)
+    world.pass_time(0.1)
+    register(world)._stop_renewing()
+    assert_stays(world, 2 * TTL)
+
+
+def test_key_is_removed_after_it_was_registered_again() -> None:
+    world = RealWorld()
+    presence = register(world)
+    world.result_of(world.other.delete("k"))
+    world.pass_time(1.5)
+    assert world.get("k") is not None
+    leave(world, presence)
+    assert world.get("k") is None
+
+
+def renewed_at(index: int) -> FakeResponse:
+    return FakeResponse(200, RENEWED.content | {"index": index})
+
+
+def written_at(index: int) -> list[FakeResponse]:
+    """Return a failed renewal, and a read from a node too old to report TTLs."""
+    results = [{"value": "v", "index": index}]
+    failed = FakeResponse(200, {"index": index, "ran": "else", "results": results})
+    return [failed, found("k", "v", index)]
+
+
+def deletions(world: World) -> list[ReceivedRequest]:
+    return [asked for asked in world.asked if b'"delete"' in asked.body]
+
+
+def test_exit_waits_for_the_index_of_a_renewal_in_flight() -> None:
+    world = World(A)
+    world[A].script.extend([renewed_at(2), LOST, renewed_at(77), RENEWED])
+    presence = take(world, world.client.present("k", "v", TTL))
+    world.until(lambda: len(world.asked) == 2)
+    start = world.clock.seconds()
+    leave(world, presence)
+    [deletion] = deletions(world)
+    assert b"77" in deletion.body
+    assert world.clock.seconds() - start < TTL / 6
+
+
+def test_exit_takes_at_most_the_ttl_if_a_renewal_hangs() -> None:
+    world = World(A)
+    world[A].script.append(renewed_at(2))
+    presence = take(world, world.client.present("k", "v", TTL))
+    world.until(lambda: len(world.asked) == 2)
+    world.result_of(presence.__aexit__(None), TTL + 0.1)
+    asked = len(world.asked)
+    world.pass_time(20)
+    assert len(world.asked) == asked
+
+
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_write_after_an_unknown_outcome_is_adopted_unless_another_renews_it(
+    has_successor: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    world = World(A, timeout=1)
+    world[A].script.append(renewed_at(2))
+    world[A].otherwise = LOST
+    presence = take(world, world.client.present("k", "v", TTL))
+    world.until(lambda: "could not renew" in caplog.text)
+    world[A].script.extend(written_at(55))
+    world.until(lambda: not world[A].script)
+    world[A].script.extend(written_at(66) if has_successor else [renewed_at(66)])
+    world[A].otherwise = RENEWED
+    asked = len(world.asked)
+    world.pass_time(TTL / 3 + 0.1)
+    assert len(world.asked) == asked, "a successor gets time for its renewal"
+    world.until(lambda: not world[A].script)
+    assert b"55" in world.asked[asked].body
+    leave(world, presence)
+    assert len(deletions(world)) == (0 if has_successor else 1)
