@@ -44,10 +44,14 @@ class _Fixtures:
 
     @pytest.fixture(autouse=True)
     def _hraftd_empty_store(self) -> Iterator[None]:
-        self._store.clear()
+        from hraftd.testing.clearing import clear
+
+        # Unlike the store's method, this works under pytest-forked, whose children
+        # run one at a time.
+        clear(self._store.endpoint)
         yield
         # The next test's fixtures of wider scope run before this one.
-        self._store.clear()
+        clear(self._store.endpoint)
 
     @pytest.fixture
     def hraftd_endpoint(self) -> str:

@@ -17,6 +17,13 @@ from hraftd.testing.controller import Controller
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+_FORKED = (
+    "cannot clear a TemporaryStore in a forked process, because other processes' tests "
+    "use the same store; run the tests without --parallel, or give each worker its own "
+    "store by calling multiprocessing.set_start_method('spawn', force=True) in the "
+    "module that starts the store"
+)
+
 
 def replace_variables(variables: Mapping[str, str]) -> dict[str, str]:
     """Replace all ``HRAFTD_`` environment variables, and return the previous ones."""
@@ -49,6 +56,7 @@ class TemporaryStore:
         self._import_path = [os.path.abspath(it) for it in _import_path or sys.path]
 
     def __enter__(self) -> Self:
+        self._pid = os.getpid()
         self._controller = Controller(self._import_path)
         self.endpoint = self._controller.start_node()
         self._variables = direct_clients_to(self.endpoint)
@@ -68,7 +76,11 @@ class TemporaryStore:
         reactor runs.
 
         :raises Unavailable: if the store has stopped, or a mirror is stuck.
+        :raises RuntimeError: in a process that was forked after the store started,
+            because it would delete the keys of other processes' tests.
         """
+        if os.getpid() != self._pid:
+            raise RuntimeError(_FORKED)
         from hraftd.testing.clearing import clear
 
         clear(self.endpoint)

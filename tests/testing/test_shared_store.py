@@ -213,3 +213,23 @@ def test_documented_store_works_without_pytest(
     output = run(project, "", [sys.executable, "-m", *runner], **developer)
     assert "Ran 2 tests" in output
     assert output.splitlines()[-1] == verdict, output
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="there is no fork")
+def test_store_is_emptied_for_tests_that_run_in_a_forked_child(
+    project: Path, developer: dict[str, str]
+) -> None:
+    """That is what pytest-forked does."""
+    suite = """
+import os
+
+if child := os.fork():
+    os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+
+def test_first(hraftd_client):
+    hraftd_client.set("a", "1")
+
+def test_second(hraftd_client):
+    assert hraftd_client.get("a") is None
+"""
+    assert "2 passed" in run(project, suite, PYTEST + ALONE, **developer)

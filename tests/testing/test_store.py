@@ -16,6 +16,7 @@ from hraftd import Client
 from hraftd.client import Unavailable, aio
 from hraftd.testing import clearing
 from hraftd.testing.store import TemporaryStore
+from tests.client.test_started_mirrors import forks, in_child
 from tests.processes import DEADLINE, until
 from tests.testing.test_plugin import is_listening
 
@@ -57,6 +58,15 @@ def test_block_replaces_the_variables_and_leaves_other_stores_alone(
     assert not is_listening(inner.endpoint)
     with pytest.raises(Unavailable):
         inner.clear()
+
+
+@forks
+def test_forked_child_cannot_clear_the_store(
+    store: TemporaryStore, client: Client
+) -> None:
+    client.set("a", "1")
+    assert in_child(store.clear).startswith("RuntimeError(")
+    assert client.value("a") == "1"
 
 
 def test_clear_deletes_keys_of_any_name(store: TemporaryStore, client: Client) -> None:
