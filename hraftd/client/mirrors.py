@@ -162,7 +162,7 @@ class Mirror(Mirrored):
         """
         Wait until the mirror has every change up to an index, such as a write's.
 
-        An index does not name its cluster, so this also asks a node whether the cluster
+        A new cluster's indexes start over, so this also asks a node whether the cluster
         has been replaced, unless the index is that of the client's last write, and the
         mirror has seen that write or has checked its cluster since.
 
