@@ -255,6 +255,8 @@ class Nodes:
     children: dict[str, Child] = field(factory=dict)
     #: The nodes that were killed from the page, and can be restarted from it.
     killed: set[str] = field(factory=set)
+    #: The latest state of each node that the user has restarted in another terminal.
+    outside: dict[str, dict[str, Any]] = field(factory=dict)
 
     @property
     def scheme(self) -> str:
@@ -281,6 +283,13 @@ class Nodes:
         on_report = self.reports.append
         self.children[plan.id] = Child(plan.id, arguments, self.log, on_report)
         self.killed.discard(plan.id)
+
+    def record_outside(self, name: str, state: dict[str, Any] | None) -> None:
+        """Record the state of a node that runs elsewhere, or that none is running."""
+        if state is None or self.children[name].is_running:
+            self.outside.pop(name, None)
+        else:
+            self.outside[name] = state
 
     def kill(self, name: str) -> None:
         """Kill a node; it stays down until the user restarts it from the web page."""

@@ -187,7 +187,7 @@ class DevCluster:
         self._wait_until_ready()
         while not self.signals:
             self._print_log_lines()
-            if not self.nodes.running and not self.nodes.killed:
+            if not (self.nodes.running or self.nodes.killed or self.nodes.outside):
                 message = "all nodes have exited; run hraftd dev again"
                 raise CommandError(FAILED, message)
         return DONE

@@ -87,6 +87,8 @@ class Laboratory:
         self.events.add({"kind": kind, "at": now(), **content})
 
     def _process_state(self, name: str) -> ProcessState:
+        if name in self.nodes.outside:
+            return ProcessState.RUNNING
         child = self.nodes.children[name]
         if child.state is None or not child.is_running:
             return ProcessState.STOPPED
@@ -101,9 +103,13 @@ class Laboratory:
     def _latest_report(self, name: str) -> dict[str, Any]:
         """Return a node's latest state report, even if it has restarted since."""
         state = self.nodes.children[name].state
-        if state is not None:
-            self._latest[name] = state
-        return self._latest.get(name, _UNKNOWN_STATE)
+        latest = self._latest.get(name, _UNKNOWN_STATE)
+        if name in self.nodes.outside:
+            latest = {**self.nodes.outside[name], "at": now()}
+        elif state is not None and state["at"] >= latest["at"]:
+            latest = state
+        self._latest[name] = latest
+        return latest
 
     def status(self) -> Event:
         """Return the state of the cluster, in the format that the web page expects."""
@@ -175,6 +181,7 @@ class Laboratory:
         """Kill, pause, resume or restart a node, to put it in a ``ProcessState``."""
         plan = self.find_node(node)
         child = self.nodes.children[plan.id]
+        self._check_control(plan.id)
         try:
             match state:
                 case ProcessState.STOPPED:
@@ -221,6 +228,8 @@ class Laboratory:
             for peer in peers
             if self._wires.get((name, peer), WireState.HEALTHY) != state
         ]
+        if state != WireState.HEALTHY:
+            self._check_control(name, *peers)
         for peer in changed:
             for sender, receiver in ((name, peer), (peer, name)):
                 self._wires[sender, receiver] = WireState(str(state))
@@ -233,10 +242,21 @@ class Laboratory:
         plan = self.find_node(node)
         if state not in list(DiskState):
             raise LabError('the disk state must be "healthy", "slow" or "hung"')
+        if state != DiskState.HEALTHY:
+            self._check_control(plan.id)
         if state != self._disk_state(plan.id):
             self._send_change(plan.id, disk=state)
             self._disks[plan.id] = DiskState(str(state))
             self._add_event("disk", node=plan.id, state=state)
+
+    def _check_control(self, *names: str) -> None:
+        """Refuse to change the nodes that run in another terminal."""
+        for name in names:
+            if name in self.nodes.outside:
+                raise LabError(
+                    f"{name} runs in another terminal; to control it from this page, "
+                    "stop it there and start it here"
+                )
 
     def _send_change(self, name: str, **change: object) -> None:
         try:

@@ -33,6 +33,7 @@ from hraftd.client.messages.request import Request as NodeRequest
 from hraftd.client.messages.request import RequestKind
 from hraftd.client.transport.connections import Connections, NotSent, ResponseLost
 from hraftd.lab.laboratory import LabError
+from hraftd.lab.outside_nodes import OutsideNodes
 from hraftd.lab.stage_files import FILES, as_one_file
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import invalid
@@ -167,6 +168,7 @@ class Routes:
         self._laboratory = laboratory
         self._reactor = reactor
         self._connections = Connections(reactor, access=access)
+        self._outside_nodes = OutsideNodes(laboratory.nodes, self._connections)
         self._streams: dict[_EventStream, None] = {}
         #: Whether the cluster has become ready. Until then there is nothing to show.
         self.is_ready = False
@@ -235,6 +237,7 @@ class Routes:
         if is_status_due:
             self._status_sent_at, self._is_busy = now, False
             events.append(self._laboratory.status())
+            self._outside_nodes.poll()
         if self.is_ready:
             self._broadcast(b"".join(map(_encode_event, events)))
         else:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -162,6 +163,34 @@ def test_nodes_can_be_killed_restarted_paused_and_resumed(
         laboratory.status()
     change("node1", "up")
     assert "Traceback" not in laboratory.dev.text
+
+
+def test_node_that_is_restarted_with_the_printed_command_is_shown() -> None:
+    laboratory = Laboratory()
+    [(line, name)] = re.findall(r"hraftd\S* (--id (\w+) .*)", laboratory.dev.text)
+    kill(pids_of(laboratory.dev)[name])
+    until(lambda: laboratory.state(name) == "down", "it is down")
+    outside = Process(*shlex.split(line.replace("\\", "\\\\")))
+    try:
+        until(lambda: laboratory.state(name) == "up", "it is shown as running")
+        write = {"then": [{"set": "k", "value": "v"}]}
+        until(lambda: laboratory.ask("POST", "txn?forward", write)[0] == 200, "a write")
+
+        def logs() -> set[tuple[int, int]]:
+            return {(it["term"], it["commit"]) for it in laboratory.status()["members"]}
+
+        until(lambda: len(logs()) == 1, "it is shown as having caught up")
+        _, refusal = laboratory.ask("POST", "process", {"node": name, "state": "down"})
+        assert "stop it there and start it here" in refusal["error"]
+        outside.kill()
+        until(lambda: laboratory.state(name) == "down", "it is down again")
+        assert (
+            laboratory.ask("POST", "process", {"node": name, "state": "up"})[0] == 200
+        )
+        until(lambda: laboratory.member(name)["tail"], "it reports its entries again")
+    finally:
+        outside.end()
+        laboratory.end()
 
 
 def test_node_with_a_hung_disk_can_be_killed_repaired_or_stopped() -> None:

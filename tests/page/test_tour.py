@@ -24,6 +24,21 @@ pytestmark = pytest.mark.slow
 #: How many times the whole tour is played. Ten rounds take a quarter of an hour.
 ROUNDS = int(os.environ.get("ROUNDS", "1"))
 
+#: Words from the reason that each question is about.
+REASONS = {
+    1: "majority of 3",
+    2: "timeouts are random",
+    3: "term",
+    4: "pre-vote",
+    5: "at least as up to date",
+    6: "majority",
+    7: "log",
+    8: "like a crash",
+    9: "majority is enough",
+    10: "needed a slow link",
+    11: "Without a majority",
+}
+
 #: What the page shows for each node: role, term and last committed entry.
 SEEN = """() => {
     const [head, ...rows] = document.querySelectorAll("#logs tr");
@@ -166,10 +181,12 @@ def test_tutorial_answers_and_headlines_match_the_running_cluster(
             if "had it on disk by then" in said:
                 having = re.findall(r"node\d", said.partition("It took")[2])
                 assert len(having) > len(nodes.http) // 2, said
+            assert REASONS[number] in said
             until(lambda: headline.inner_text() == nodes.headline(), "the same")
             until(lambda: page.evaluate(SEEN) == nodes.seen(), "the same of each")
             buttons.first.click()
         page.locator("#caption", has_text="the end of the tour").wait_for()
+        page.locator("#ring .slow").first.wait_for(state="detached")
         # After the last question, the others have to be started again.
         for name in nodes.http:
             page.locator(".node", has_text=name).click()

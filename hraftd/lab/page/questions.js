@@ -7,6 +7,7 @@
  * - `ask` returns the question, and `choices` its possible answers. The default is yes or no.
  * - `run` starts the experiment.
  * - `judge` returns the answer and its explanation, or nothing while they are unknown.
+ * - `cleanUp` undoes the experiment when the user moves on, unless a later question builds on it.
  */
 import { h, say } from "./dom.js";
 import { PROCESS, WIRE } from "./states.js";
@@ -33,8 +34,8 @@ const repair = ({ actions }, status) => Promise.all(status.members.flatMap((memb
   !isRunning(member) && actions.process(member.id, PROCESS.running),
 ]));
 
-/** Return the winner of an election, and what decided it. */
-function judgeElection(tour, { members }) {
+/** Return the winner of an election, and what decided it. `explain` receives the winner, and gives the rule. */
+const judgeElection = (explain) => (tour, { members }) => {
   const roleChanges = tour.events("role");
   const victory = roleChanges.find((event) => event.role === "leader" && event.node !== tour.target);
   const [firstToTimeOut] = tour.nodesThatBecame("pre-candidate");
@@ -46,9 +47,20 @@ function judgeElection(tour, { members }) {
   const splitVote = roleChanges.find((event) => event.role === "candidate" && event.term < term);
   const remark = splitVote ? ` Term ${splitVote.term} had no leader.` : "";
   const refusal = tour.messages("voted").find((vote) => vote.why && vote.to !== node && vote.term < term);
-  if (refusal) return [node, `${refusal.from} refused to vote for ${refusal.to}: “${refusal.why}”.${remark}`];
-  const wasFirst = firstToTimeOut === node && !tour.laggingNode;
-  return [node, `${wasFirst ? "Its timer ran out first, and a" : "A"} majority voted for it.${remark}`];
+  const example = refusal ? ` ${refusal.from} refused to vote for ${refusal.to}: “${refusal.why}”.` : "";
+  return [node, `${explain(tour, node, firstToTimeOut)}${example}${remark}`];
+};
+
+function explainTimers(_, winner, firstToTimeOut) {
+  const luck = firstToTimeOut === winner ? "Its timer ran out first" : "It did not time out first, but got a majority";
+  return `${luck}. Election timeouts are random, so any up-to-date follower can win.`;
+}
+
+function explainRestriction({ laggingNode }, winner) {
+  const rule = "A node votes only for a candidate whose log is at least as up to date as its own";
+  return winner === laggingNode
+    ? `${rule}, and no other running node had x=new either.`
+    : `${rule}, so ${laggingNode} cannot win without x=new.`;
 }
 
 /** Build a question about whether a write waits for followers behind slow wires. */
@@ -56,13 +68,19 @@ const slowWireQuestion = (chooseFollowers, ask) => ({
   ask: (tour, status) => ask(tour.target, ...chooseFollowers(status)),
   async run(tour, status) {
     tour.slowFollowers = chooseFollowers(status);
+    await tour.cleaningUp;
     await tour.actions.wires(tour.target, tour.slowFollowers, WIRE.slow);
     tour.actions.write("far");
   },
   judge(tour) {
     const answer = (savedBy) => (tour.slowFollowers.some((id) => savedBy.has(id)) ? "yes" : "no");
-    return tour.judgeWrite(answer) ?? repeatIfLeaderChanged(tour);
+    const result = tour.judgeWrite(answer);
+    if (!result) return repeatIfLeaderChanged(tour);
+    const [waited, timing] = result;
+    const reason = waited === "yes" ? "Its majority needed a slow link." : "The fastest majority is enough.";
+    return [waited, `${reason} ${timing}`];
   },
+  cleanUp: (tour) => tour.actions.wires(tour.target, tour.slowFollowers, WIRE.healthy),
 });
 
 const questions = [
@@ -81,7 +99,7 @@ const questions = [
     ask: (tour) => `Kill ${tour.target}, the leader. Who will be elected?`,
     choices: (status) => [...peersOf(status, status.leader), "nobody"],
     run: (tour) => tour.actions.process(tour.target, PROCESS.stopped),
-    judge: judgeElection,
+    judge: judgeElection(explainTimers),
   },
   {
     pickTarget: ({ members }) => members.find((member) => member.state === PROCESS.stopped)?.id,
@@ -89,7 +107,7 @@ const questions = [
     choices: memberIds,
     run: (tour) => tour.actions.process(tour.target, PROCESS.running),
     judge: (tour, status) => hasConverged(status) && [status.leader, status.leader === tour.target
-      ? "There was another election."
+      ? `${tour.target} started as a follower, but then won the election for term ${status.term}.`
       : `${tour.target} learned of term ${status.term}, and became a follower. All logs are the same again.`],
   },
   {
@@ -113,7 +131,7 @@ const questions = [
       await tour.actions.process(tour.target, PROCESS.stopped);
       tour.actions.wires(tour.laggingNode, peersOf(status, tour.laggingNode), WIRE.healthy);
     },
-    judge: judgeElection,
+    judge: judgeElection(explainRestriction),
   },
   {
     ask: (tour) => `Repair everything, then cut off ${tour.target}, the leader, and write x=lost there.
@@ -126,7 +144,7 @@ const questions = [
     judge(tour) {
       tour.lostWrite = tour.events("asked").find((event) => event.entry === "x=lost");
       return tour.judgeWrite(() => "yes")
-        ?? (hasSteppedDown(tour) && ["no", `${tour.target} did not hear from a majority, so it stepped down.`]);
+        ?? (hasSteppedDown(tour) && ["no", `A commit needs a majority. ${tour.target} had none, and stepped down.`]);
     },
   },
   {
@@ -287,6 +305,7 @@ export class Tour {
 
   /** Go to the next question, or to the one with the given index. */
   next(step = this.step + 1) {
+    if (this.guess) this.cleaningUp = questions[this.step].cleanUp?.(this);
     Object.assign(this, { step, startedAt: null, guess: null, signature: null });
   }
 
