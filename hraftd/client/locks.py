@@ -29,7 +29,7 @@ from logging import getLogger
 from math import inf
 from types import coroutine
 from typing import TYPE_CHECKING, Any, TypeVar, cast
-from weakref import WeakKeyDictionary, WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
 from twisted.internet.defer import (
     CancelledError,
@@ -71,12 +71,11 @@ from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
-    from types import FrameType
 
     from twisted.internet.interfaces import IDelayedCall
 
     from hraftd.client.keys import KeyIterators
-    from hraftd.client.locking.tasks import Caller
+    from hraftd.client.locking.tasks import Blocks, Caller
     from hraftd.client.messages.validation import Duration
     from hraftd.client.transactions import Condition
 
@@ -170,7 +169,9 @@ class Lock:
         self._needs_release = False
         #: The frames of the holder's block and of its guarded work, by thread or task.
         #: The keys are weak, because collecting an abandoned task releases its lock.
-        self._blocks: WeakKeyDictionary[object, FrameType] = WeakKeyDictionary()
+        self._blocks: WeakKeyDictionary[object, Blocks] = WeakKeyDictionary()
+        #: The thread or task that holds it through ``acquire``, if that is certain.
+        self._acquirer: WeakSet[object] = WeakSet()
         #: Called after each renewal. ``hraftd lock`` uses this and ``_seconds_left``.
         self._on_renewal: Callable[[], object] = lambda: None
 
@@ -205,6 +206,7 @@ class Lock:
         :param timeout: how many seconds to wait; -1 waits indefinitely. The default is
             the lock's ``wait``.
         :return: whether the lock was acquired.
+        :raises LockLost: if the caller has lost this lock and has not released it.
         :raises HraftdError: if the cluster does not respond within the client's
             timeout.
         """
@@ -213,7 +215,9 @@ class Lock:
             failure.trap(NotAcquired)
             return False
 
-        entering = Deferred.fromCoroutine(self._enter(self._wait_of(blocking, timeout)))
+        # The caller need not wait for the Deferred, so it may already hold the lock.
+        wait, caller = self._wait_of(blocking, timeout), caller_in(current_task())
+        entering = Deferred.fromCoroutine(self._enter_for(caller, wait))
         return entering.addCallbacks(lambda _: True, refused)
 
     def release(self) -> Deferred[None]:
@@ -247,17 +251,40 @@ class Lock:
 
     async def _enter_block(self, caller: Caller) -> None:
         """Acquire the lock for a ``with`` block, unless that is inside another."""
-        outer = self._blocks.get(caller.task)
-        if outer is not None and id(outer) in caller.stack:
-            if lost := self._loss():
-                raise LockLost(f"{lost}; release it before acquiring it again")
-            raise (RuntimeError if self._wait == inf else _Reentered)(
+        self._refuse_after_loss(caller)
+        self._refuse_nested(caller, self._wait)
+        await self._enter(self._wait)
+        self._blocks[caller.task] = caller.blocks
+
+    async def _enter_waiting(self, caller: Caller, wait: float) -> None:
+        """Acquire the lock for a thread or task that waits in ``acquire``."""
+        if wait == inf:
+            self._refuse_nested(caller, wait)
+        await self._enter_for(caller, wait)
+
+    async def _enter_for(self, caller: Caller, wait: float) -> None:
+        """Acquire the lock without a block."""
+        self._refuse_after_loss(caller)
+        await self._enter(wait)
+        if not caller.is_generator:
+            self._acquirer.add(caller.task)
+
+    def _is_in_block(self, caller: Caller) -> bool:
+        return caller.is_inside(self._blocks.get(caller.task, {}))
+
+    def _refuse_after_loss(self, caller: Caller) -> None:
+        """Raise ``LockLost`` if the former holder would wait for itself."""
+        is_holder = caller.task in self._acquirer or self._is_in_block(caller)
+        if is_holder and (lost := self._loss()):
+            raise LockLost(f"{lost}; release it before acquiring it again")
+
+    def _refuse_nested(self, caller: Caller, wait: float) -> None:
+        """Raise ``RuntimeError`` if the caller would wait for its own block."""
+        if self._is_in_block(caller) and self.is_held:
+            raise (RuntimeError if wait == inf else _Reentered)(
                 f"this Lock object for {self.name!r} is already in use by the calling "
                 "thread or task, and is not reentrant (this client is the holder)"
             )
-        await self._enter(self._wait)
-        if caller.block is not None:
-            self._blocks[caller.task] = caller.block
 
     async def _enter(self, wait: float) -> None:
         """Acquire the lock within ``wait`` seconds, or raise ``NotAcquired``."""
@@ -346,6 +373,7 @@ class Lock:
             return shield(self._removing)
         self._needs_release = False
         self._client._session.locks.discard(self)
+        self._acquirer.clear()
         self._blocks.clear()
         self._stop_renewing()
         if self._reason is None:
@@ -436,7 +464,7 @@ class Lock:
     async def _as_owner(self, work: Awaitable[_T]) -> _T:
         """Await guarded work, which cannot outlast the holder's turn."""
         task = current_task()
-        self._blocks[task] = sys._getframe()
+        self._blocks[task] = {sys._getframe(): -1}
         try:
             return await work
         finally:

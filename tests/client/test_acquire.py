@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -78,8 +78,14 @@ def test_lost_lock_is_reported_and_can_be_acquired_after_its_release() -> None:
     assert world.result_of(lock.acquire())
     world.result_of(world.other.delete("job"))
     assert isinstance(world.result_of(lock.lost()), LockLost)
+    with pytest.raises(LockLost, match="release it before"):
+        world.result_of(lock.acquire())
+
+    async def other_task() -> bool:
+        return await lock.acquire()
+
     # Another task that shares the object is not to blame, and waits for its turn.
-    waiting = lock.acquire()
+    waiting = Deferred.fromCoroutine(other_task())
     with pytest.raises(LockLost):
         world.result_of(lock.release())
     assert world.result_of(waiting)
@@ -133,8 +139,38 @@ def test_thread_cannot_wait_for_its_own_block(address: str) -> None:
         with lock:
             with pytest.raises(RuntimeError, match="not reentrant"), lock:
                 pass
+            with pytest.raises(RuntimeError, match="not reentrant"):
+                lock.acquire()
             assert not lock.acquire(blocking=False)
             assert lock.is_held
+        with held(lock), pytest.raises(RuntimeError, match="not reentrant"), held(lock):
+            pass
+
+
+@contextmanager
+def held(lock: Any) -> Iterator[None]:
+    with lock:
+        yield
+
+
+def test_pool_thread_may_enter_context_managers_for_several_callers(
+    address: str,
+) -> None:
+    """FastAPI's threads call ``__enter__`` from one long-lived frame."""
+
+    def worker() -> None:
+        for enter in calls:
+            enter()
+
+    with blocking.Client(address) as client, ThreadPoolExecutor(1) as pool:
+        lock = client.lock("pooled", 60)
+        first, second = held(lock), held(lock)
+        calls = [first.__enter__, second.__enter__]
+        working = pool.submit(worker)
+        until(lambda: working.done() or lock._kept._turn.waiting, "the second waits")
+        first.__exit__(None, None, None)
+        working.result()
+        second.__exit__(None, None, None)
 
 
 def hold_in_generator(lock: Any) -> Callable[[], object]:
@@ -194,8 +230,7 @@ def test_task_waits_for_a_lock_that_it_has_handed_over(address: str) -> None:
                 await lock.__aenter__()
                 tasks.create_task(release_when_wanted())
                 async with lock:
-                    tasks.create_task(release_when_wanted())
-                    assert await lock.acquire()
+                    assert lock.is_held
 
     asyncio.run(main())
 
@@ -211,6 +246,8 @@ def test_task_cannot_wait_for_its_own_block_but_its_child_can(address: str) -> N
                 child = asyncio.create_task(enter(lock))
                 with pytest.raises(RuntimeError, match="not reentrant"):
                     await enter(lock)
+                with pytest.raises(RuntimeError, match="not reentrant"):
+                    await lock.acquire()
             await child
 
     asyncio.run(main())

@@ -11,9 +11,8 @@ from __future__ import annotations
 
 import os
 import platform
-import warnings
 from contextlib import suppress
-from logging import NullHandler, getLogger
+from logging import Handler, LogRecord, getLogger
 from typing import TYPE_CHECKING
 
 from twisted.internet.task import deferLater
@@ -45,16 +44,25 @@ async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
     :raises CommandError: if the lock is not acquired or is lost, or the program cannot
         be started.
     """
-    # The client would log the loss of the lock, which is reported below.
-    getLogger("hraftd.client").addHandler(NullHandler())
+    getLogger("hraftd.client").addHandler(_EndlessWaits(screen))
     if options.wait is None and os.environ.get(LOCK) == options.name:
         screen.error(
             f"hraftd lock: this command runs under the lock {options.name!r}, which is "
             "not reentrant, so it waits until the outer command has ended"
         )
-    with warnings.catch_warnings(action="default", category=RuntimeWarning):
-        warnings.showwarning = lambda text, *_: screen.error(f"hraftd lock: {text}")
-        return await _acquire_and_run(client, options, screen)
+    return await _acquire_and_run(client, options, screen)
+
+
+class _EndlessWaits(Handler):
+    """Shows why a wait will not end. The loss of the lock is reported elsewhere."""
+
+    def __init__(self, screen: Screen) -> None:
+        super().__init__()
+        self._screen = screen
+
+    def emit(self, record: LogRecord) -> None:
+        if (text := record.getMessage()).startswith("waiting for the lock"):
+            self._screen.error(f"hraftd lock: {text}")
 
 
 async def _acquire_and_run(client: Client, options: Namespace, screen: Screen) -> int:

@@ -126,6 +126,7 @@ class _Scene:
         round_.expect("losing a lock", found, ([LockLost, LockLost], 1, False))
         round_.expect_error(LockLost, lock.check)
         await round_.expect_failure(LockLost, lock.guard(_awaiting(Deferred())))
+        await round_.expect_failure(LockLost, lock.acquire())
         await round_.expect_failure(LockLost, lock.release())
         self._expect("the next holder", self._name in await self.keys(), True)
         released = round_.spawn(_awaiting(other.lost()))
