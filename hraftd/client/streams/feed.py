@@ -247,6 +247,10 @@ class Feed:
         """
         if at_once and not self.has_reached(index):
             self._disconnect()
+        if self._reopen_timer is not None and self.has_reached(self._expected):
+            # Its delay has grown while the previous index was expected.
+            self._reopen_timer.cancel()
+            self._reopen_timer = None
         if self._reopen_timer is None:
             self._expected = index
             self._reopen_after(_FIRST_REOPEN_SECONDS)
