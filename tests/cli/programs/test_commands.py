@@ -97,6 +97,16 @@ def test_nested_hraftd_command_accepts_the_lock_environment_variables(
 
 
 @slow
+def test_lock_says_why_it_waits_for_a_key_without_a_ttl(
+    hraftd: Hraftd, client: Client, job: Job, key: str
+) -> None:
+    client.set(key, "data")
+    waiter = hraftd("lock", key, "--", *job.line())
+    [line] = until(lambda: waiter.lines, "it explains the wait")
+    assert line.startswith(f"hraftd lock: waiting for the lock {key!r}, but")
+
+
+@slow
 def test_deleting_the_lock_key_stops_the_wrapped_command(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
