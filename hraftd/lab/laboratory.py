@@ -67,6 +67,8 @@ class Laboratory:
     _disks: dict[str, DiskState] = field(factory=dict)
     #: The state of each process that was last sent to the page.
     _announced: dict[str, ProcessState] = field(factory=dict)
+    #: The latest role and term of each node that runs in another terminal.
+    _outside_roles: dict[str, dict[str, Any]] = field(factory=dict)
     #: Each node's latest state report.
     _latest: dict[str, dict[str, Any]] = field(factory=dict)
 
@@ -75,6 +77,7 @@ class Laboratory:
         while self.nodes.reports:
             self.events.add(self.nodes.reports.popleft())
         for plan in self.nodes.plans:
+            self._report_outside_role(plan.id)
             state = self._process_state(plan.id)
             before = self._announced.get(plan.id)
             has_never_run = state is ProcessState.STOPPED and before is None
@@ -82,6 +85,16 @@ class Laboratory:
                 self._announced[plan.id] = state
                 self._add_event("process", node=plan.id, state=state, before=before)
         return self.events.pop_ready(now())
+
+    def _report_outside_role(self, name: str) -> None:
+        """Add the event that a node would send itself, if it were our child."""
+        report = self.nodes.outside.get(name)
+        before = self._outside_roles.pop(name, {})
+        if report is not None:
+            current = {"role": report["role"], "term": report["term"]}
+            self._outside_roles[name] = current
+            if current != before:
+                self._add_event("role", node=name, **current, before=before.get("role"))
 
     def _add_event(self, kind: str, **content: object) -> None:
         self.events.add({"kind": kind, "at": now(), **content})

@@ -67,6 +67,7 @@ def _as_report(status: Any) -> dict[str, Any]:
         "last": status["last_log_index"],
         "commit": status["commit_index"],
         "tolerates": status["failures_tolerated"],
+        "outside": True,
         # The page shows nothing for these.
         "vote": "",
         "timer": None,

@@ -49,17 +49,26 @@ class Laboratory:
             answer = http.getresponse()
             return answer.status, json.loads(answer.read() or "null")
 
-    def status(self) -> dict[str, Any]:
-        """Return the cluster status that the page receives."""
+    def events(self) -> list[dict[str, Any]]:
+        """Return what a new page receives, up to the first status of the cluster."""
+        events = []
         assert self.url.port is not None
         http = HTTPConnection("127.0.0.1", self.url.port, timeout=DEADLINE)
         with closing(http):
             http.request("GET", self.url.path + "events")
             for line in http.getresponse():
-                if line.startswith(b'data: {"kind":"status"'):
-                    found: dict[str, Any] = json.loads(line[6:])
-                    return found
+                if line.startswith(b"data: "):
+                    events.append(json.loads(line[6:]))
+                    if events[-1]["kind"] == "status":
+                        return events
         raise AssertionError("no status")
+
+    def status(self) -> dict[str, Any]:
+        return self.events()[-1]
+
+    def last_role(self, name: str) -> dict[str, Any]:
+        roles = [each for each in self.events() if each["kind"] == "role"]
+        return [each for each in roles if each["node"] == name][-1]
 
     def member(self, name: str) -> dict[str, Any]:
         [member] = [one for one in self.status()["members"] if one["id"] == name]
@@ -180,6 +189,8 @@ def test_node_that_is_restarted_with_the_printed_command_is_shown() -> None:
             return {(it["term"], it["commit"]) for it in laboratory.status()["members"]}
 
         until(lambda: len(logs()) == 1, "it is shown as having caught up")
+        term = laboratory.member(name)["term"]
+        until(lambda: laboratory.last_role(name)["term"] == term, "its role is known")
         _, refusal = laboratory.ask("POST", "process", {"node": name, "state": "down"})
         assert "stop it there and start it here" in refusal["error"]
         outside.kill()

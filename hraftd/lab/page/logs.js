@@ -32,7 +32,7 @@ export class Logs {
   }
 
   /** Build one member's row. If `leader` is given, mark its matchIndex and nextIndex for that member. */
-  row({ id, tail, texts, last, commit, stable = last, state }, indexes, leader) {
+  row({ id, tail, texts, last, commit, stable = last, state, outside }, indexes, leader) {
     const firstInTail = last - tail.length + 1;
     const cells = indexes.map((index) => {
       const term = tail[index - firstInTail];
@@ -45,7 +45,10 @@ export class Logs {
         class: `${isCommitted ? "done" : "open"} t${term % 6}${isSaved ? "" : " unsaved"}`,
         title: `entry ${index}, term ${term}: ${text}${remarks}`,
       }, h("b", {}, String(term)), h("span", {}, text));
-      return h("td", { class: `${marks} ${index === commit ? "commit" : ""}` }, entry, h("small", {}, marks));
+      const unknown = outside && index <= last
+        && h("span", { title: `${id} runs in another terminal, and does not report its entries` }, "unknown");
+      const classes = `${marks} ${index === commit ? "commit" : ""}`;
+      return h("td", { class: classes }, entry, unknown, h("small", {}, marks));
     });
     return h("tr", { class: state }, h("th", { scope: "row" }, id), cells);
   }
