@@ -57,6 +57,7 @@ REASONS = {
     "b": ("not caught up since it started", "stale"),
     "g": ("has been lagging for too long", "stale"),
     "d": ("behind the leader, because its disk is full", "stale"),
+    "n": ("the snapshot needs", "not_ready"),
     "w": ("cannot connect to its Raft port", "no_leader"),
     "z": ("its data is out of date", "stale"),
     "m": ("not a member of the|not joined a cluster|still joining", "not_member"),
@@ -112,13 +113,13 @@ TABLE = """
     GET /watch?after=1
 .. oo .bm f zz h.s dd .l.
     GET /backup
-.. oo .bm f .. h.s .d ...
+.. oo .bm f .. h.s nd ...
     GET /backup?level=local
-.. .. ..m f .. h.s .. ...
+.. .. ..m f .. h.s nn ...
     GET /backup?level=none
 .. oo --m f rr hs- dd wll
     POST /restore?forward BACKUP
-.. .. ..e f .. h.s .. ...
+.. .. ..e f .. h.s nn ...
     POST /snapshot
 .. .. llm . rr ..s .. wll
     POST /join?forward {"id": "a", "addr": "a:12000"}
