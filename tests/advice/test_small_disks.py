@@ -267,6 +267,8 @@ def test_leader_stays_although_its_followers_decline_every_entry(
     for node in a, b, c:
         assert node.ask("GET", "/key/kept?level=linearizable") == {"kept": "1"}
     assert (a.status()["term"], a.status()["failures_tolerated"]) == (term, 0)
+    disks.others.clear()
+    hosts.until_healthy(a, b, c)
 
 
 def test_full_follower_forwards_writes_and_refuses_reads_in_time(
