@@ -16,8 +16,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from tests.ports import free_port
-from tests.processes import ROOT, Program, environment
+from tests.tools.ports import free_port
+from tests.tools.processes import ROOT, Program, environment
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -3,8 +3,8 @@ Errors for requests that a server refuses, or whose outcome it does not know.
 
 :mod:`hraftd.server.raft_server` raises these errors, :mod:`hraftd.peers` sends them
 from the leader back to the server that forwarded the request, and
-:mod:`hraftd.server.refusals` says what each means for the client. The errors of the
-Raft algorithm itself are in :mod:`hraftd.raft.errors`.
+:mod:`hraftd.server.requests.refusals` says what each means for the client. The errors
+of the Raft algorithm itself are in :mod:`hraftd.raft.errors`.
 
 The messages of these errors are written to be shown to users.
 """

@@ -1,5 +1,5 @@
-"""An alias for :class:`hraftd.server.snapshots.SnapshotPolicy`."""
+"""An alias for :class:`hraftd.server.snapshots.lifecycle.SnapshotPolicy`."""
 
-from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 
 __all__ = ["SnapshotPolicy"]

@@ -1,7 +1,7 @@
 ------------------------------- MODULE Floors -------------------------------
 (***************************************************************************)
 (* The rule that keeps an old data directory from voting in a member's     *)
-(* place (hraftd/server/floors.py). It is not in the paper.                *)
+(* place (hraftd/server/identity/floors.py). It is not in the paper.                *)
 (*                                                                         *)
 (* A server is a directory, and several directories share a name. Any of   *)
 (* them may run at any time, and a request to a name may reach any of      *)

@@ -26,7 +26,7 @@ from hypothesis import settings
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.integration.releases import PREVIOUS
-from tests.seeds import SEED, VARIABLE
+from tests.tools.seeds import SEED, VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -41,7 +41,8 @@ gc.disable()
 # pytest reads Twisted's version from the disk for each method of a test case.
 metadata.version = cache(metadata.version)
 
-# The same examples in every run, however busy the machine is (see tests/seeds.py).
+# The same examples in every run, however busy the machine is (see
+# tests/tools/seeds.py).
 settings.register_profile(
     "hraftd", derandomize=VARIABLE not in os.environ, database=None, deadline=None
 )

@@ -13,6 +13,7 @@ import re
 from argparse import Namespace
 from typing import TYPE_CHECKING, Any, cast
 
+from hraftd.cli.arguments.parsing import runs_program
 from hraftd.cli.commands import COMMANDS, load
 from hraftd.cli.exit_codes import (
     CONDITION_FAILED,
@@ -23,7 +24,6 @@ from hraftd.cli.exit_codes import (
     USAGE,
     CommandError,
 )
-from hraftd.cli.parsing import runs_program
 from hraftd.client import (
     Client,
     HraftdError,
@@ -119,7 +119,9 @@ async def ask(
         action = _action(name, options)
         if not COMMANDS[name].needs_one_cluster or len(options.endpoint) == 1:
             return await action(client, options, screen)
-        chosen = await load("survey.endpoints_of_one_cluster")(client, options, screen)
+        chosen = await load("client.survey.endpoints_of_one_cluster")(
+            client, options, screen
+        )
         narrowed = Namespace(**{**vars(options), "endpoint": chosen})
         async with new_client(narrowed, reactor, agent) as cluster:
             return await action(cluster, options, screen)

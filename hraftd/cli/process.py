@@ -9,11 +9,11 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
+from hraftd.cli.arguments.parsing import read_options, runs_program
 from hraftd.cli.closed_pipe import discard_buffered_output
 from hraftd.cli.commands import COMMANDS, load
 from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, UNKNOWN, CommandError
 from hraftd.cli.output import OutputError, Screen
-from hraftd.cli.parsing import read_options, runs_program
 from hraftd.cli.unix import reap_orphans
 
 if TYPE_CHECKING:

@@ -1,7 +1,7 @@
 """
 The ``twistd`` plugin, which runs a node as a service and sets up the process.
 
-The options of a node are in :mod:`hraftd.cli.node_options`. This module is for a node
+The options of a node are in :mod:`hraftd.cli.node.options`. This module is for a node
 that runs in a dedicated process. Programs that embed a :class:`~hraftd.node.node.Node`
 set up logging, signals and threads themselves.
 """
@@ -20,7 +20,7 @@ from twisted.internet.error import ReactorNotRunning
 from twisted.logger import ILogObserver, Logger
 from twisted.python.components import Componentized
 
-from hraftd.cli.node_options import Exit, Options
+from hraftd.cli.node.options import Exit, Options
 from hraftd.clock import use_monotonic_time
 from hraftd.common.log_escaping import escape_for_other_observers
 from hraftd.common.reactor_patches import install_epoll_loop

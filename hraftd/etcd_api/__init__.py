@@ -11,7 +11,8 @@ everything else:
    renews many leases with few entries. :mod:`.grants` lets those renewals go first.
 3. :mod:`.wire` reads and writes the JSON, and :mod:`.watching` streams changes.
 4. :mod:`.grpc` translates gRPC calls into the same requests.
-5. :mod:`.snapshots` writes and reads the files of etcd's backup tools.
+5. :mod:`.snapshots` writes and reads the files of etcd's backup tools. Like
+   :mod:`.grpc`, it uses the messages of :mod:`.protocol` and :mod:`.protobuf`.
 
 :mod:`.members` changes the membership, :mod:`.queues` and :mod:`.waiters` implement
 locks and elections, and :mod:`.probes` serves ``/livez`` and ``/readyz``.

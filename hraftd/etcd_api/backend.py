@@ -11,7 +11,7 @@ from hraftd.etcd_api.execution import EtcdRequests
 from hraftd.etcd_api.fallbacks.revision_floor import raise_revision
 from hraftd.etcd_api.rights import writable_by
 from hraftd.etcd_api.waiters import Waiters
-from hraftd.gateway.roster import numeric_id
+from hraftd.gateway.etcd.roster import numeric_id
 from hraftd.kv.etcd.layout import COMPACTED, compacted_revision
 
 if TYPE_CHECKING:

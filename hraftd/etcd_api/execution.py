@@ -30,8 +30,8 @@ from hraftd.etcd_api.fallbacks.newer_requests import (
 from hraftd.etcd_api.fallbacks.optimistic_writes import OptimisticWrites
 from hraftd.gateway.availability import Need
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.outcomes import undecodable_result
 from hraftd.gateway.reads import Consistency, ReadLevel
+from hraftd.gateway.writes.outcomes import undecodable_result
 from hraftd.kv.commands import ETCD_VERSION, RequireVersion
 from hraftd.kv.etcd.commands import EtcdCommand, Evaluated, evaluate
 from hraftd.kv.etcd.errors import lease_not_found
@@ -40,8 +40,8 @@ from hraftd.kv.etcd.past_ranges import past_ranges, read_ahead
 from hraftd.kv.etcd.read_view import ReadView
 from hraftd.kv.etcd.requests import FULL_ETCD_VERSION, DeleteRange, Grant, Range, Txn
 from hraftd.kv.etcd.view import MAX_EXAMINED_BY_READ, MAX_EXAMINED_BY_WRITE, View
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal, unavailable
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal, unavailable
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -19,8 +19,8 @@ from hraftd.etcd_api.renewals import LATE_SECONDS
 from hraftd.kv.etcd.commands import Evaluated
 from hraftd.kv.etcd.layout import LEASES
 from hraftd.kv.etcd.requests import Grant, KeepAlive, Revoke
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import unavailable
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import unavailable
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime

@@ -23,7 +23,7 @@ from hraftd.kv.etcd.requests import (
     Txn,
 )
 from hraftd.kv.records import INDEX_BYTES
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 from hraftd.web.responses import etcd_error_content, json_answer, unbuffered
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from hraftd.etcd_api import wire
 from hraftd.kv.commands import FIRST_VERSION
 from hraftd.kv.etcd.requests import FULL_ETCD_VERSION
 from hraftd.security.users import basic_authorization, digest_in
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
     from hraftd.etcd_api.backend import Backend

@@ -1,9 +1,9 @@
 """
 etcd's calls that list and change the members, or move the leadership.
 
-An addition only reserves an id in the roster (:mod:`hraftd.gateway.roster`). The server
-enters the configuration when it starts and asks to join, so an addition can never cost
-the majority.
+An addition only reserves an id in the roster (:mod:`hraftd.gateway.etcd.roster`). The
+server enters the configuration when it starts and asks to join, so an addition can
+never cost the majority.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from msgspec.structs import replace
 from hraftd.common.addresses import dialled_address
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.rights import require_admin
+from hraftd.gateway.etcd.roster import Member, Record
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.roster import Member, Record
 from hraftd.kv.etcd.errors import EtcdError
 from hraftd.kv.etcd.layout import omit_defaults
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
 from hraftd.web.context import Urls
 
 if TYPE_CHECKING:
@@ -106,7 +106,9 @@ class MemberService:
         if server.is_voter:
             raise _refused(_NOT_LEARNER)
         try:
-            index = await self._repeat(partial(self._gateway.promote, server, _FORWARD))
+            index = await self._repeat(
+                partial(self._gateway.changes.promote, server, _FORWARD)
+            )
         except Refusal as refusal:
             if refusal.code is ErrorCode.MEMBERSHIP_CONFLICT:
                 raise _refused(_NOT_IN_SYNC) from None
@@ -158,7 +160,7 @@ class MemberService:
     async def _leave(self, name: str, recorded_at: int) -> int:
         """Remove a server; return that index, or ``recorded_at`` if it has left."""
         try:
-            return await self._gateway.remove(name, _FORWARD)
+            return await self._gateway.changes.remove(name, _FORWARD)
         except Refusal as refusal:
             if refusal.code is ErrorCode.MEMBER_NOT_FOUND:
                 return recorded_at
@@ -197,7 +199,7 @@ class MemberService:
         _, server = await self._target(request, fields.targetID, unfit)
         if server is None or not server.is_voter:
             raise unfit
-        await self._repeat(partial(self._gateway.transfer, server.id, _FORWARD))
+        await self._repeat(partial(self._gateway.changes.transfer, server.id, _FORWARD))
         return self._backend.respond({})
 
     async def _target(

@@ -38,8 +38,8 @@ from hraftd.kv.etcd.requests import (
     Range,
     Txn,
 )
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
 from hraftd.web.connections.backpressure import Output
 from hraftd.web.parsing.target import check_key
 from hraftd.web.watching.watchers import Watcher

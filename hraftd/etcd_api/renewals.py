@@ -2,9 +2,10 @@
 Renews many etcd leases with few log entries.
 
 An etcd command needs an entry of its own. So when many renewals are in progress, they
-are written as ordinary transactions instead, which :mod:`hraftd.gateway.batching`
-merges. A transaction is planned on this node's state, which may be stale. It either
-fails, or sets the deadlines that a ``KeepAlive`` command for each lease would.
+are written as ordinary transactions instead, which
+:mod:`hraftd.gateway.writes.batching` merges. A transaction is planned on this node's
+state, which may be stale. It either fails, or sets the deadlines that a ``KeepAlive``
+command for each lease would.
 
 There is one exception. On an overloaded cluster, every entry may count as an outage
 (:mod:`hraftd.kv.etcd.leases`), so only the first attempt fails because of an outage. An
@@ -33,7 +34,7 @@ from hraftd.kv.etcd.requests import KeepAlive
 from hraftd.kv.etcd.view import View
 from hraftd.kv.results import TransactionResult
 from hraftd.kv.ttl import MAX_MILLISECONDS
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime

@@ -10,7 +10,7 @@ from hraftd.kv.etcd.layout import KEYS
 if TYPE_CHECKING:
     from hraftd.kv.etcd.leases import Prefixes
     from hraftd.security.users import User
-    from hraftd.server.refusals import Refusal
+    from hraftd.server.requests.refusals import Refusal
 
 
 def narrowed(prefixes: Prefixes) -> Prefixes:

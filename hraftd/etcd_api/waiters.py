@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from hraftd.gateway.pending import Pending
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import unavailable
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import unavailable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine

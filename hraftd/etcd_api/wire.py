@@ -18,8 +18,8 @@ import msgspec
 
 from hraftd.kv.etcd.checks import NESTED_TOO_DEEPLY
 from hraftd.kv.etcd.requests import Fields, Keys, name_in
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

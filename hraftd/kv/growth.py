@@ -2,9 +2,9 @@
 Forecasts how much data a command will add, and how urgently it is needed.
 
 A leader that is short of memory or disk space decides by this forecast what it still
-accepts (:mod:`hraftd.gateway.quota`). It evaluates the command as the store will, after
-the entries that precede it in the log, and compares each key before and after. So only
-a write's net effect counts, whichever API it came from.
+accepts (:mod:`hraftd.gateway.writes.quota`). It evaluates the command as the store
+will, after the entries that precede it in the log, and compares each key before and
+after. So only a write's net effect counts, whichever API it came from.
 
 A key may vanish in the meantime, because it expires or a prefix delete is in flight.
 That frees room, but may send a transaction down its other branch. A command that looks

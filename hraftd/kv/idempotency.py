@@ -12,7 +12,7 @@ restart or a restore.
 table has too many keys or too many bytes, the oldest chunk is dropped. A command's
 effect depends on whether its idempotency key is known, so the limits must be the same
 on all nodes; they are not options. The table cannot tell a forgotten key from a new
-one, so :mod:`hraftd.gateway.attempts` keeps late retries out of the log.
+one, so :mod:`hraftd.gateway.writes.attempts` keeps late retries out of the log.
 
 *Every operation is fast*, and the garbage collector has little to visit, because the
 table holds only small dictionaries of strings and bytes. Idempotency keys are looked up

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define, field
 
-from hraftd.cli.dev_options import SLOWEST
+from hraftd.cli.arguments.dev_options import SLOWEST
 from hraftd.lab.event_merger import EventMerger
 from hraftd.lab.states import DiskState, ProcessState, WireState
 

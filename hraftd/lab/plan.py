@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from attrs import asdict, field, frozen
 from attrs.validators import and_, ge, instance_of, le
 
-from hraftd.cli.dev_options import MAX_NODES
+from hraftd.cli.arguments.dev_options import MAX_NODES
 from hraftd.cli.exit_codes import FAILED, USAGE, CommandError
 from hraftd.common.paths import is_dir
 
@@ -98,7 +98,7 @@ class NodePlan:
 @frozen
 class DevOptions:
     """
-    The parsed options of ``hraftd dev``; see :mod:`~hraftd.cli.dev_options`.
+    The parsed options of ``hraftd dev``; see :mod:`~hraftd.cli.arguments.dev_options`.
 
     A value of ``None`` means that the option was not given.
     """

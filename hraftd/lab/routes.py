@@ -35,8 +35,8 @@ from hraftd.client.transport.connections import Connections, NotSent, ResponseLo
 from hraftd.lab.laboratory import LabError
 from hraftd.lab.outside_nodes import OutsideNodes
 from hraftd.lab.stage_files import FILES, as_one_file
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import invalid
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import invalid
 from hraftd.web.app import new_app
 from hraftd.web.page_files import KINDS
 from hraftd.web.responses import Refusal, answer, begin_events, raw_answer, refuse

@@ -4,7 +4,7 @@ A running node: its services, its log, joining and recovery.
 A good order in which to read the modules:
 
 1. :mod:`~hraftd.node.settings` holds the configuration, which
-   :mod:`hraftd.cli.node_options` builds from the command line.
+   :mod:`hraftd.cli.node.options` builds from the command line.
 2. :mod:`~hraftd.node.node` assembles the parts of a node, and starts and stops them.
    :mod:`~hraftd.node.listening` opens its ports, :mod:`~hraftd.node.fd_limits` limits
    their connections, and :mod:`~hraftd.node.disk_space` monitors the disk.
@@ -17,8 +17,8 @@ A good order in which to read the modules:
 5. :mod:`~hraftd.node.secure_setup` and :mod:`~hraftd.node.secure_agent` implement
    ``--secure``.
 6. :mod:`~hraftd.node.recovery` replaces the membership of a stopped node whose cluster
-   has lost its majority; :mod:`hraftd.cli.recover` is the command-line interface for
-   it.
+   has lost its majority; :mod:`hraftd.cli.offline.recover` is the command-line
+   interface for it.
 
 :mod:`~hraftd.node.memory` and :mod:`~hraftd.node.budgets` adapt a node to its memory,
 and :mod:`~hraftd.node.system` is what it takes from the operating system.

@@ -27,7 +27,7 @@ from hraftd.node.secure_setup import wrap_in_tls
 from hraftd.security.diagnosis import explain, try_handshake
 from hraftd.security.errors import SecurityError
 from hraftd.security.own_certificates import CertificateFiles, OwnCertificates
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 from hraftd.web.context import Urls
 from hraftd.web.restricted import FOR_PEERS, FOR_PROBES, TOKEN_HEADER, RestrictedSite
 

@@ -20,7 +20,7 @@ from hraftd.node.joining.leaderless import QUERY_SECONDS
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hraftd.gateway.roster_keeper import RosterKeeper
+    from hraftd.gateway.etcd.roster_keeper import RosterKeeper
     from hraftd.node.joining.joiner import Joiner
     from hraftd.raft.configuration import Server
     from hraftd.server.raft_server import RaftServer
@@ -44,11 +44,11 @@ class RemovalCheck:
     def poll(self) -> None:
         """Look for the removal in this node's own log."""
         server = self._server
-        if self._is_confirmed or server.condition.is_member:
+        if self._is_confirmed or server.health.is_member:
             return
         if not self._roster.read().was_removed(self._me):
             return
-        staleness = server.condition.staleness
+        staleness = server.health.staleness
         if staleness is None or staleness > _FRESH_SECONDS:
             self._joiner.join_again()
         elif server.last_applied >= server.consensus.log.configuration_index:

@@ -1,10 +1,10 @@
 """
 Tells the operator when replicas differ, and remembers this node's standing.
 
-:mod:`hraftd.server.replica_checks` compares the replicas. A restart usually loads the
-same wrong data again, so a file in the data directory keeps the node outvoted until a
-comparison clears it. The file holds the cluster's id, because a recovery makes one
-node's data the truth for a cluster with a new id.
+:mod:`hraftd.server.monitoring.replica_checks` compares the replicas. A restart usually
+loads the same wrong data again, so a file in the data directory keeps the node outvoted
+until a comparison clears it. The file holds the cluster's id, because a recovery makes
+one node's data the truth for a cluster with a new id.
 
 Another file names the snapshot with which the node is still a witness after a restart.
 It needs no sync: if it is lost or out of date, or an earlier release has replaced the

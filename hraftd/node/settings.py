@@ -11,9 +11,9 @@ from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
 from hraftd.raft.ready import Timing
-from hraftd.server.leases import LeasePolicy
-from hraftd.server.snapshots import SnapshotPolicy
-from hraftd.server.voter_management import VotePolicy
+from hraftd.server.leadership.leases import LeasePolicy
+from hraftd.server.membership.voter_management import VotePolicy
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -33,7 +33,7 @@ def watch_for_undone_restore(server: RaftServer, store: KeyValueStore) -> None:
         nonlocal is_pending, has_run_before
         if is_pending and core.leader_id and not core.has_reached_floor:
             has_run_before = True
-        if not (is_pending and server.condition.has_caught_up):
+        if not (is_pending and server.health.has_caught_up):
             return
         is_pending = False
         # Terms continue from the time of the import, so a lower one began before it.

@@ -1,10 +1,10 @@
 """
 Checks that a connection leads to a voter, and not to an old directory with its name.
 
-:mod:`hraftd.server.floors` has the rule. A connection is checked before it is used, and
-again ahead of an RPC whenever the floors or the leader have changed. A repeated check
-delays nothing: its response arrives before the RPC's, and a failure closes the
-connection.
+:mod:`hraftd.server.identity.floors` has the rule. A connection is checked before it is
+used, and again ahead of an RPC whenever the floors or the leader have changed. A
+repeated check delays nothing: its response arrives before the RPC's, and a failure
+closes the connection.
 
 The machine of a replaced member probably runs an earlier release, which does not know
 :class:`~hraftd.peers.hello.CheckFloor`. Such a server is checked with Raft's own RPCs.
@@ -24,13 +24,13 @@ from hraftd.raft.messages import (
     RequestVote,
     RequestVoteResponse,
 )
-from hraftd.server.floors import describe_outdated
+from hraftd.server.identity.floors import describe_outdated
 
 if TYPE_CHECKING:
     from hraftd.peers.outbound import OutboundPeer
     from hraftd.raft.configuration import Server
     from hraftd.raft.consensus import ConsensusModule
-    from hraftd.server.floors import Floors
+    from hraftd.server.identity.floors import Floors
 
 #: A term that is higher than any server's.
 _LAST_TERM = 2**62

@@ -11,8 +11,8 @@ from random import SystemRandom
 from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
+from hraftd.cli.arguments.option_values import count
 from hraftd.cli.closed_pipe import exit_quietly
-from hraftd.cli.option_values import count
 from hraftd.simulator.diagram import draw
 from hraftd.simulator.events.operators import ACTIONS
 from hraftd.simulator.page import write_page

@@ -26,7 +26,7 @@ from hraftd.kv.commands import Delete, Get, Set, Transaction
 from hraftd.kv.conditions import Absent, HasValue
 from hraftd.kv.results import TransactionResult
 from hraftd.raft.invariants import require
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 from hraftd.testbed.checks.linearizability import Operation, Read
 
 if TYPE_CHECKING:

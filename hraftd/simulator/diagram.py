@@ -18,7 +18,7 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.kv.commands import Delete, Set
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 from hraftd.simulator.story import WITHOUT_VOTE, message_label, part_of, sentences
 from hraftd.testbed.checks.linearizability import Read
 

@@ -33,10 +33,10 @@ from hraftd.gateway.reads import ReadLevel
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.invariants import require
 from hraftd.raft.ready import Timing
-from hraftd.server.leases import LEASE_TICKS, LeasePolicy
-from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.server.leadership.leases import LEASE_TICKS, LeasePolicy
+from hraftd.server.membership.voter_management import VotePolicy
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
-from hraftd.server.voter_management import VotePolicy
 from hraftd.simulator.clients import Clients
 from hraftd.simulator.events.founders import Founders
 from hraftd.simulator.events.operators import ACTIONS, MOVE_ALL, TAKE_DOWN, Operators

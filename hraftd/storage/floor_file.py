@@ -1,7 +1,8 @@
 """
-The file beside the database that holds the floors (:mod:`hraftd.server.floors`).
+The file beside the database that holds the floors.
 
-They are not in the database, so that earlier releases can open it and ignore them.
+:mod:`hraftd.server.identity.floors` explains them. They are not in the database, so
+that earlier releases can open it and ignore them.
 
 The file has two slots, which are overwritten in place, so a full disk does not prevent
 a write. One is written and synced before the other gets a copy, and they take turns at

@@ -88,7 +88,7 @@ async def _until_ready(reactor: Any, node: Node) -> None:
     This ensures that the first write does not have to be retried.
     """
     [server] = (service for service in node if isinstance(service, RaftServer))
-    while not (server.leads and server.condition.has_caught_up):
+    while not (server.leads and server.health.has_caught_up):
         await deferLater(reactor, _POLL_INTERVAL)
 
 

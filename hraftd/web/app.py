@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from klein import Klein
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
-from hraftd.server.error_codes import ErrorCode
+from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.web.responses import PendingResponse, failed, refuse
 
 if TYPE_CHECKING:

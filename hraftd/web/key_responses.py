@@ -17,7 +17,7 @@ import msgspec
 
 from hraftd.kv.records import INDEX_BYTES, index_and_value, versioned
 from hraftd.kv.results import Removed, TransactionResult
-from hraftd.server.error_codes import ErrorCode
+from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.web.parsing.headers import NO_PRECONDITIONS, are_satisfied
 from hraftd.web.parsing.operations import value_and_index
 from hraftd.web.responses import (

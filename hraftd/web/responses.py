@@ -3,8 +3,8 @@ HTTP responses, which are JSON even when something goes wrong.
 
 Every response is ``application/json`` with a Content-Length, and ends with a newline so
 that a shell prompt starts on its own line. Any code that a route calls can raise a
-:exc:`~hraftd.server.refusals.Refusal`. :func:`failed` turns it, and any other error,
-into ``{"error": "a message", "code": "a_code"}``.
+:exc:`~hraftd.server.requests.refusals.Refusal`. :func:`failed` turns it, and any other
+error, into ``{"error": "a message", "code": "a_code"}``.
 
 Caches between the client and the node must revalidate every time (:data:`REVALIDATE`).
 Otherwise a cache would choose its own freshness lifetime (RFC 9111, 4.2.2), and a
@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 import msgspec
 from twisted.logger import Logger
 
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

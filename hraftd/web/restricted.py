@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.protocol import Factory
 
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal, invalid
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal, invalid
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IAddress

@@ -16,7 +16,7 @@ from attrs import define, field
 from twisted.logger import LogLevel, formatEvent
 from twisted.python.failure import Failure
 
-from hraftd.cli.node_options import Options
+from hraftd.cli.node.options import Options
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.transport.connections import Connections, new_agent
 from hraftd.node.node import CannotStart, Node

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.cli.node_options import Exit
+from hraftd.cli.node.options import Exit
 
 if TYPE_CHECKING:
     from tests.advice.hosts import Host, Hosts

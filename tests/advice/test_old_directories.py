@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.interfaces import ReadConfirmation, ReadIndex
-from hraftd.server.floors import MAX_FORMER, RAISE_SECONDS
+from hraftd.server.identity.floors import MAX_FORMER, RAISE_SECONDS
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -15,8 +15,8 @@ import pytest
 
 from hraftd.storage import database, tables
 from hraftd.storage.tables import FORMAT
-from tests.disks import FILE, MARK, WAL, change
 from tests.storage.histories import read_files, write_files
+from tests.tools.disks import FILE, MARK, WAL, change
 
 if TYPE_CHECKING:
     from tests.advice.hosts import Host, Hosts

@@ -16,7 +16,7 @@ from benchmarks.loads import MEASUREMENTS
 from benchmarks.measurements import Setting, Trial
 from benchmarks.stalls import PrefixDelete, longest_write
 from benchmarks.systems.hraftd import Hraftd
-from tests.processes import DEADLINE
+from tests.tools.processes import DEADLINE
 
 if TYPE_CHECKING:
     from pathlib import Path

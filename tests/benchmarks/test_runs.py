@@ -25,7 +25,7 @@ from benchmarks.systems.cluster import System
 from benchmarks.systems.hraftd import OTHER_CHECKOUT
 from benchmarks.wrk import INSTALL
 from tests.integration.faulty import children_of
-from tests.processes import DEADLINE, until
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

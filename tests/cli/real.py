@@ -12,9 +12,9 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
 from hraftd.lab.plan import Plan, is_free
-from tests.other_processes import ctrl_c
-from tests.ports import reserved_ports
-from tests.processes import DEADLINE, ROOT, Program, environment, until
+from tests.tools.other_processes import ctrl_c
+from tests.tools.ports import reserved_ports
+from tests.tools.processes import DEADLINE, ROOT, Program, environment, until
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -36,9 +36,10 @@ def run(*arguments: str, given: str = "") -> subprocess.CompletedProcess[str]:
 def free_base() -> int:
     """Return a base port such that all of a cluster's ports are free."""
     while True:
-        # Stay below the ports of single nodes (tests/ports.py), which other processes
-        # may be starting right now. The Raft ports are 1000 higher. All of them stay
-        # below the ports in the manual, which terminal.py replaces in any output.
+        # Stay below the ports of single nodes (tests/tools/ports.py), which other
+        # processes may be starting right now. The Raft ports are 1000 higher. All of
+        # them stay below the ports in the manual, which terminal.py replaces in any
+        # output.
         ports = reserved_ports(range(2_000, 9_900, 10))
         plan = Plan(3, random.SystemRandom().choice(ports))
         if all(

@@ -15,7 +15,7 @@ from twisted.internet.defer import fail
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE, USAGE
 from hraftd.common.causes import Cause
 from hraftd.errors import SnapshotImpossible, Stopped
-from hraftd.server.status import Leaderless
+from hraftd.server.monitoring.status import Leaderless
 
 from . import Shell, Terminal
 
@@ -401,7 +401,7 @@ def test_node_that_lacks_a_majority_has_the_last_word(
     shell.lose(0)
     server = shell.group.start("node0")
     shell.serve("node0")
-    server.condition.record_leaderless(Leaderless("do this", cause=cause))
+    server.health.record_leaderless(Leaderless("do this", cause=cause))
     level = " --level linearizable" if command.startswith(("get", "backup")) else ""
     ran = shell.run(f"{command.format(tmp_path.as_posix())}{level} --timeout 9s")
     assert ran.err.endswith("do this" if cause else "with --endpoint")

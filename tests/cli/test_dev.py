@@ -19,13 +19,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from hraftd.cli.arguments.parsing import read_options
 from hraftd.cli.closed_pipe import BROKEN_PIPE
 from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, INTERRUPTED, UNKNOWN, USAGE
-from hraftd.cli.parsing import read_options
 from hraftd.lab.browser import can_show_browser
 from hraftd.lab.children import Child, LogQueue
 from hraftd.lab.command import chosen_options
-from tests.other_processes import OWN_CONSOLE, ctrl_c, is_running, kill
+from tests.tools.other_processes import OWN_CONSOLE, ctrl_c, is_running, kill
 
 from .real import DEADLINE, ROOT, Process, command, free_base, run, run_line, until
 

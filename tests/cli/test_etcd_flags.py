@@ -23,7 +23,7 @@ from hraftd.node.quota_monitor import default_quota
 from hraftd.node.secure_setup import weaknesses
 from tests.integration.programs import needs
 from tests.project.pages import text_of
-from tests.spelling import native_options_in
+from tests.tools.spelling import native_options_in
 
 if TYPE_CHECKING:
     from hraftd.node.settings import Settings

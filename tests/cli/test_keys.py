@@ -9,6 +9,7 @@ from time import process_time
 
 import pytest
 
+from hraftd.cli.client.keys import read_value
 from hraftd.cli.exit_codes import (
     CONDITION_FAILED,
     FAILED,
@@ -17,7 +18,6 @@ from hraftd.cli.exit_codes import (
     USAGE,
     CommandError,
 )
-from hraftd.cli.keys import read_value
 from hraftd.cli.output import Screen
 
 from . import Ran, Shell, Terminal
@@ -148,7 +148,7 @@ def test_list_supports_its_output_and_pagination_options(shell: Shell) -> None:
 def test_list_follows_all_pages_without_duplicates(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("hraftd.cli.keys._PAGE", 2)
+    monkeypatch.setattr("hraftd.cli.client.keys._PAGE", 2)
     for number in range(5):
         shell.run(f"set m/{number} x")
     keys = [f"m/{number}" for number in range(5)]

@@ -11,9 +11,9 @@ from twisted.web.resource import Resource
 from twisted.web.server import Site
 
 from hraftd import __version__
+from hraftd.cli.client.members import _ago, _member_warnings
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
-from hraftd.cli.members import _ago, _member_warnings
-from hraftd.server.other_clusters import OtherCluster
+from hraftd.server.identity.other_clusters import OtherCluster
 
 from . import Shell, Terminal
 

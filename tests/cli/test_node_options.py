@@ -10,14 +10,14 @@ import pytest
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.scripts.twistd import ServerOptions
 
-from hraftd.cli.node_options import Options
+from hraftd.cli.node.options import Options
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import ReadLevel
 from hraftd.node.node import Settings
 from hraftd.raft.configuration import Server, Suffrage
 from hraftd.raft.ready import Timing
-from hraftd.server.snapshots import SnapshotPolicy
-from hraftd.server.voter_management import VotePolicy
+from hraftd.server.membership.voter_management import VotePolicy
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

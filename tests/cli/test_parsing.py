@@ -13,10 +13,10 @@ from twisted.scripts import twistd
 
 from hraftd import __main__
 from hraftd.cli import process
+from hraftd.cli.arguments.parsing import read_options
 from hraftd.cli.command_names import split_at_command
 from hraftd.cli.commands import COMMANDS, load
 from hraftd.cli.exit_codes import USAGE, CommandError
-from hraftd.cli.parsing import read_options
 
 from .real import command, run_line
 
@@ -182,7 +182,7 @@ def run(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> str:
     monkeypatch.setattr(
         twistd, "run", lambda: ran.append("node: " + " ".join(sys.argv[4:]))
     )
-    monkeypatch.setattr("hraftd.cli.run_node.platformType", "posix")
+    monkeypatch.setattr("hraftd.cli.node.foreground.platformType", "posix")
     monkeypatch.setattr(sys, "argv", ["hraftd", *arguments])
     is_command = split_at_command(arguments)[1][:1] in [[name] for name in COMMANDS]
     with pytest.raises(SystemExit, match="7") if is_command else nullcontext():

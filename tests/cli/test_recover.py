@@ -16,16 +16,16 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.cli.exit_codes import DONE, FAILED
+from hraftd.cli.offline.recover import WARNING
 from hraftd.cli.process import run_command
-from hraftd.cli.recover import WARNING
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState
 from hraftd.storage.database import Database
-from tests.disks import CLUSTER, MEMBERS, NODE, reload
-from tests.ports import free_port
 from tests.security.authority import Authority
+from tests.tools.disks import CLUSTER, MEMBERS, NODE, reload
+from tests.tools.ports import free_port
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -125,7 +125,9 @@ def test_recover_warns_if_the_clock_is_behind_the_data(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("hraftd.cli.recover.time", SimpleNamespace(time=lambda: 60.0))
+    monkeypatch.setattr(
+        "hraftd.cli.offline.recover.time", SimpleNamespace(time=lambda: 60.0)
+    )
     assert operator.recovers("--yes") == DONE
     assert "is behind the indexes in this data" in capsys.readouterr().out
 
@@ -333,7 +335,7 @@ def test_recover_refuses_until_a_frozen_member_is_stopped(
     monkeypatch: pytest.MonkeyPatch,
     closed: str,
 ) -> None:
-    monkeypatch.setattr("hraftd.cli.recover._PROBE_TIMEOUT", 0.1)
+    monkeypatch.setattr("hraftd.cli.offline.recover._PROBE_TIMEOUT", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as frozen:
         operator.knows(Server("node1", closed, f"127.0.0.1:{frozen.getsockname()[1]}"))
         assert operator.recovers("--yes") == FAILED

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from hraftd.cli.arguments.parsing import SHELLS
 from hraftd.cli.commands import COMMANDS
-from hraftd.cli.completion import script
-from hraftd.cli.manual import page
-from hraftd.cli.parsing import SHELLS
-from hraftd.cli.reference import all_commands
+from hraftd.cli.help.completion import script
+from hraftd.cli.help.manual import page
+from hraftd.cli.help.reference import all_commands
 
 from . import real
 

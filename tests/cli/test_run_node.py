@@ -8,7 +8,7 @@ import pytest
 from twisted.scripts import twistd
 
 from hraftd.__main__ import main
-from hraftd.cli.run_node import run_node
+from hraftd.cli.node.foreground import run_node
 
 
 @pytest.mark.parametrize(
@@ -19,7 +19,7 @@ def test_node_runs_under_twistd_in_the_foreground_without_a_pid_file(
 ) -> None:
     """The pid file is disabled only on platforms where ``twistd`` has that option."""
     ran: list[list[str]] = []
-    monkeypatch.setattr("hraftd.cli.run_node.platformType", platform)
+    monkeypatch.setattr("hraftd.cli.node.foreground.platformType", platform)
     monkeypatch.setattr(twistd, "run", lambda: ran.append(list(sys.argv)))
     monkeypatch.setattr(sys, "argv", ["hraftd", "-id", "node0", "there"])
     main()

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.cli import dispatch
+from hraftd.cli.arguments.parsing import read_options
 from hraftd.cli.commands import COMMANDS, load
 from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.cli.output import Screen
-from hraftd.cli.parsing import read_options
 from hraftd.common.environment import CLIENT_VARIABLES
 from hraftd.security.directory import read_directory
 from hraftd.security.users import ANYONE, Users, basic_authorization

@@ -145,7 +145,7 @@ def test_ctrl_c_skips_the_rest_of_the_script(
         raise KeyboardInterrupt
 
     monkeypatch.setattr(type(background()), "wait", interrupted)
-    monkeypatch.setattr("hraftd.cli.shell._Shell.close", lambda _: None)
+    monkeypatch.setattr("hraftd.cli.client.shell._Shell.close", lambda _: None)
     status, out, [line] = run("set a 1\nset b 1\n", "--keep-going")
     assert (status, out) == (INTERRUPTED, [])
     assert line.endswith("line 1: hraftd set: interrupted; the outcome is unknown")

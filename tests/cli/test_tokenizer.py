@@ -8,7 +8,7 @@ import sys
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hraftd.cli.tokenizer import Lines
+from hraftd.cli.client.tokenizer import Lines
 
 #: On Windows a backslash is also part of a path.
 _LETTERS = "ab é\n\t'\"" + ("" if sys.platform == "win32" else "\\")

@@ -14,8 +14,8 @@ import pytest
 
 from hraftd.cli.exit_codes import CONDITION_FAILED
 from tests.client.conftest import address, processes
-from tests.ports import free_port
-from tests.processes import DEADLINE, ROOT, environment, until
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, ROOT, environment, until
 
 from . import real
 

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.client import World
-from tests.nodes import Node, Processes
-from tests.processes import until
+from tests.tools.nodes import Node, Processes
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

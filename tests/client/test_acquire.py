@@ -14,7 +14,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from hraftd.client import Closed, LockLost, NotAcquired, aio, blocking
 from tests.client.test_locks import RealWorld
-from tests.processes import until
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -38,7 +38,7 @@ from hraftd.client import (
 )
 from hraftd.client.threaded.background import background
 from tests.client.served import ServedNode
-from tests.processes import ROOT, until
+from tests.tools.processes import ROOT, until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

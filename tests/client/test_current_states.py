@@ -17,7 +17,7 @@ from tests.client import HEAD, A, B, FakeResponse, World, chunk
 from tests.client.test_locks import RealWorld
 from tests.client.test_mirror_convergence import KEYS, Chaos, MirroredCluster
 from tests.client.test_watching import event, tell, watched
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 #: The manual's bound, in seconds.
 BOUND = 5

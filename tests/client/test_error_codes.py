@@ -15,7 +15,7 @@ from hraftd.client.errors import (
     Refused,
 )
 from tests.client.served import ServedNode
-from tests.processes import DEADLINE
+from tests.tools.processes import DEADLINE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -21,7 +21,7 @@ from twisted.internet.task import deferLater
 
 from hraftd.client import LockLost, NotAcquired, aio, blocking
 from tests.client.test_locks import RealWorld
-from tests.processes import until
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

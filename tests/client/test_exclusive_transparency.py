@@ -22,8 +22,8 @@ from twisted.internet.task import deferLater
 
 from hraftd.client import LockLost, aio, blocking
 from tests.client.test_locks import RealWorld
-from tests.processes import DEADLINE, until
-from tests.seeds import SEED
+from tests.tools.processes import DEADLINE, until
+from tests.tools.seeds import SEED
 
 TENANT = ContextVar("tenant", default=None)
 

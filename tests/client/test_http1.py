@@ -25,7 +25,7 @@ from hraftd.client.transport.transport_errors import (
     TruncatedResponse,
 )
 from tests.client import chunk
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 LIMIT = 1000
 ERRORS = (NoResponse, NotHttp, InvalidResponse, TruncatedResponse)

@@ -17,7 +17,7 @@ import pytest
 from hraftd.client import LockLost, blocking
 from hraftd.client.threaded.background import Background
 from tests.client.test_blocking import run
-from tests.processes import until
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

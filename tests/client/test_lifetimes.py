@@ -12,7 +12,7 @@ import pytest
 from hraftd.client import aio, blocking
 from tests.client.served import ServedNode
 from tests.client.test_blocking import run
-from tests.processes import until
+from tests.tools.processes import until
 
 #: Freezes time as freezegun does: in the module ``time``, and wherever it was imported.
 FREEZE = """

@@ -16,14 +16,14 @@ from hraftd.client.locking import lock_queue
 from tests.client.test_blocking import in_thread, run
 from tests.faults.cluster import Cluster
 from tests.faults.wires import Refused
-from tests.nodes import Processes, leader_among
-from tests.processes import Program, until
+from tests.tools.nodes import Processes, leader_among
+from tests.tools.processes import Program, until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 no_signals = pytest.mark.skipif(
     sys.platform == "win32", reason="Windows has no such signals"

@@ -21,7 +21,7 @@ from twisted.internet.protocol import Protocol
 from hraftd.client import HraftdError, LockLost
 from hraftd.gateway.expiry import Expiry
 from tests.client import A, World
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 from tests.web import OneNode, connect
 
 if TYPE_CHECKING:

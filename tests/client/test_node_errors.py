@@ -16,7 +16,7 @@ from hraftd.client import (
     Unavailable,
 )
 from hraftd.client.messages.node_errors import CODES
-from hraftd.server.error_codes import ErrorCode
+from hraftd.server.requests.error_codes import ErrorCode
 from tests.client import HEAD, A, B, C, FakeResponse, World, chunk, done, led_by
 
 pytestmark = pytest.mark.usefixtures("both_transports")

@@ -16,13 +16,13 @@ from twisted.internet.threads import deferToThread
 
 from hraftd.client import Client, Event, OutcomeUnknown, aio, blocking
 from hraftd.client.threaded.background import background
-from tests.nodes import leader_among
-from tests.processes import until
+from tests.tools.nodes import leader_among
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 
 def becomes(condition: Callable[[], object]) -> Deferred[None]:

@@ -21,13 +21,13 @@ from attrs import define, field
 from hraftd.client import HraftdError, LockLost, Unavailable
 from hraftd.client.aio import Client
 from tests.client.test_documents import Examples
-from tests.nodes import leader_among
-from tests.processes import DEADLINE
+from tests.tools.nodes import leader_among
+from tests.tools.processes import DEADLINE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 RECIPES = Examples("reference/recipes.rst", print=lambda *_: None)
 

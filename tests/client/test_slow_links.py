@@ -10,7 +10,7 @@ import pytest
 
 from hraftd.client.transport.sockets import Connection
 from tests.client import HEAD_TIMEOUT, B, World, done, found
-from tests.network import LOCALHOST
+from tests.tools.network import LOCALHOST
 
 pytestmark = pytest.mark.usefixtures("both_transports")
 

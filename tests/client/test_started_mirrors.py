@@ -16,8 +16,8 @@ from twisted.internet.defer import gatherResults
 from hraftd.client import Closed, NotAllowed, Unavailable, aio, blocking
 from tests.client import HEAD, A, FakeResponse, ReceivedRequest, World, busy
 from tests.client.test_documents import run
-from tests.nodes import Node
-from tests.processes import DEADLINE, until
+from tests.tools.nodes import Node
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -27,7 +27,7 @@ from tests.client import (
     done,
     led_by,
 )
-from tests.network import LOCALHOST
+from tests.tools.network import LOCALHOST
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from hraftd.client import Expire, Refused, Set, VersionedValue
-from hraftd.gateway.version_gate import VersionGate
+from hraftd.gateway.writes.version_gate import VersionGate
 from tests.client.test_locks import RealWorld
 
 pytestmark = pytest.mark.usefixtures("both_transports")

@@ -10,7 +10,7 @@ import pytest
 
 from hraftd.client.messages.validation import Level
 from hraftd.common.parsing import READ_LEVELS
-from tests.processes import ROOT
+from tests.tools.processes import ROOT
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -11,8 +11,8 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.ports import free_port
-from tests.processes import ROOT, Program, until
+from tests.tools.ports import free_port
+from tests.tools.processes import ROOT, Program, until
 
 if TYPE_CHECKING:
     from pathlib import Path

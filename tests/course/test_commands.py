@@ -9,9 +9,9 @@ from contextlib import closing, suppress
 import pytest
 
 from tests.course.mistakes import OTHER, SOLUTION, edited, with_mistake
-from tests.nodes import Connection
-from tests.ports import free_port
-from tests.processes import DEADLINE, Program, environment, until
+from tests.tools.nodes import Connection
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, Program, environment, until
 
 COURSE = (sys.executable, "-m", "hraftd.course")
 

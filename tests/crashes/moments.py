@@ -20,7 +20,7 @@ from hraftd.interfaces import StorageError
 from hraftd.storage.sqlite_storage import SqliteStorage
 from tests.crashes.power_cuts import Disk, Image, write_image
 from tests.crashes.recording import ROOT, environment, read_recording
-from tests.disks import NODE, Turns
+from tests.tools.disks import NODE, Turns
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator, Sequence

@@ -8,8 +8,8 @@ it acknowledged, because the damaged part is not needed, or refuse the directory
 name it. That is stricter than tolerating a torn tail: this tail *was* acknowledged, as
 the mark file next to it records (:mod:`hraftd.storage.wal_mark`).
 
-An ordinary run flips one bit in each of a sample of the bytes; :mod:`tests.seeds` picks
-other samples. ``HRAFTD_CRASHES=all`` tries every bit and every length.
+An ordinary run flips one bit in each of a sample of the bytes; :mod:`tests.tools.seeds`
+picks other samples. ``HRAFTD_CRASHES=all`` tries every bit and every length.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from hraftd.raft.messages import Entry, HardState, NoOp
 from hraftd.storage import database_file
 from hraftd.storage.database import Database
 from tests.crashes.workload import WAL_GROWTH
-from tests.disks import (
+from tests.tools.disks import (
     CLUSTER,
     FILE,
     MARK,
@@ -39,7 +39,7 @@ from tests.disks import (
     reload,
     take,
 )
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -3,7 +3,7 @@ After a disk fails, nothing more is acknowledged and nothing acknowledged is los
 
 Each test runs all of :mod:`tests.crashes.workload` in a real process, and makes one
 file system call fail: the first call in the first run, the second in the second, and so
-on. An ordinary run tries a sample, :mod:`tests.seeds` picks other samples, and
+on. An ordinary run tries a sample, :mod:`tests.tools.seeds` picks other samples, and
 ``HRAFTD_CRASHES=all`` tries them all.
 
 Read-only directories are mounted read-only in a private namespace, because root can
@@ -29,8 +29,8 @@ from tests.crashes.moments import Opener, by_directory, check, moments, record
 from tests.crashes.power_cuts import Disk
 from tests.crashes.recording import ROOT, plain_environment
 from tests.crashes.workload import Fault
-from tests.disks import FILE, NODE, WAL, crash_image, filled, reload
-from tests.seeds import SEED
+from tests.tools.disks import FILE, NODE, WAL, crash_image, filled, reload
+from tests.tools.seeds import SEED
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -273,7 +273,7 @@ def mounted(script: str, *arguments: object) -> str:
 MOUNT_AND_LOAD = f"""
 mount --bind "$2" "$2"
 mount -o remount,bind,ro "$2"
-"{sys.executable}" -m tests.storage_process load "$1"
+"{sys.executable}" -m tests.tools.storage_process load "$1"
 """
 
 

@@ -11,8 +11,8 @@ the log, a term that goes backwards and half a snapshot. No directory may be rep
 damaged.
 
 An ordinary run tries a sample of the power cuts at each moment, in well under a minute;
-:mod:`tests.seeds` picks other samples. ``HRAFTD_CRASHES=all`` tries many more, and
-second power cuts after many of the first ones. ``pytest -s`` shows the number of
+:mod:`tests.tools.seeds` picks other samples. ``HRAFTD_CRASHES=all`` tries many more,
+and second power cuts after many of the first ones. ``pytest -s`` shows the number of
 states.
 """
 
@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 from tests.crashes import workload
 from tests.crashes.moments import Opener, by_directory, check, moments, record
 from tests.crashes.power_cuts import Disk, write_image
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 if TYPE_CHECKING:
     from pathlib import Path

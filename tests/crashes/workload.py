@@ -29,7 +29,7 @@ from hraftd.storage import database_file
 from hraftd.storage.memory_storage import MemoryStorage
 from hraftd.storage.sqlite_storage import DiskThread, SqliteStorage
 from tests.crashes.recording import Shim
-from tests.disks import (
+from tests.tools.disks import (
     ALL,
     CLUSTER,
     DEADLINE,

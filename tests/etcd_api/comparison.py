@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from tests.etcd_api import b64, kv
-from tests.processes import until
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from hraftd.gateway.version_gate import VersionGate
+from hraftd.gateway.writes.version_gate import VersionGate
 from tests.etcd_api import WithNode
 from tests.etcd_api.comparison import EVERYTHING, REQUESTS, WAIT, comparable, recorded
 

@@ -10,7 +10,7 @@ import pytest
 from hraftd.common.tuning import Tuning
 from hraftd.kv.commands import Set
 from tests.etcd_api import WithNode, b64, kv
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 
 A = b64("a")
 

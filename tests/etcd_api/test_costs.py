@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from tests.etcd_api import WithNode, b64, kv
-from tests.processes import ROOT
+from tests.tools.processes import ROOT
 from tests.web import http_figures
 from tests.web.secure import request
 from tests.web.test_audit import Audited

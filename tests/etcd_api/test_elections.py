@@ -9,7 +9,7 @@ import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.gateway.pending import Pending
-from hraftd.server.refusals import unknown
+from hraftd.server.requests.refusals import unknown
 from hraftd.server.timers import TICK
 from tests.etcd_api import WithNode, b64, kv
 from tests.web.test_any_node import Cluster

@@ -10,12 +10,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.steps import PAUSE_SECONDS
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.gateway.version_gate import VersionGate
+from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.kv.etcd import view
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import unavailable, unknown
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import unavailable, unknown
 from tests.etcd_api import WithNode, b64, kv
 from tests.web.test_any_node import Cluster
 

@@ -14,7 +14,7 @@ from hraftd.kv.etcd import keys
 from hraftd.web.connections.backpressure import STALLED_TICKS, TICK_SECONDS
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.grpc import Client, framed, message, parse
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 from tests.web import Browser, OneNode
 
 BUDGET = 200_000

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from tests.etcd_api import WithNode, b64, kv
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 from tests.web.test_any_node import Cluster
 
 if TYPE_CHECKING:

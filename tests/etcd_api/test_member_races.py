@@ -22,13 +22,13 @@ from hraftd.interfaces import AddServer, ClientRequest, CommandList, RemoveServe
 from hraftd.raft.errors import ChangeInProgress
 from hraftd.server.raft_server import RaftServer
 from tests.etcd_api.test_members import ADD, LIST, PROMOTE, REMOVE, Members, url_of
-from tests.seeds import SEED
-from tests.servers import member
+from tests.tools.seeds import SEED
+from tests.tools.servers import member
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from tests.servers import Message
+    from tests.tools.servers import Message
     from tests.web import Answer
 
 JOIN = "join"

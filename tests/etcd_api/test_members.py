@@ -15,15 +15,15 @@ from twisted.internet.task import Clock
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.etcd_api.members import MAX_UNSTARTED
 from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.roster import MAX_REMOVED
-from hraftd.gateway.roster_keeper import REMOVAL_SECONDS, RosterKeeper
+from hraftd.gateway.etcd.roster import MAX_REMOVED
+from hraftd.gateway.etcd.roster_keeper import REMOVAL_SECONDS, RosterKeeper
 from hraftd.security.users import basic_authorization
 from hraftd.web.site import HttpSite
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.grpc import Client, message, parse
-from tests.grpc_codes import Code
-from tests.seeds import SEED
-from tests.servers import member
+from tests.tools.grpc_codes import Code
+from tests.tools.seeds import SEED
+from tests.tools.servers import member
 from tests.web import OneNode
 from tests.web.secure import SECRET, SecureNodes
 from tests.web.test_any_node import Cluster
@@ -407,7 +407,7 @@ class OneNodeTests(WithNode):
 
     def test_full_quota_or_disk_does_not_stop_changes(self) -> None:
         self.node.gateway.quota.limit = lambda: 1
-        self.node.server.condition.record_disk_space(1 << 20)
+        self.node.server.health.record_disk_space(1 << 20)
         put = self.browser.start("PUT", "/key/k", b"v")
         self.browser.network.settle(0.0, 0.025)
         assert self.successResultOf(put).code == 503

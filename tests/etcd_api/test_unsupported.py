@@ -12,7 +12,7 @@ from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.web.context import Urls
 from hraftd.web.site import HttpSite
 from tests.etcd_api.grpc import Client
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 from tests.web import Browser, OneNode
 from tests.web.secure import SecureNodes
 

@@ -15,8 +15,8 @@ determine how the system schedules processes, so a run can be repeated but not r
 exactly. Use :mod:`hraftd.simulator` for that.
 
 ``pytest tests/faults`` takes about four minutes. Its seeds come from
-:mod:`tests.seeds`, and ``HRAFTD_FAULTS_SECONDS`` sets how long each run injects faults.
-For a longer test, run::
+:mod:`tests.tools.seeds`, and ``HRAFTD_FAULTS_SECONDS`` sets how long each run injects
+faults. For a longer test, run::
 
     python -m tests.faults --seconds 3600 --seed 7
 

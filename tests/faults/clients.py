@@ -3,7 +3,7 @@ Clients that record all their requests and the responses.
 
 Each client is a thread that sends requests to one node after another. It writes unique
 values, deletes keys, and reads at the levels that promise the latest value. The
-responses form a history that :mod:`tests.linearizability` can check:
+responses form a history that :mod:`tests.tools.linearizability` can check:
 
 * 200 reports what happened. A 404 for a read means that there is no value.
 * 504 leaves the outcome unknown, and so does a broken connection or a client timeout.
@@ -24,15 +24,23 @@ from threading import Event, Thread
 from traceback import format_exc
 from typing import TYPE_CHECKING, Any, Self
 
-from tests.linearizability import Delete, Failed, Ok, Operation, Read, Unknown, Write
-from tests.nodes import Connection
-from tests.processes import DEADLINE, PAUSE, until
+from tests.tools.linearizability import (
+    Delete,
+    Failed,
+    Ok,
+    Operation,
+    Read,
+    Unknown,
+    Write,
+)
+from tests.tools.nodes import Connection
+from tests.tools.processes import DEADLINE, PAUSE, until
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from tests.linearizability import Action, Outcome
-    from tests.nodes import Answer, Node
+    from tests.tools.linearizability import Action, Outcome
+    from tests.tools.nodes import Answer, Node
 
 #: Client timeouts in seconds. A node gives up on a write after ten seconds, so some
 #: clients see that response, while others time out long before it.

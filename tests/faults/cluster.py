@@ -7,8 +7,8 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from tests.integration.wall_clock import WHY_NO_WALL_CLOCK, WallClock
-from tests.nodes import Processes
-from tests.processes import DEADLINE, until
+from tests.tools.nodes import Processes
+from tests.tools.processes import DEADLINE, until
 
 from .disks import WHY_NO_SYNC_DELAY, SmallDisk, SyncDelay, why_no_small_disk
 from .wires import Clear, Wires
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
-    from tests.nodes import Answer, Node
+    from tests.tools.nodes import Answer, Node
 
     from .wires import Direction
 

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Self
 
 from hraftd.client.blocking import Client
 from hraftd.client.transactions import Absent, HasValue, Set
-from tests.processes import DEADLINE, until
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 
 class Counters:

@@ -16,17 +16,17 @@ from threading import Event, Thread
 from traceback import format_exc
 from typing import TYPE_CHECKING, Any, Self
 
-from tests.etcd_json import decoded, encoded, prefix
-from tests.nodes import Connection
-from tests.processes import DEADLINE, until
+from tests.tools.etcd_json import decoded, encoded, prefix
+from tests.tools.nodes import Connection
+from tests.tools.processes import DEADLINE, until
 
 from .etcd_model import ANCHORS, NO_LEASE, Call
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from tests.etcd_json import Message
-    from tests.nodes import Node
+    from tests.tools.etcd_json import Message
+    from tests.tools.nodes import Node
 
 #: Seconds that clients wait for a response. The impatient ones leave many outcomes
 #: unknown, and soon move on from a paused node.

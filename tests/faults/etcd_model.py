@@ -38,7 +38,7 @@ from hraftd.simulator.whole.users.conformance.etcd_model import (
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from tests.etcd_json import Message
+    from tests.tools.etcd_json import Message
 
 #: The prefix of anchors.
 ANCHORS = "anchor/"

@@ -11,8 +11,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, TypeAlias
 
 from tests.integration.wall_clock import WHY_NO_WALL_CLOCK
-from tests.nodes import TERMINATED, ended_with_one_line
-from tests.processes import DEADLINE, until
+from tests.tools.nodes import TERMINATED, ended_with_one_line
+from tests.tools.processes import DEADLINE, until
 
 from .disks import WHY_NO_SYNC_DELAY, why_no_small_disk
 from .wires import Clear, Lost, Refused, Slow, Stalled, Throttled, Torn
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from random import Random
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
     from .cluster import Cluster
     from .wires import Condition, Direction

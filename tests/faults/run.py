@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
-from tests.linearizability import Failed, Ok, check
-from tests.nodes import Connection, until_caught_up
-from tests.processes import DEADLINE
+from tests.tools.linearizability import Failed, Ok, check
+from tests.tools.nodes import Connection, until_caught_up
+from tests.tools.processes import DEADLINE
 
 from .clients import Clients
 from .cluster import Cluster
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
     from .etcd_clients import EtcdClients
 

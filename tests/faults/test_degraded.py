@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.client.blocking import Client
-from tests.nodes import leader_among, until_caught_up, write
-from tests.processes import DEADLINE, until
-from tests.seeds import SEED
+from tests.tools.nodes import leader_among, until_caught_up, write
+from tests.tools.processes import DEADLINE, until
+from tests.tools.seeds import SEED
 
 from .cluster import Cluster
 from .disks import WHY_NO_SYNC_DELAY
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 pytestmark = [
     pytest.mark.slow,

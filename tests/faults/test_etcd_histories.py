@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 import pytest
 from attrs import evolve
 
-from tests.etcd_json import prefix
-from tests.nodes import Connection
-from tests.processes import until
-from tests.seeds import SEED
+from tests.tools.etcd_json import prefix
+from tests.tools.nodes import Connection
+from tests.tools.processes import until
+from tests.tools.seeds import SEED
 
 from .cluster import Cluster
 from .etcd_clients import EtcdClients, record, watch_events
@@ -23,8 +23,8 @@ from .test_runs import SECONDS
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.etcd_json import Message
-    from tests.nodes import Node
+    from tests.tools.etcd_json import Message
+    from tests.tools.nodes import Node
 
 
 def until_answered(node: Node, method: str, request: Message, to: list[Call]) -> Call:

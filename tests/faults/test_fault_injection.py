@@ -16,8 +16,8 @@ import pytest
 from attrs import evolve
 from twisted.protocols import amp
 
-from tests.linearizability import Failed, Ok, Operation, Read, Unknown, Write
-from tests.processes import Program, until
+from tests.tools.linearizability import Failed, Ok, Operation, Read, Unknown, Write
+from tests.tools.processes import Program, until
 
 from .clients import Clients
 from .disks import WHY_NO_SYNC_DELAY, SmallDisk, SyncDelay, why_no_small_disk

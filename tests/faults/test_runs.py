@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 from .kinds import KINDS, why_not
 from .run import Plan, run_plan

@@ -35,7 +35,7 @@ from typing import TYPE_CHECKING, TypeAlias, assert_never
 from attrs import define, frozen
 from twisted.protocols import amp
 
-from tests.ports import free_port
+from tests.tools.ports import free_port
 
 if TYPE_CHECKING:
     from asyncio import StreamReader, StreamWriter

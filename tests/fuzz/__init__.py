@@ -15,8 +15,9 @@ Nothing may hang, leak, log a failure, or send a traceback to a client. Invalid 
 must be refused in the documented way, and afterwards the same server must still serve a
 valid request.
 
-``pytest tests/fuzz`` runs for half a minute, with the seed from :mod:`tests.seeds`. The
-long run draws a fresh seed, and also reports its speed and memory use::
+``pytest tests/fuzz`` runs for half a minute, with the seed from
+:mod:`tests.tools.seeds`. The long run draws a fresh seed, and also reports its speed
+and memory use::
 
     python -m tests.fuzz --frames 1000000 --requests 100000
 

@@ -11,9 +11,9 @@ from contextlib import redirect_stderr, redirect_stdout
 from random import Random
 from unittest.mock import patch
 
+from hraftd.cli.arguments.parsing import read_options
 from hraftd.cli.commands import COMMANDS
 from hraftd.cli.exit_codes import CommandError
-from hraftd.cli.parsing import read_options
 from hraftd.cli.tap import Options
 from hraftd.common.printable import printable
 

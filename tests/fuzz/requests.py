@@ -18,7 +18,7 @@ from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.limits import Limits
 from hraftd.kv.store import KeyValueStore
-from hraftd.server.error_codes import ErrorCode
+from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.web.routes.cluster import ClusterAPI
 from hraftd.web.routes.keys import KeyAPI
 from hraftd.web.site import HttpSite

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from hraftd.etcd_api.grpc import http2
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 from .http2 import check, seed_inputs
 from .mutation import mutated

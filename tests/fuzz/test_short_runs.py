@@ -13,7 +13,7 @@ from hraftd.common.addresses import parse_address
 from hraftd.peers.arguments import Count
 from hraftd.peers.inbound import InboundPeer, PeerFactory
 from hraftd.web.connections.channel import Channel
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 from tests.web import OneNode
 
 from .answers import Answers

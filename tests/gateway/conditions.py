@@ -10,8 +10,8 @@ from attrs import evolve
 from twisted.python.failure import Failure
 
 from hraftd.etcd_api.grpc import messages
-from hraftd.etcd_api.grpc.protocol import METHODS
 from hraftd.etcd_api.loading import load_etcd_api
+from hraftd.etcd_api.protocol import METHODS
 from hraftd.gateway.availability import (
     CUT_OFF_SECONDS,
     FAR_BEHIND_SECONDS,
@@ -21,12 +21,12 @@ from hraftd.replicated.classes import Application
 from hraftd.replicated.remote.callee import MemberCallee
 from hraftd.replicated.remote.queries import RemoteInterface
 from hraftd.replicated.runtime.service import ReplicatedService
-from hraftd.server.status import Leaderless
+from hraftd.server.monitoring.status import Leaderless
 from hraftd.web.site import HttpSite
 from tests.etcd_api.grpc import Client, framed
-from tests.grpc_codes import Code
 from tests.replicated.tally import Tally
-from tests.servers import Group, member
+from tests.tools.grpc_codes import Code
+from tests.tools.servers import Group, member
 from tests.web import connect
 
 if TYPE_CHECKING:
@@ -180,14 +180,14 @@ class Node:
         """Let it learn from the others' status that they have a leader."""
         self.isolate()
         diagnosis = Leaderless("the others have a leader", others_lead=True)
-        self.server.condition.record_leaderless(diagnosis)
+        self.server.health.record_leaderless(diagnosis)
 
     def block_link_to_leader(self) -> None:
         self.group.machines["a"].elsewhere = "behind-a-firewall:1"
         for connection in list(self.group.network.connections):
             if connection.answerer.name == "a":
                 connection.end("the connection is lost")
-        self.group.until(lambda: self.server.condition.one_way_link is not None)
+        self.group.until(lambda: self.server.health.one_way_link is not None)
 
     def restart_isolated(self) -> None:
         self.group.settled(self.server.take_snapshot())
@@ -209,7 +209,7 @@ class Node:
 
     def remove(self) -> None:
         self.group.leader().remove_server(self.name)
-        self.group.until(lambda: self.server.condition.is_former_member)
+        self.group.until(lambda: self.server.health.is_former_member)
         self.group.ticks(40)
 
     def remove_unnoticed(self) -> None:
@@ -217,21 +217,21 @@ class Node:
         self.isolate()
         self.group.leader().remove_server(self.name)
         diagnosis = Leaderless("this node was removed from it", is_removed=True)
-        self.server.condition.record_leaderless(diagnosis)
+        self.server.health.record_leaderless(diagnosis)
         self.group.ticks(40)
 
     def hang_disk(self) -> None:
         self.group.disk(self.name).hold()
         self.group.leader().flush()
-        self.group.until(lambda: self.server.condition.is_stalled)
+        self.group.until(lambda: self.server.health.is_stalled)
         # The others go on without it.
         self.group.leader().flush()
         self.group.ticks(20)
 
     def fill_disk(self, seconds: float = LAGGING_SECONDS) -> None:
         """Let it decline an entry that the others commit, for some seconds."""
-        self.server.condition.record_disk_space(0)
-        self.server.condition.record_disk_room(0, 0, "enlarge the disk")
+        self.server.health.record_disk_space(0)
+        self.server.health.record_disk_room(0, 0, "enlarge the disk")
         self.group.leader().flush()
         self.clock.pump([1] * int(seconds + 1))
 

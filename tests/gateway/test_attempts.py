@@ -19,10 +19,10 @@ from hraftd.kv.commands import Get, Idempotent, Set, Transaction
 from hraftd.kv.conditions import Absent
 from hraftd.replicated.remote.callee import MemberCallee
 from hraftd.replicated.remote.queries import RemoteInterface
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 from tests.replicated.tally import Tally
 from tests.replicated.virtual import VirtualCluster
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 #: Both tables hold about this many keys.
 TABLE_KEYS = 8

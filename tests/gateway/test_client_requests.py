@@ -10,8 +10,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import LeadershipLost, LeaderUnreachable, Overloaded, Stopped
-from hraftd.gateway.client_requests import ELECTION_SECONDS, GAP_SECONDS, Gateway
+from hraftd.gateway.client_requests import ELECTION_SECONDS, Gateway
 from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.garbage import GAP_SECONDS
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import Applied, ClientRequest
 from hraftd.kv.codec import decode_command, encode_command
@@ -29,9 +30,9 @@ from hraftd.kv.results import TransactionResult
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Server, Suffrage
 from hraftd.raft.errors import NotLeader
-from hraftd.server.refusals import Refusal
-from tests.servers import Group, member
-from tests.timers import assert_quiet
+from hraftd.server.requests.refusals import Refusal
+from tests.tools.servers import Group, member
+from tests.tools.timers import assert_quiet
 from tests.web import LEADER, OTHER, OneNode, ScriptedServer
 
 SET = Set((("foo", "bar"),))
@@ -228,7 +229,7 @@ class ForwardTests(Scripted):
 
     def test_forwarded_request_is_never_refused_as_misdirected(self) -> None:
         self.server.leaders_outcome = NotLeader(OTHER)
-        pending = [self.gateway.write(SET), self.gateway.remove("x")]
+        pending = [self.gateway.write(SET), self.gateway.changes.remove("x")]
         # Retries are 0.05 s apart, and end after ELECTION_SECONDS, which is 40 of them.
         self.clock.pump([0.05] * 41)
         assert [self.refusal(each).status for each in pending] == [503, 503]
@@ -395,23 +396,26 @@ class ClusterTests(SynchronousTestCase):
         new_gateway = self.new_gateway("b", on_follower=OnFollower.FORWARD)
         newcomer = self.group.start("d")
         reader = evolve(member("d"), suffrage=Suffrage.NONVOTER)
-        assert self.outcome(new_gateway.join(reader)) > 0
+        assert self.outcome(new_gateway.changes.join(reader)) > 0
         self.group.until(lambda: newcomer.status().role == "nonvoter")
-        assert self.status(new_gateway.transfer("d")) == 409
-        assert self.outcome(new_gateway.join(member("d"))) > 0
+        assert self.status(new_gateway.changes.transfer("d")) == 409
+        assert self.outcome(new_gateway.changes.join(member("d"))) > 0
         assert self.leader.status().configuration.is_voter("d")
         ghost = Server("e", "e:1")
-        assert self.status(new_gateway.join(ghost)) == 503
-        assert self.status(new_gateway.join(Server("e", "c:12000"))) == 409
+        assert self.status(new_gateway.changes.join(ghost)) == 503
+        assert self.status(new_gateway.changes.join(Server("e", "c:12000"))) == 409
         # Joining with the ID of the leader or of this node changes no address.
         for server_id in "ab":
-            assert self.status(new_gateway.join(Server(server_id, "nowhere:1"))) == 409
+            assert (
+                self.status(new_gateway.changes.join(Server(server_id, "nowhere:1")))
+                == 409
+            )
             assert self.leader.status().configuration.get(server_id) == member(
                 server_id
             )
-        assert self.outcome(new_gateway.remove("d")) > 0
-        assert self.status(new_gateway.remove("d")) == 404
-        assert self.status(new_gateway.transfer("d")) == 404
+        assert self.outcome(new_gateway.changes.remove("d")) > 0
+        assert self.status(new_gateway.changes.remove("d")) == 404
+        assert self.status(new_gateway.changes.transfer("d")) == 404
 
     def test_write_during_a_leader_change_waits_and_is_applied_once(self) -> None:
         new_gateway = self.new_gateway("b", on_follower=OnFollower.FORWARD)

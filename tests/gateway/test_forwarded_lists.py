@@ -14,9 +14,9 @@ from hraftd.interfaces import Applied, ClientRequest, CommandList
 from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.requests import Compare, DeleteRange, Operation, Put, Range, Txn
 from hraftd.raft.errors import NotLeader
-from hraftd.server.error_codes import ErrorCode
+from hraftd.server.requests.error_codes import ErrorCode
 from tests.gateway.test_leader_changes import SOON, cluster, freeze, gateway, wake
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 KEYS = [b"first", b"second", b"third"]
 PUTS = [Put(key, b"v") for key in KEYS]

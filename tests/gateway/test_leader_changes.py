@@ -14,7 +14,7 @@ from hraftd.interfaces import Applied, ClientRequest
 from hraftd.kv.commands import Set
 from hraftd.raft.messages import TimeoutNow
 from hraftd.raft.ready import RESPONSE_TICKS, Timing
-from tests.servers import Group
+from tests.tools.servers import Group
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -77,7 +77,7 @@ def test_requests_to_a_frozen_leader_end_soon_after_it_is_replaced() -> None:
     gateways = [gateway(group, server_id) for server_id in "bc"]
     freeze(group, "a")
     changes = [each.write(SET) for each in gateways]
-    changes += [each.remove("nobody") for each in gateways]
+    changes += [each.changes.remove("nobody") for each in gateways]
     level = Consistency(ReadLevel.LINEARIZABLE)
     reads = [each.read("foo", level) for each in gateways]
     until_replaced(group)
@@ -125,7 +125,7 @@ def test_transfer_to_a_frozen_node_ends_soon_despite_a_long_election_timeout(
     freeze(group, "c")
     if is_behind:
         outcome(group, leader.write(SET), 5)
-    transferred, written = leader.transfer("c"), leader.write(SET)
+    transferred, written = leader.changes.transfer("c"), leader.write(SET)
     assert isinstance(outcome(group, written, SOON), Applied)
     refusal = outcome(group, transferred, 1)
     assert refusal.message == "cannot transfer leadership to c: it is not responding"
@@ -139,7 +139,7 @@ def test_responding_target_has_a_whole_election_timeout_to_catch_up() -> None:
     leader = gateway(group, "a")
     group.disk("c").hold()
     outcome(group, leader.write(SET), 5)
-    transferred = leader.transfer("c")
+    transferred = leader.changes.transfer("c")
     group.ticks(3 * RESPONSE_TICKS)
     group.disk("c").release()
     assert outcome(group, transferred, 5)[1].id == "c"
@@ -150,15 +150,15 @@ def test_distant_target_has_time_to_answer_the_heartbeat() -> None:
     # A round trip takes 0.7 s, and RESPONSE_TICKS are only 0.5 s.
     group.network.fastest = group.network.slowest = 0.35
     group.ticks(LONG)
-    assert outcome(group, gateway(group, "a").transfer("c"), LONG)[1].id == "c"
+    assert outcome(group, gateway(group, "a").changes.transfer("c"), LONG)[1].id == "c"
 
 
 def test_transfer_ends_if_its_target_is_removed_before_it_responds() -> None:
     group = cluster(LONG)
     leader = gateway(group, "a")
     freeze(group, "c")
-    transferred = leader.transfer("c")
-    assert outcome(group, leader.remove("c"), 5) > 0
+    transferred = leader.changes.transfer("c")
+    assert outcome(group, leader.changes.remove("c"), 5) > 0
     assert outcome(group, transferred, 1).status == 409
     assert isinstance(outcome(group, leader.write(SET), 5), Applied)
 
@@ -167,7 +167,7 @@ def test_chosen_successor_is_not_a_node_that_has_recently_frozen() -> None:
     group = cluster(LONG)
     freeze(group, "c")
     group.ticks(SOON)
-    assert outcome(group, gateway(group, "a").transfer(None), 5)[1].id == "b"
+    assert outcome(group, gateway(group, "a").changes.transfer(None), 5)[1].id == "b"
 
 
 def test_transfer_succeeds_just_after_the_third_node_has_restarted() -> None:
@@ -178,4 +178,4 @@ def test_transfer_succeeds_just_after_the_third_node_has_restarted() -> None:
     group.machines["b"].start(begins=False)
     group.disk("a").hold()
     assert not group.machines["c"].running.peers.is_linked("b")
-    assert outcome(group, gateway(group, "a").transfer("c"), 5)[0] == NEXT_TERM
+    assert outcome(group, gateway(group, "a").changes.transfer("c"), 5)[0] == NEXT_TERM

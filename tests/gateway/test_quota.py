@@ -5,15 +5,15 @@ from __future__ import annotations
 from functools import partial
 
 from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.quota import MARGIN
+from hraftd.gateway.writes.quota import MARGIN
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BackupChunk, Delete, JournalEntry, Set, Transaction
 from hraftd.kv.conditions import Absent, Exists
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import refusal_of
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import refusal_of
 from tests.gateway.test_batching import Cluster, put
-from tests.servers import set_command
+from tests.tools.servers import set_command
 
 QUOTA = 100_000
 VALUE = "v" * 3000

@@ -11,9 +11,9 @@ from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.readiness import READY_SECONDS, Readiness
 from hraftd.interfaces import ReadIndex, StorageError
 from hraftd.server import applying
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal
-from tests.servers import Group, member, set_command
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
+from tests.tools.servers import Group, member, set_command
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -148,7 +148,7 @@ class ReadinessTests(SynchronousTestCase):
     def begin_long_command(self) -> tuple[RaftServer, set[str]]:
         follower, busy = self.make_commands_long()
         self.leader.propose(set_command("a", "1")).addErrback(lambda _: None)
-        self.group.until(lambda: follower.condition.is_in_long_command)
+        self.group.until(lambda: follower.health.is_in_long_command)
         return follower, busy
 
     def test_long_command_leaves_nodes_ready_until_the_leader_finishes(self) -> None:
@@ -164,7 +164,7 @@ class ReadinessTests(SynchronousTestCase):
         self.group.holds = lambda message: isinstance(message.request, ReadIndex)
         asked = self.begin(follower)
         self.leader.propose(set_command("a", "1")).addErrback(lambda _: None)
-        self.group.until(lambda: follower.condition.is_in_long_command)
+        self.group.until(lambda: follower.health.is_in_long_command)
         self.group.holds = lambda _: False
         self.group.deliver()
         self.group.until(lambda: bool(asked.called))

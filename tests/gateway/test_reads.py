@@ -12,9 +12,9 @@ from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.reads import Consistency, ReadBatcher, ReadLevel
 from hraftd.interfaces import ReadIndex
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal
-from tests.servers import Group
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
+from tests.tools.servers import Group
 
 
 @define

@@ -6,16 +6,16 @@ from twisted.internet.defer import Deferred
 
 from hraftd.common.wire_versions import RELEASES
 from hraftd.errors import Overloaded
-from hraftd.gateway.backup_file import BackupHeader
-from hraftd.gateway.backups import Backups
+from hraftd.gateway.backups.backup_file import BackupHeader
+from hraftd.gateway.backups.streaming import Backups
 from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.version_gate import VersionGate
+from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.kv.commands import BATCH_VERSION, NEWEST_VERSION, BackupChunk, Delete
 from hraftd.kv.results import BackupRejected
 from hraftd.kv.store import KeyValueStore
 from hraftd.peers.hello import WIRE_VERSION
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
 from tests.gateway.test_batching import Cluster, put
 from tests.kv.test_batches import batch
 

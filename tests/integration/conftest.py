@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.nodes import Processes, leader_among
+from tests.tools.nodes import Processes, leader_among
 
 from .releases import released
 from .secure import as_tls_admin, secure_directory
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
     from pathlib import Path
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 __all__ = ["as_tls_admin", "released", "secure_directory"]
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.processes import DEADLINE, command, environment, until
+from tests.tools.processes import DEADLINE, command, environment, until
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

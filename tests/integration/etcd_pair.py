@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define, field, frozen
 
-from tests.nodes import Connection
-from tests.processes import DEADLINE
+from tests.tools.nodes import Connection
+from tests.tools.processes import DEADLINE
 
 from .etcd_requests import Revision, SortTarget, spell
 

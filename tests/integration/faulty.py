@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 
 def start_with(node: Node, fault: str) -> None:

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING
 import pytest
 from attrs import frozen
 
-from tests.nodes import leader_among
-from tests.processes import DEADLINE, Program, until
+from tests.tools.nodes import leader_among
+from tests.tools.processes import DEADLINE, Program, until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 
 def needs(program: str, package: str) -> pytest.MarkDecorator:

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.nodes import ask_leader, leader_among
-from tests.processes import ROOT, until
+from tests.tools.nodes import ask_leader, leader_among
+from tests.tools.processes import ROOT, until
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 #: The commits of released versions.
 RELEASED = {

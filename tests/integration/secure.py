@@ -15,14 +15,14 @@ from hraftd.client.blocking import Client
 from hraftd.security.access import for_administrator
 from hraftd.security.contexts import NODE_NAME, for_clients
 from hraftd.security.directory import make_directory
-from tests import nodes
 from tests.cli import real
-from tests.processes import DEADLINE, until
+from tests.tools import nodes
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 #: Runs a node that polls its security directory and repeats its warnings five times a
 #: second, instead of every few seconds and once a day.

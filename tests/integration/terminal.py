@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tests.cli.real import free_base
-from tests.nodes import Node
-from tests.processes import Program, environment, until
+from tests.tools.nodes import Node
+from tests.tools.processes import Program, environment, until
 
 if TYPE_CHECKING:
     from tests.project.pages import Command

@@ -19,13 +19,13 @@ from hraftd.client import Refused
 from hraftd.client.blocking import Client
 from tests.cli import real
 from tests.integration.secure import ATTENTIVE, run, status_of
-from tests.nodes import write
-from tests.ports import free_port
-from tests.processes import DEADLINE, ROOT, command, environment, until
 from tests.project.pages import blocks, sections, text_of
+from tests.tools.nodes import write
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, ROOT, command, environment, until
 
 if TYPE_CHECKING:
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
 
 @pytest.mark.usefixtures("as_tls_admin")

@@ -13,15 +13,15 @@ import pytest
 from hraftd.client.blocking import Client
 from tests.integration.releases import BEFORE_0_5, PREVIOUS, upgrade
 from tests.integration.test_recovery import members_file, recovered
-from tests.nodes import ask_leader, leader_among, write
-from tests.ports import free_port
-from tests.processes import DEADLINE, until
 from tests.replicated.clusters import until_voters, voters
+from tests.tools.nodes import ask_leader, leader_among, write
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 pytestmark = pytest.mark.slow
 

@@ -13,9 +13,9 @@ import pytest
 from hraftd.client import aio, blocking
 from hraftd.security.contexts import NODE_NAME
 from hraftd.security.directory import add_user, make_directory, remove_user
-from tests.nodes import write
-from tests.processes import Program, command, until
 from tests.security.authority import Authority
+from tests.tools.nodes import write
+from tests.tools.processes import Program, command, until
 
 from .secure import ATTENTIVE, run, shown, status_of
 from .wall_clock import WHY_NO_WALL_CLOCK, WallClock
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 pytestmark = pytest.mark.usefixtures("as_tls_admin")
 

@@ -16,12 +16,12 @@ from hraftd.security.contexts import NODE_NAME, for_clients, for_outbound_peers
 from hraftd.security.directory import add_certificate, add_user, read_directory
 from tests.integration.releases import SINCE_WIRE_4, is_before_0_6, upgrade
 from tests.integration.secure import status_of
-from tests.processes import DEADLINE, until
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
 pytestmark = pytest.mark.slow
 

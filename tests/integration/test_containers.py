@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import yaml
 
-from tests.processes import ROOT, command, until
 from tests.project.pages import commands, text_of
+from tests.tools.processes import ROOT, command, until
 
 from .containers import Machine
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from tests.faults.counters import Counters
-from tests.nodes import leader_among, write
-from tests.processes import until
+from tests.tools.nodes import leader_among, write
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
 
 def test_five_nodes_tolerate_two_failures_but_not_three(processes: Processes) -> None:

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.processes import command, until
+from tests.tools.processes import command, until
 
 if TYPE_CHECKING:
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 if sys.platform != "win32":
     import resource

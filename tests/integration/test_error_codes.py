@@ -10,12 +10,12 @@ import pytest
 from hraftd.client.blocking import Client
 from hraftd.client.errors import Refused
 from tests.integration.releases import BEFORE_0_5, transfer_leadership_to, upgrade
-from tests.processes import DEADLINE, until
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
 
 @pytest.mark.parametrize("released", BEFORE_0_5, indirect=True)

@@ -10,9 +10,9 @@ from threading import Event, Thread
 from traceback import format_exc
 from typing import TYPE_CHECKING, Self
 
-from tests.etcd_json import decoded, encoded, prefix
-from tests.nodes import ask_leader, leader_among
-from tests.processes import PAUSE, until
+from tests.tools.etcd_json import decoded, encoded, prefix
+from tests.tools.nodes import ask_leader, leader_among
+from tests.tools.processes import PAUSE, until
 
 from .test_recovery import members_file, recovered
 
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.etcd_json import Message
-    from tests.nodes import Node, Processes
+    from tests.tools.etcd_json import Message
+    from tests.tools.nodes import Node, Processes
 
 ROUTES = prefix("/apisix/")
 

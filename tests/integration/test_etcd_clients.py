@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.processes import until
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 # Not importorskip, as trial imports this module too.
 try:

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.ports import free_port
-from tests.processes import Program, command, environment, until
 from tests.security.authority import Authority
-from tests.spelling import native_options_in
+from tests.tools.ports import free_port
+from tests.tools.processes import Program, command, environment, until
+from tests.tools.spelling import native_options_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -1,7 +1,8 @@
 """
 etcd and hraftd get the same requests, and give the same answers and watch events.
 
-``python -m tests.seeds tests/integration/test_etcd_differential.py`` tries other seeds.
+``python -m tests.tools.seeds tests/integration/test_etcd_differential.py`` tries other
+seeds.
 """
 
 from __future__ import annotations
@@ -14,11 +15,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.grpc_codes import Code
-from tests.nodes import Connection
-from tests.ports import free_port
-from tests.processes import Program, until
-from tests.seeds import SEED
+from tests.tools.grpc_codes import Code
+from tests.tools.nodes import Connection
+from tests.tools.ports import free_port
+from tests.tools.processes import Program, until
+from tests.tools.seeds import SEED
 
 from .etcd_pair import Pair
 from .etcd_requests import NO_END, Generator
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
 pytestmark = pytest.mark.skipif(
     shutil.which("etcd") is None,

@@ -7,8 +7,8 @@ from contextlib import closing
 from random import Random
 from typing import TYPE_CHECKING
 
-from tests.processes import until
-from tests.seeds import SEED
+from tests.tools.processes import until
+from tests.tools.seeds import SEED
 
 from . import test_etcd_differential
 from .etcd_pair import Pair
@@ -16,7 +16,7 @@ from .etcd_requests import Revision
 from .programs import eventually, needs
 
 if TYPE_CHECKING:
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
 pytestmark = [needs("etcd", "etcd"), needs("etcdctl", "etcd")]
 

@@ -8,7 +8,7 @@ from tests.integration.test_etcd_command import (
     cluster,  # noqa: F401
     until_logged,
 )
-from tests.processes import until
+from tests.tools.processes import until
 
 
 def test_log_goes_to_each_output(cluster: Cluster) -> None:  # noqa: F811

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.etcd_api import b64, kv
-from tests.processes import until
+from tests.tools.processes import until
 
 from .programs import attempt, eventually, needs
 from .releases import RELEASED, unpack
@@ -23,7 +23,7 @@ from .test_etcd_command import READY, Cluster, ask, cluster, until_logged
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from tests.processes import Program
+    from tests.tools.processes import Program
 
 __all__ = ["cluster"]
 

@@ -6,10 +6,10 @@ import json
 from contextlib import closing, contextmanager, suppress
 from random import Random
 
-from tests.nodes import Connection
-from tests.ports import free_port
-from tests.processes import Program, until
-from tests.seeds import SEED
+from tests.tools.nodes import Connection
+from tests.tools.ports import free_port
+from tests.tools.processes import Program, until
+from tests.tools.seeds import SEED
 
 from .etcd_pair import Pair
 from .etcd_requests import Revision

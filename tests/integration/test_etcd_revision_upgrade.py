@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Self
 
 import pytest
 
-from tests.etcd_json import call, encoded, prefix
 from tests.faults.etcd_clients import record
-from tests.nodes import Connection, until_caught_up, write
-from tests.processes import PAUSE, until
+from tests.tools.etcd_json import call, encoded, prefix
+from tests.tools.nodes import Connection, until_caught_up, write
+from tests.tools.processes import PAUSE, until
 
 from .releases import transfer_leadership_to, upgrade
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 # The last release that reports its applied index as the revision.
 pytestmark = pytest.mark.parametrize("released", ["0.7.0"], indirect=True)

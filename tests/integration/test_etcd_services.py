@@ -10,10 +10,10 @@ from random import Random
 import pytest
 
 from tests.etcd_api import b64
-from tests.nodes import Connection, leader_among
-from tests.ports import free_port
-from tests.processes import DEADLINE, until
-from tests.seeds import SEED
+from tests.tools.nodes import Connection, leader_among
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, until
+from tests.tools.seeds import SEED
 
 from .etcd_requests import Revision
 from .programs import Etcdctl, background, needs

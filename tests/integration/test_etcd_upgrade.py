@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Self
 import pytest
 
 from hraftd.kv.etcd.layout import CREATED, TRACKS_ALL
-from tests.etcd_json import call, prefix
 from tests.faults.clients import ONE_ELECTION
 from tests.faults.etcd_clients import record
-from tests.nodes import Connection
-from tests.processes import PAUSE, until
+from tests.tools.etcd_json import call, prefix
+from tests.tools.nodes import Connection
+from tests.tools.processes import PAUSE, until
 
 from .releases import PREVIOUS, speaks_wire_4, transfer_leadership_to, upgrade
 
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.etcd_json import Message
-    from tests.nodes import Node, Processes
+    from tests.tools.etcd_json import Message
+    from tests.tools.nodes import Node, Processes
 
 #: The TTL of the renewed lease in seconds: longer than an election, shorter than the
 #: test.

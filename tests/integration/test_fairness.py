@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.nodes import Connection
-from tests.processes import until
+from tests.tools.nodes import Connection
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
 CROWD = 300
 

@@ -26,14 +26,14 @@ from tests.integration.secure import ATTENTIVE, run, shown, status_of
 from tests.integration.test_etcd_command import Cluster, cluster
 from tests.integration.test_etcd_members import Operator
 from tests.integration.test_recovery import members_file, recover
-from tests.nodes import ask_leader, ended_with_one_line, leader_among, write
-from tests.ports import free_port
-from tests.processes import environment, until
+from tests.tools.nodes import ask_leader, ended_with_one_line, leader_among, write
+from tests.tools.ports import free_port
+from tests.tools.processes import environment, until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 __all__ = ["cluster"]
 

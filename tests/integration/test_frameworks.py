@@ -21,16 +21,16 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd import Client
-from tests.nodes import leader_among
-from tests.ports import free_port
-from tests.processes import DEADLINE, ROOT, Program, environment, until
 from tests.project.pages import blocks, sections, text_of
+from tests.tools.nodes import leader_among
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, ROOT, Program, environment, until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="the workers fork")
 

@@ -11,14 +11,14 @@ import pytest
 
 from tests.cli import real
 from tests.faults.disks import SmallDisk, why_no_small_disk
-from tests.nodes import ask_leader, leader_among, until_caught_up, write
-from tests.processes import until
+from tests.tools.nodes import ask_leader, leader_among, until_caught_up, write
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from tests.nodes import Answer, Node, Processes
+    from tests.tools.nodes import Answer, Node, Processes
 
 RESERVE = "hraftd.sqlite3-reserve"
 

@@ -17,9 +17,9 @@ from twisted.names import dns
 
 from hraftd.security.contexts import for_clients
 from hraftd.security.directory import add_user
-from tests.nodes import leader_among
-from tests.ports import free_port
-from tests.processes import until
+from tests.tools.nodes import leader_among
+from tests.tools.ports import free_port
+from tests.tools.processes import until
 
 from .programs import Etcdctl, background, eventually, kill_leader, needs
 from .releases import upgrade
@@ -27,8 +27,8 @@ from .releases import upgrade
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
-    from tests.processes import Program
+    from tests.tools.nodes import Node, Processes
+    from tests.tools.processes import Program
 
 pytestmark = needs("etcdctl", "etcd")
 

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 from tests.cli import real
 from tests.integration.faulty import start_with
-from tests.nodes import ask_leader, leader_among, write
-from tests.ports import free_port
-from tests.processes import until
+from tests.tools.nodes import ask_leader, leader_among, write
+from tests.tools.ports import free_port
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 #: Makes a node print a line for each peer connection that it refuses.
 PRINTS_REFUSALS = """

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from hraftd.security.directory import add_certificate, add_user
-from tests.ports import free_port
-from tests.processes import DEADLINE, until
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, until
 
 from .programs import background, eventually, kill_leader, needs
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 pytestmark = [
     needs("kube-apiserver", "kubernetes-server"),

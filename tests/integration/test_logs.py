@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.node.log_writer import MAX_LINES
-from tests.nodes import TERMINATED, Connection, ended_with_one_line
-from tests.processes import command, until
+from tests.tools.nodes import TERMINATED, Connection, ended_with_one_line
+from tests.tools.processes import command, until
 
 from .faulty import log_to
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 pytestmark = pytest.mark.skipif(
     sys.platform == "win32", reason="needs named pipes, terminals and signals"

@@ -6,8 +6,8 @@ import pytest
 
 from tests.faults.clients import ONE_ELECTION, Clients
 from tests.faults.run import judge
-from tests.nodes import Node, Processes, ask_leader, leader_among, write
-from tests.processes import until
+from tests.tools.nodes import Node, Processes, ask_leader, leader_among, write
+from tests.tools.processes import until
 
 from .test_stopping import PATIENT
 

@@ -9,13 +9,13 @@ import pytest
 
 from tests.cli import real
 from tests.integration.test_recovery import members_file, recover, recovered
-from tests.nodes import write
-from tests.processes import command, until
+from tests.tools.nodes import write
+from tests.tools.processes import command, until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 
 def recover_jointly(

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.nodes import ask_leader, write
-from tests.ports import free_port
-from tests.processes import until
+from tests.tools.nodes import ask_leader, write
+from tests.tools.ports import free_port
+from tests.tools.processes import until
 
 from .releases import released, transfer_leadership_to
 from .test_recovery import last_entry, members_file, recovered
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 __all__ = ["released"]
 

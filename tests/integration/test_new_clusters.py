@@ -10,12 +10,12 @@ import pytest
 from hraftd.client import PreconditionFailed
 from hraftd.client.blocking import Client
 from tests.integration.test_recovery import members_file, recovered
-from tests.nodes import leader_among
+from tests.tools.nodes import leader_among
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 
 def idempotency_key_of(client: Client) -> int:

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.nodes import ask_leader
-from tests.processes import until
+from tests.tools.nodes import ask_leader
+from tests.tools.processes import until
 
 from .releases import PREVIOUS, released
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
 __all__ = ["released"]
 

@@ -17,10 +17,10 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, seed, settings
 
 from hraftd.web.openapi.document import DESCRIPTION
-from tests.nodes import Processes
-from tests.ports import free_port
-from tests.processes import until
-from tests.seeds import SEED
+from tests.tools.nodes import Processes
+from tests.tools.ports import free_port
+from tests.tools.processes import until
+from tests.tools.seeds import SEED
 
 # Not importorskip, as trial imports this module too.
 if IS_INSTALLED := bool(find_spec("schemathesis")):
@@ -35,7 +35,7 @@ else:
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 #: The number of requests of each kind, which drops to EXAMPLES_LATER after SECONDS, so
 #: that a busy machine does not spend minutes on this.

@@ -24,11 +24,11 @@ import pytest
 import yaml
 from attrs import define, field
 
-from tests.etcd_json import call
-from tests.nodes import Connection, ask_leader, leader_among
-from tests.ports import free_port
-from tests.processes import ROOT, Program, command, until
 from tests.project.pages import text_of
+from tests.tools.etcd_json import call
+from tests.tools.nodes import Connection, ask_leader, leader_among
+from tests.tools.ports import free_port
+from tests.tools.processes import ROOT, Program, command, until
 
 from .releases import upgrade
 from .secure import run
@@ -37,7 +37,7 @@ from .test_recovery import members_file, recovered
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 # Not importorskip, as trial imports this module too.
 try:

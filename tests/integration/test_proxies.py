@@ -16,18 +16,18 @@ from hraftd.client import Refused, VersionedValue
 from hraftd.client.blocking import Client
 from hraftd.security.contexts import for_clients
 from hraftd.security.directory import add_user
-from tests.etcd_json import decoded, encoded
-from tests.nodes import leader_among
-from tests.ports import free_port
-from tests.processes import DEADLINE, Program, until
 from tests.project.pages import blocks, text_of
 from tests.security.authority import Authority
+from tests.tools.etcd_json import decoded, encoded
+from tests.tools.nodes import leader_among
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, Program, until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 PAGES = ("docs/reference/security.rst", "docs/guide/production.rst")
 

@@ -12,9 +12,9 @@ import pytest
 from hraftd import Client
 from hraftd.testing.store import TemporaryStore
 from tests.client.test_documents import blocks
-from tests.processes import Program, until
 from tests.project.pages import text_of
 from tests.project.test_example_types import as_blocking
+from tests.tools.processes import Program, until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

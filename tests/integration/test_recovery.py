@@ -12,18 +12,18 @@ import pytest
 from hraftd.client.blocking import Client
 from hraftd.node.recovery import stopped_node
 from tests.cli import real
-from tests.disks import MARK
 from tests.integration.releases import ROLLBACK_TARGETS
-from tests.nodes import leader_among, until_compared, write
-from tests.ports import free_port
-from tests.processes import until
+from tests.tools.disks import MARK
+from tests.tools.nodes import leader_among, until_compared, write
+from tests.tools.ports import free_port
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     import subprocess
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 
 def members_file(directory: Path, nodes: Sequence[Node]) -> Path:

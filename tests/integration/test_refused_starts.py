@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.nodes import ended_with_one_line, write
-from tests.ports import free_port
-from tests.processes import command, until
+from tests.tools.nodes import ended_with_one_line, write
+from tests.tools.ports import free_port
+from tests.tools.processes import command, until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 
 def test_data_directory_in_use_is_refused(

@@ -13,15 +13,15 @@ import pytest
 
 from tests.integration.programs import attempt, background, eventually, needs
 from tests.integration.test_etcd_command import COMMAND, READY, until_logged
-from tests.ports import free_port
-from tests.processes import ROOT, command, until
 from tests.project.pages import blocks, text_of
+from tests.tools.ports import free_port
+from tests.tools.processes import ROOT, command, until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from tests.processes import Program
+    from tests.tools.processes import Program
 
 pytestmark = [needs("etcd", "etcd"), needs("etcdctl", "etcd")]
 

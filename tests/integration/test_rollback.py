@@ -18,7 +18,6 @@ from hraftd.client.blocking import Client
 from hraftd.client.transactions import Absent, Set
 from hraftd.kv.etcd.layout import PAUSED
 from hraftd.security.directory import add_certificate
-from tests.etcd_json import call, decoded, encoded, prefix
 from tests.integration.programs import Etcdctl, background, needs
 from tests.integration.releases import (
     PREVIOUS,
@@ -31,9 +30,6 @@ from tests.integration.releases import (
 )
 from tests.integration.secure import run, status_of
 from tests.integration.test_recovery import members_file, recover
-from tests.nodes import leader_among, until_caught_up, until_compared, write
-from tests.ports import free_port
-from tests.processes import DEADLINE, ROOT, until
 from tests.replicated.clusters import until_voters
 from tests.replicated.test_processes import (
     RemoteMember,
@@ -41,12 +37,16 @@ from tests.replicated.test_processes import (
     take_snapshots,
     until_checkpointed,
 )
+from tests.tools.etcd_json import call, decoded, encoded, prefix
+from tests.tools.nodes import leader_among, until_caught_up, until_compared, write
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, ROOT, until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.etcd_json import Message
-    from tests.nodes import Node, Processes
+    from tests.tools.etcd_json import Message
+    from tests.tools.nodes import Node, Processes
 
 #: A cluster that avoids the features of 0.6.0 still writes only what 0.5.0 can read,
 #: since members of that release may be part of it.

@@ -31,15 +31,15 @@ from hraftd.security.directory import add_user, remove_user
 from hraftd.web.access.login_throttle import FIRST
 from tests.cli import real
 from tests.integration.secure import ATTENTIVE, run
-from tests.nodes import ended_with_one_line, leader_among, write
-from tests.processes import DEADLINE, until
 from tests.security.authority import Authority
+from tests.tools.nodes import ended_with_one_line, leader_among, write
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import Iterator, Sequence
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 pytestmark = pytest.mark.usefixtures("as_tls_admin")
 

@@ -10,14 +10,14 @@ import pytest
 
 from tests.faults.clients import ONE_ELECTION, Clients
 from tests.faults.run import judge
-from tests.nodes import leader_among
-from tests.processes import until
+from tests.tools.nodes import leader_among
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 
 def restart_all(nodes: Sequence[Node], *options: str) -> None:

@@ -14,16 +14,16 @@ import pytest
 
 from hraftd.node.signals import STOPPING
 from tests.cli.real import free_base
-from tests.nodes import TERMINATED
-from tests.other_processes import is_running
-from tests.processes import DEADLINE, command, environment, until
+from tests.tools.nodes import TERMINATED
+from tests.tools.other_processes import is_running
+from tests.tools.processes import DEADLINE, command, environment, until
 
 from .faulty import children_of, own_processes, start_with
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
 pytestmark = pytest.mark.skipif(
     sys.platform == "win32", reason="Windows has hardly any signals"

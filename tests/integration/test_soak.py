@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.nodes import Connection, write
-from tests.processes import Program, until
 from tests.soak.monitor import Monitor, replica
 from tests.soak.record import IN_DOUBT_SECONDS, Record, Write
+from tests.tools.nodes import Connection, write
+from tests.tools.processes import Program, until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
 OLD, NEW, DELETE = Write("k", "old"), Write("k", "new"), Write("k", None)
 

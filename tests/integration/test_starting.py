@@ -7,13 +7,13 @@ import time
 from threading import Thread
 from typing import TYPE_CHECKING
 
-from tests.nodes import leader_among, write
-from tests.processes import DEADLINE, command, environment, until
+from tests.tools.nodes import leader_among, write
+from tests.tools.processes import DEADLINE, command, environment, until
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 
 def first_answers(node: Node) -> dict[str, set[int]]:

@@ -17,14 +17,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.nodes import TERMINATED, Connection, leader_among
-from tests.other_processes import ctrl_c, is_running
-from tests.processes import command, until
+from tests.tools.nodes import TERMINATED, Connection, leader_among
+from tests.tools.other_processes import ctrl_c, is_running
+from tests.tools.processes import command, until
 
 from .faulty import own_processes, start_with
 
 if TYPE_CHECKING:
-    from tests.nodes import Answer, Node, Processes
+    from tests.tools.nodes import Answer, Node, Processes
 
 posix = pytest.mark.skipif(
     sys.platform == "win32", reason="Windows has hardly any signals, and no daemons"

@@ -18,8 +18,8 @@ import pytest
 
 from hraftd import __version__
 from hraftd.cli.tap import STOP_TIMEOUT
-from tests.processes import ROOT, until
 from tests.project.pages import blocks, commands, text_of
+from tests.tools.processes import ROOT, until
 
 UNIT = ROOT / "conf/hraftd@.service"
 

@@ -32,8 +32,6 @@ from tests.integration.releases import (
     upgrade,
 )
 from tests.integration.test_starting import first_answers
-from tests.nodes import leader_among, until_caught_up, until_compared, write
-from tests.processes import DEADLINE, ROOT, Program, until
 from tests.replicated.clusters import until_voters
 from tests.replicated.test_processes import (
     RemoteMember,
@@ -42,12 +40,14 @@ from tests.replicated.test_processes import (
     until_checkpointed,
 )
 from tests.security.authority import Authority
+from tests.tools.nodes import leader_among, until_caught_up, until_compared, write
+from tests.tools.processes import DEADLINE, ROOT, Program, until
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 #: This version applies a write of this many keys in steps; 0.1.0 applies it at once.
 MANY = 5000

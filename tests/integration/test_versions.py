@@ -9,14 +9,14 @@ import pytest
 
 from hraftd import __version__
 from tests.cli.real import run
-from tests.processes import until
+from tests.tools.processes import until
 
 from .releases import released
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
 __all__ = ["released"]
 

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes import TERMINATED, Processes, leader_among, write
-from tests.ports import free_port
-from tests.processes import command, until
+from tests.tools.nodes import TERMINATED, Processes, leader_among, write
+from tests.tools.ports import free_port
+from tests.tools.processes import command, until
 
 if TYPE_CHECKING:
     from collections.abc import Callable

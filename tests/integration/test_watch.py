@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.processes import until
+from tests.tools.processes import until
 
 from .watching import WatcherPool
 
 if TYPE_CHECKING:
-    from tests.nodes import Node, Processes
+    from tests.tools.nodes import Node, Processes
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")

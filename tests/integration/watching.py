@@ -19,13 +19,13 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from tests.nodes import Connection, Processes
-from tests.processes import DEADLINE, until
+from tests.tools.nodes import Connection, Processes
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 
 #: Connections that are opened at a time. The listener's backlog is 50, and any more

@@ -5,7 +5,7 @@ from random import Random
 from hraftd.common.tuning import Tuning
 from hraftd.kv.etcd.deletions import Deletions
 from hraftd.kv.etcd.layout import name_of, span_of
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 
 def test_churn_under_some_prefixes_does_not_concern_their_siblings():

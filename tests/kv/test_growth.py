@@ -30,7 +30,7 @@ from hraftd.kv.growth import (
     Purpose,
 )
 from hraftd.kv.store import KeyValueStore
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 MINUTE, HOUR = 60_000, 3_600_000
 LARGE = "x" * (SMALL_BYTES + 1)

@@ -11,7 +11,7 @@ import pytest
 
 from hraftd.common.tuning import Tuning
 from hraftd.kv.records import OrderedRecords, extra_bytes_of
-from tests.memory import reachable_bytes
+from tests.tools.memory import reachable_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Callable

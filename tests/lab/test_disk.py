@@ -10,7 +10,7 @@ import pytest
 
 from hraftd.lab.node.disk import SLOW_SECONDS, Disk
 from hraftd.lab.states import DiskState
-from tests.processes import DEADLINE, until
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from collections.abc import Callable

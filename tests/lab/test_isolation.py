@@ -18,7 +18,7 @@ _LABORATORY = "hraftd.lab"
 def test_ordinary_node_does_not_import_the_dev_cluster_package() -> None:
     """Neither the node's components nor its command line import it."""
     program = (
-        "import sys, hraftd.__main__, hraftd.cli.tap, hraftd.cli.run_node\n"
+        "import sys, hraftd.__main__, hraftd.cli.tap, hraftd.cli.node.foreground\n"
         "import hraftd.web.site\n"
         "print(*sorted(sys.modules))"
     )

@@ -17,7 +17,7 @@ import pytest
 
 from tests.cli.real import DEADLINE, Process, free_base, until
 from tests.cli.test_dev import pids_of
-from tests.other_processes import is_running, kill
+from tests.tools.other_processes import is_running, kill
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -13,18 +13,18 @@ from tests.mutants.mutant import Mutant
 from tests.mutants.races import RACE_MUTANTS
 from tests.mutants.whole import WHOLE_MUTANTS
 
-_BATCHES = "hraftd.gateway.write_batches"
-_BATCHING = "hraftd.gateway.batching"
+_BATCHES = "hraftd.gateway.writes.batches"
+_BATCHING = "hraftd.gateway.writes.batching"
 _CONSENSUS = "hraftd.raft.consensus"
 _LEADER = "hraftd.raft.leader"
-_LEASES = "hraftd.server.leases"
+_LEASES = "hraftd.server.leadership.leases"
 _LOG = "hraftd.raft.log"
 _OUTBOX = "hraftd.raft.outbox"
 _PROGRESS = "hraftd.raft.progress"
 _CONFIGURATION = "hraftd.raft.configuration"
 _SERVER = "hraftd.server.raft_server"
 _TURN = "hraftd.server.driver"
-_VOTES = "hraftd.server.voter_management"
+_VOTES = "hraftd.server.membership.voter_management"
 
 MUTANTS = (
     # Terms and votes.
@@ -256,7 +256,7 @@ MUTANTS = (
     ),
     Mutant(
         "a snapshot has the latest configuration, committed or not",
-        "hraftd.server.snapshots",
+        "hraftd.server.snapshots.lifecycle",
         "configuration = core.log.configuration_at(index)",
         "configuration = core.log.configuration",
         "canonical/raft 250",
@@ -410,7 +410,7 @@ MUTANTS = (
     ),
     Mutant(
         "a read does not wait for its read index to be applied",
-        "hraftd.server.reads",
+        "hraftd.server.requests.reads",
         "        if index <= self._applied():\n",
         "        if index:\n",
         "dissertation 6.4",
@@ -464,7 +464,7 @@ MUTANTS = (
     ),
     Mutant(
         "a write is reported as failed when the leader is deposed",
-        "hraftd.server.proposals",
+        "hraftd.server.requests.proposals",
         "                proposer.failed(LeadershipLost(reason))\n",
         "                proposer.failed(Overloaded(reason))\n",
         "openraft 2096",
@@ -573,7 +573,7 @@ MUTANTS = (
     # Nodes that negotiate which of them creates the cluster.
     Mutant(
         "a node abandons its promised founder for one with a lower id",
-        "hraftd.server.bootstrap",
+        "hraftd.server.identity.bootstrap",
         "    chosen = seen.get(node_of(mine)) or mine\n",
         "    chosen = min([mine, *standing])\n",
         "hraftd",
@@ -582,7 +582,7 @@ MUTANTS = (
     ),
     Mutant(
         "a new cluster accepts commands before it has its expected voters",
-        "hraftd.server.formation",
+        "hraftd.server.identity.formation",
         "len(configuration.voters) >= expected",
         "len(configuration.servers) >= expected",
         "hraftd",
@@ -590,7 +590,7 @@ MUTANTS = (
     ),
     Mutant(
         "a cluster that has shrunk waits for its expected voters again",
-        "hraftd.server.formation",
+        "hraftd.server.identity.formation",
         "for configuration in history):",
         "for configuration in history[-1:]):",
         "hraftd",
@@ -599,7 +599,7 @@ MUTANTS = (
     ),
     Mutant(
         "a snapshot hides that a new cluster is still forming",
-        "hraftd.server.snapshots",
+        "hraftd.server.snapshots.lifecycle",
         "if forming := self._formation.forming_at(self._last_applied):",
         "if forming := None:",
         "hraftd",

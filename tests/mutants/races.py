@@ -109,7 +109,7 @@ RACE_MUTANTS = (
     ),
     Mutant(
         "a server that is removed while the leader probes it still joins",
-        "hraftd.server.membership",
+        "hraftd.server.membership.changes",
         "            if known is None:\n                # The verdict",
         "            if False:\n                # The verdict",
         "hraftd",
@@ -117,7 +117,7 @@ RACE_MUTANTS = (
     ),
     Mutant(
         "a write of the roster overwrites one that it has not seen",
-        "hraftd.gateway.roster_keeper",
+        "hraftd.gateway.etcd.roster_keeper",
         "Transaction((unchanged,), (write,))",
         "Transaction((), (write,))",
         "hraftd",

@@ -49,7 +49,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a restore adds a fixed billion, so a second one repeats indexes",
-        "gateway.backups",
+        "gateway.backups.streaming",
         "continue_index(known, now, self._bump_index)",
         "known + max(1_000_000_000, self._bump_index)",
         only="replace cluster",
@@ -77,7 +77,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a restore does not raise indexes that have passed the backup's",
-        "gateway.backups",
+        "gateway.backups.streaming",
         "if gateway.all_peers_support_user_tokens():",
         "if index >= gateway.applied_index:",
     ),
@@ -103,14 +103,14 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "the founder acknowledges writes before the others have joined",
-        "server.formation",
+        "server.identity.formation",
         "        if suffix is None:\n",
         "        if True:\n",
         only="formation",
     ),
     _bug(
         "a forwarded write keeps waiting for a frozen leader",
-        "server.forwarded",
+        "server.requests.forwarded",
         "if core.now != self._due:",
         "if True:",
         only="one bad node",
@@ -160,7 +160,7 @@ WHOLE_MUTANTS = (
     _bug(
         "a node that is cut off from its cluster claims to be current",
         "web.watching.heartbeats",
-        "return self._server.condition.staleness",
+        "return self._server.health.staleness",
         "return 0.0",
         only="one bad node",
     ),
@@ -174,7 +174,7 @@ WHOLE_MUTANTS = (
     # Bugs that hraftd 0.5.0 had after an operator's slips.
     _bug(
         "new nodes do not wait for a silent address before they form a cluster",
-        "server.bootstrap",
+        "server.identity.bootstrap",
         "return bool(silent) and now < self._ready_at + GRACE_SECONDS",
         "return False",
         only="race recovery",
@@ -188,7 +188,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a removed node serves backups of its frozen data",
-        "gateway.backups",
+        "gateway.backups.streaming",
         "availability.require(self.server, Need.DEFAULT_BACKUP)",
         "pass",
         only="remove running",
@@ -202,7 +202,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "the advice after a wrong recovery leads in a circle",
-        "server.cluster_ids",
+        "server.identity.cluster_ids",
         '"start over: stop all nodes, recover the node whose data you want to keep ',
         '"restart the nodes, and recover the node whose data you want to keep ',
         only="botch recovery",
@@ -241,7 +241,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a write joins a batch that reads the key it changes",
-        "gateway.write_batches",
+        "gateway.writes.batches",
         "        return (\n"
         "            self._is_allowed\n"
         "            and self.read.isdisjoint(changed)\n"
@@ -251,7 +251,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a restore forgets that its last chunk had an unknown outcome",
-        "gateway.backups",
+        "gateway.backups.streaming",
         "may_have_happened |= refusal.is_unknown",
         "may_have_happened = refusal.is_unknown",
         only="interrupted restores",
@@ -266,21 +266,21 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a member that missed its demotion promotes itself when it moves",
-        "server.membership",
+        "server.membership.changes",
         "evolve(server, suffrage=known.suffrage)",
         "evolve(server, suffrage=Suffrage.VOTER)",
         only="demote",
     ),
     _bug(
         "a node's own request to join undoes its promotion",
-        "server.membership",
+        "server.membership.changes",
         "if applicant is not None and known is not None:",
         "if False:",
         only="add nonvoter",
     ),
     _bug(
         "a member cannot take an address that another member has left",
-        "server.membership",
+        "server.membership.changes",
         "if rivals and not await self._may_displace(claim, rivals):",
         "if rivals:",
         only="move all",
@@ -393,7 +393,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a backup's header has the index before its last entry",
-        "gateway.backups",
+        "gateway.backups.streaming",
         "index=snapshot.last_index + index_offset",
         "index=snapshot.last_index + index_offset - 1",
         only="back up",
@@ -447,14 +447,14 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a new leader serves weak reads before it has applied its no-op",
-        "server.reads",
+        "server.requests.reads",
         "return succeed(max(self._applied(), term_start))",
         "return succeed(min(self._applied(), term_start))",
         only="failovers",
     ),
     _bug(
         "a node takes a forgotten idempotency key for a new one",
-        "gateway.attempts",
+        "gateway.writes.attempts",
         "store.forgotten_index <= since <= applied",
         "since <= applied",
         only="late attempts",
@@ -532,7 +532,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a backup uses a snapshot that was begun before it",
-        "server.snapshots",
+        "server.snapshots.lifecycle",
         "while snapshot.last_index < applied:",
         "while False:",
         only="overlaps",
@@ -560,14 +560,14 @@ WHOLE_MUTANTS = (
     # Lists of forwarded writes.
     _bug(
         "a list's outcomes are returned in the wrong order",
-        "server.proposals",
+        "server.requests.proposals",
         "for each in range(self._count)]",
         "for each in reversed(range(self._count))]",
         only="forwarded lists",
     ),
     _bug(
         "a list is sent again when its outcome is unknown",
-        "gateway.write_batches",
+        "gateway.writes.batches",
         'outcomes = [cast("Exception", outcomes.value)] * len(writes)',
         "outcomes = [TransferInProgress()] * len(writes)",
         only="forwarded lists",
@@ -575,7 +575,7 @@ WHOLE_MUTANTS = (
     # The quota.
     _bug(
         "the quota ignores the entries in flight",
-        "gateway.quota",
+        "gateway.writes.quota",
         "used = self._store.data_bytes - exempt + self._measure_in_flight()",
         "used = self._store.data_bytes - exempt",
         only="full quota",
@@ -589,14 +589,14 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "the quota judges a write by its worst case",
-        "gateway.quota",
+        "gateway.writes.quota",
         "size, purpose, prolonged = self._growth_of(command)",
         "_, purpose, prolonged = self._growth_of(command)",
         only="full quota",
     ),
     _bug(
         "a full disk refuses renewals",
-        "gateway.quota",
+        "gateway.writes.quota",
         "Purpose.LOCK: 1 / 2,",
         "Purpose.LOCK: 0,",
         only="fill disks",
@@ -618,7 +618,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a leader blames its links for followers with full disks",
-        "server.failover",
+        "server.leadership.failover",
         "others - self._slow_parts.hung",
         "others",
         only="full followers",
@@ -646,7 +646,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "floors are raised only by a promotion",
-        "server.floors",
+        "server.identity.floors",
         "            self._raise_if_due()",
         "            pass",
         only="move to new disk",

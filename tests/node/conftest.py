@@ -3,7 +3,7 @@
 import pytest
 
 from hraftd.node import log_writer
-from tests.processes import DEADLINE
+from tests.tools.processes import DEADLINE
 
 
 @pytest.fixture

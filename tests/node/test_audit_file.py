@@ -18,8 +18,8 @@ from hraftd.node.log_files import UnseekableFile
 from hraftd.node.log_lines import StreamOutput
 from hraftd.node.log_writer import LogLine, LogWriter
 from tests.faults.disks import SmallDisk, why_no_small_disk
-from tests.nodes import Node
-from tests.processes import until
+from tests.tools.nodes import Node
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from pathlib import Path

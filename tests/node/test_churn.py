@@ -28,7 +28,7 @@ from hraftd.peers.links import PeerLinks
 from hraftd.raft.ready import Timing
 from hraftd.replicated.remote.remote_calls import RemoteCalls
 from hraftd.server.raft_server import RaftServer
-from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.storage.memory_storage import MemoryStorage
 from hraftd.web.access import login_throttle
 from hraftd.web.fast_path import reading
@@ -36,8 +36,8 @@ from hraftd.web.routes import keys
 from hraftd.web.site import HttpSite
 from tests.etcd_api import b64, kv
 from tests.etcd_api.grpc import Client, framed, message
-from tests.memory import growth_per_round
-from tests.servers import Group
+from tests.tools.memory import growth_per_round
+from tests.tools.servers import Group
 from tests.web import ME, connect, received
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ from hraftd.node.system import System
 from hraftd.storage.database import Database
 from hraftd.storage.database_file import DatabaseFile
 from tests.etcd_api.etcd_files import database, key_value, log, position, restore
-from tests.processes import environment
+from tests.tools.processes import environment
 
 DATA = Path("data")
 ALONE = {"default": "http://localhost:2380"}

@@ -23,13 +23,13 @@ from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.client import Client, HraftdError
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.transport.connections import new_agent
+from hraftd.gateway.etcd.roster import numeric_id
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.roster import numeric_id
 from hraftd.node.joining.survey import Survey
 from hraftd.node.node import Node
 from hraftd.node.system import System
 from hraftd.raft.configuration import Suffrage
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.network import Network
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
@@ -219,15 +219,15 @@ def test_promotion_beside_a_dead_voter_is_refused(cluster: Cluster) -> None:
     def change(call: Callable[..., Any], *arguments: object) -> Any:
         return cluster.ask("b", lambda _: call(*arguments, OnFollower.FORWARD))
 
-    change(gateway.join, evolve(member, suffrage=Suffrage.NONVOTER))
+    change(gateway.changes.join, evolve(member, suffrage=Suffrage.NONVOTER))
     cluster.kill("c")
     cluster.wait(3)
     with pytest.raises(Refusal, match="start or remove c before promoting d"):
-        change(gateway.promote, member)
-    change(gateway.remove, "c")
+        change(gateway.changes.promote, member)
+    change(gateway.changes.remove, "c")
     cluster.wait(1)
     assert list(cluster.client_urls("a")) == ["a", "b"]
-    change(gateway.promote, member)
+    change(gateway.changes.promote, member)
     assert list(cluster.client_urls("a")) == ["a", "b", "d"]
 
 
@@ -304,7 +304,7 @@ def test_wiped_member_waits_for_a_frozen_member_without_a_limit(
         cluster.wait(PATIENCE)
         cluster.network.unblock((host_of("c"), host_of("a")))
     assert cluster.nodes["c"].server.cluster_id is None
-    awaited = cluster.nodes["c"].server.condition.join_status or ""
+    awaited = cluster.nodes["c"].server.health.join_status or ""
     assert awaited.startswith(f"{host_of('a')}:2380 to report its status")
     cluster.frozen.kill()
     cluster.start("a")

@@ -38,12 +38,12 @@ from hraftd.raft.configuration import (
     Suffrage,
 )
 from hraftd.raft.errors import ChangeInProgress, NotLeader, TransferInProgress
-from hraftd.server.bootstrap import GRACE_SECONDS, node_of
+from hraftd.server.identity.bootstrap import GRACE_SECONDS, node_of
 from hraftd.web.site import HttpSite
-from tests.network import Network
 from tests.security.test_directory import Reactor
-from tests.servers import Group
-from tests.servers import member as member_of_group
+from tests.tools.network import Network
+from tests.tools.servers import Group
+from tests.tools.servers import member as member_of_group
 from tests.web import LEADER, ME, OTHER, ScriptedServer
 
 if TYPE_CHECKING:

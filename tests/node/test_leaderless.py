@@ -18,9 +18,9 @@ from hraftd.node.joining.leaderless import (
 )
 from hraftd.node.joining.survey import NodeStatus
 from hraftd.web.site import HttpSite
-from tests.network import Network
-from tests.servers import Group
-from tests.servers import member as member_of_group
+from tests.tools.network import Network
+from tests.tools.servers import Group
+from tests.tools.servers import member as member_of_group
 from tests.web import LEADER, ME, OTHER
 
 from .test_joining import SilentAgent

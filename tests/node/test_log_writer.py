@@ -8,7 +8,7 @@ import pytest
 
 from hraftd.node import log_writer
 from hraftd.node.log_writer import LogLine, LogOutput, LogWriter
-from tests.processes import DEADLINE, until
+from tests.tools.processes import DEADLINE, until
 
 pytestmark = pytest.mark.usefixtures("patient_log_writer")
 

@@ -21,9 +21,18 @@ from hraftd.kv.store import KeyValueStore, Versioned
 from hraftd.node.recovery import CannotRecover, read_members, stopped_node
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece, Snapshot
-from hraftd.server.snapshots import restore_stored
+from hraftd.server.snapshots.lifecycle import restore_stored
 from hraftd.storage.database import Database
-from tests.disks import CLUSTER, FILE, MARK, NODE, WAL, change, crash_image, reload
+from tests.tools.disks import (
+    CLUSTER,
+    FILE,
+    MARK,
+    NODE,
+    WAL,
+    change,
+    crash_image,
+    reload,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.gateway.roster import numeric_id
+from hraftd.gateway.etcd.roster import numeric_id
 from hraftd.raft.configuration import MembershipConflict, Server
 from tests.node.test_founders import PATIENCE, Cluster, cluster, host_of
 
@@ -99,9 +99,9 @@ def test_removal_that_is_never_committed(cluster: Cluster) -> None:
     until_removal_is_appended(cluster, "a", at="a")
     cut_off(cluster, "a")
     cluster.wait(PATIENCE)
-    assert not cluster.nodes["a"].server.condition.is_member
+    assert not cluster.nodes["a"].server.health.is_member
     reconnect(cluster, "a")
-    cluster.until(lambda: cluster.nodes["a"].server.condition.is_member)
+    cluster.until(lambda: cluster.nodes["a"].server.health.is_member)
     cluster.wait(PATIENCE / 4)
     assert not cluster.exited
 
@@ -133,13 +133,13 @@ def test_member_that_is_added_again_replays_its_removal(
     server, roster = cluster.nodes["c"].server, cluster.nodes["c"].gateway.roster
     me = Server("c", f"{host_of('c')}:2380")
     cluster.until(
-        lambda: not server.condition.is_member and roster.read().was_removed(me), 1e-4
+        lambda: not server.health.is_member and roster.read().was_removed(me), 1e-4
     )
     cut_off(cluster, "c")
     cluster.wait(2)
-    assert not server.condition.is_member
+    assert not server.health.is_member
     reconnect(cluster, "c")
-    cluster.until(lambda: server.condition.is_member)
+    cluster.until(lambda: server.health.is_member)
     assert cluster.has("c", "large")
     assert not cluster.exited
 
@@ -157,5 +157,5 @@ def test_new_node_waits_until_it_is_added(cluster: Cluster) -> None:
 def test_member_that_a_restart_would_add_again_keeps_running(cluster: Cluster) -> None:
     cluster.ask("a", lambda client: client.remove("c"))
     cluster.wait(PATIENCE)
-    assert not cluster.nodes["c"].server.condition.is_member
+    assert not cluster.nodes["c"].server.health.is_member
     assert not cluster.exited

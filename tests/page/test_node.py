@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.nodes import Processes
-from tests.processes import command, until
 from tests.security.authority import Authority
+from tests.tools.nodes import Processes
+from tests.tools.processes import command, until
 
 from .conftest import check_appearance
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 MARKUP = "<img src=x onerror=alert(1)>"
 

@@ -35,7 +35,7 @@ from hraftd.raft.messages import (
     TimeoutNow,
     TimeoutNowResponse,
 )
-from tests.network import Connection, Network
+from tests.tools.network import Connection, Network
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -24,7 +24,6 @@ from hraftd.peers.link import CONNECT_SECONDS, HANDSHAKE_SECONDS
 from hraftd.peers.links import NotConnected, PeerLinks, ProbeFailed
 from hraftd.raft.configuration import Server
 from hraftd.raft.messages import Call, RequestVoteResponse
-from tests.network import LOCALHOST
 from tests.peers import (
     CLUSTER,
     N2,
@@ -36,6 +35,7 @@ from tests.peers import (
     servers,
     vote,
 )
+from tests.tools.network import LOCALHOST
 
 #: The link to the servers, and a host that drops all packets.
 LOOPBACK = LOCALHOST, LOCALHOST

@@ -25,8 +25,8 @@ from typing import TYPE_CHECKING
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.faults.disks import SmallDisk, SyncDelay
-from tests.nodes import Node, Processes, leader_among, until_caught_up, write
-from tests.processes import until
+from tests.tools.nodes import Node, Processes, leader_among, until_caught_up, write
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

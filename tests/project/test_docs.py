@@ -18,8 +18,8 @@ import pytest
 import hraftd
 from hraftd.cli.programs.variables import _PROTECTED
 from hraftd.cli.tap import Options
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.web.parsing.target import PARAMETERS
 from hraftd.web.root import APIS
 from hraftd.web.routes.page import PageAPI

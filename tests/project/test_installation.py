@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from packaging.requirements import Requirement
 
-from tests.oldest import constraints
+from tests.tools.oldest import constraints
 
 ROOT = Path(__file__).parents[2]
 

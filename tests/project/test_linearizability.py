@@ -18,7 +18,7 @@ from attrs import evolve, frozen
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.linearizability import (
+from tests.tools.linearizability import (
     CompareAndSet,
     Delete,
     Failed,
@@ -34,7 +34,7 @@ from tests.linearizability import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterator, Sequence
 
-    from tests.linearizability import Action, Outcome
+    from tests.tools.linearizability import Action, Outcome
 
 KEY = "k"
 

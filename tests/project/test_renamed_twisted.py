@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.ports import free_port
-from tests.processes import ROOT
+from tests.tools.ports import free_port
+from tests.tools.processes import ROOT
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -51,7 +51,7 @@ with Member(State, id="a", data="a", haddr=http, raddr=raft), Client(http) as cl
 
 def run(names: list[str], *words: str, cwd: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "tests.renamed_twisted", ",".join(names), *words],
+        [sys.executable, "-m", "tests.tools.renamed_twisted", ",".join(names), *words],
         cwd=cwd,
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-from tests import seeds
+from tests.tools import seeds
 
 TESTS = Path(seeds.__file__).parent
 
@@ -27,13 +27,15 @@ def test_hypothesis_runs_deterministically(request):
 @pytest.mark.slow
 def test_seed_runner_picks_a_new_seed_and_prints_how_to_reproduce_it(tmp_path):
     probe = tmp_path / "test_probe.py"
-    probe.write_text("from tests.seeds import SEED\ndef test(): print(f'<{SEED}>')\n")
+    probe.write_text(
+        "from tests.tools.seeds import SEED\ndef test(): print(f'<{SEED}>')\n"
+    )
 
     def explore(*seed):
-        command = [sys.executable, "-m", "tests.seeds", *seed, "-s", probe]
+        command = [sys.executable, "-m", "tests.tools.seeds", *seed, "-s", probe]
         output = subprocess.check_output(command, cwd=TESTS.parent, text=True)
         [used] = re.findall(r"<(\d+)>", output)
-        assert f"python -m tests.seeds {used} -s" in output
+        assert f"python -m tests.tools.seeds {used} -s" in output
         return used
 
     first = explore()

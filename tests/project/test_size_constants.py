@@ -25,8 +25,8 @@ NOT_A_SIZE = re.compile(r"(SECONDS|TICKS|POLLS|TTL|VERSION|FORMAT|FACTOR)$")
 #: The constants that are not tuned, by reason.
 NOT_TUNED = {
     "not a size, but a code, an index or a time": """
-        gateway.backup_file._MAX_INDEX
-        gateway.backups.MIN_JUMP
+        gateway.backups.backup_file._MAX_INDEX
+        gateway.backups.streaming.MIN_JUMP
         kv.etcd.leases.MAX_STEP
         kv.etcd.past_ranges._LONG_AGO
         kv.etcd.past_ranges._NEVER
@@ -35,12 +35,12 @@ NOT_TUNED = {
         kv.indexes.MAY_BE_LOST
         kv.indexes._TOO_LONG_FOR_LUA
         kv.state.SAME_DEADLINE
-        server.replica_checks._MODULUS
-        server.round_trips.BATCHES_PER_ROUND_TRIP
-        server.round_trips._POLLS_PER_PERIOD
+        server.monitoring.replica_checks._MODULUS
+        server.monitoring.round_trips.BATCHES_PER_ROUND_TRIP
+        server.monitoring.round_trips._POLLS_PER_PERIOD
     """,
     "a fact about a format or a kind of request": """
-        gateway.backup_file.BEGINNING_BYTES
+        gateway.backups.backup_file.BEGINNING_BYTES
         kv.codec.headers.STAMP_BYTES
         kv.commands.DIGEST_BYTES
         kv.etcd.shortcuts.MAX_PARTS
@@ -53,7 +53,7 @@ NOT_TUNED = {
         kv.snapshot.ITEM_HEADER_BYTES
         kv.ttl._DEADLINE
         kv.ttl._DIGITS
-        server.condition.COPIES_ON_DISK
+        server.health.COPIES_ON_DISK
     """,
     "an estimate of a cost, which is compared with a limit that is set elsewhere": """
         kv.etcd.deletions._OVERHEAD
@@ -66,14 +66,14 @@ NOT_TUNED = {
         kv.history._OVERHEAD
         kv.records._WIDE_HEADER_BYTES
         kv.state.ITEM_BYTES
-        server.condition._KEPT_FOR_DELETES_BYTES
-        server.condition._LEAST_SAVE_BYTES
-        server.slowness._BYTES_PER_SECOND
-        server.snapshots.ENTRY_BYTES
+        server.health._KEPT_FOR_DELETES_BYTES
+        server.health._LEAST_SAVE_BYTES
+        server.monitoring.slowness._BYTES_PER_SECOND
+        server.snapshots.lifecycle.ENTRY_BYTES
     """,
     "a limit on input: beyond it there is only a refusal, and within it a promise": """
-        gateway.backup_file.MAX_CHUNK_BYTES
-        gateway.backup_file._MAX_HEADER_BYTES
+        gateway.backups.backup_file.MAX_CHUNK_BYTES
+        gateway.backups.backup_file._MAX_HEADER_BYTES
         kv.commands.MAX_IDEMPOTENCY_KEY_LENGTH
         kv.etcd.checks.MAX_NESTING
         kv.etcd.keys.MAX_SORTED
@@ -82,21 +82,21 @@ NOT_TUNED = {
         kv.etcd.view.MAX_RESPONSE_BYTES
         kv.growth.SMALL_BYTES
         kv.results.MAX_RESULT_BYTES
-        server.admission._SMALL_COMMAND_BYTES
-        server.other_clusters._MAX_ID_LENGTH
+        server.requests.admission._SMALL_COMMAND_BYTES
+        server.identity.other_clusters._MAX_ID_LENGTH
         server.raft_server.MAX_COMMAND_BYTES
     """,
     "small enough that schedules are on both sides of it": """
         kv.codec.sets._MIN_PAIRS_FOR_LINES
         kv.records._SPARE_KEYS
         kv.records._TABLE_BYTES_PER_KEY
-        server.slowness.SLOW_SYNCS
+        server.monitoring.slowness.SLOW_SYNCS
     """,
     "the length of a table that just drops its oldest item": """
-        gateway.roster.MAX_REMOVED
+        gateway.etcd.roster.MAX_REMOVED
         gateway.timeline.KEPT
-        server.address_book.MAX_REPORTS
-        server.floors.MAX_FORMER
+        server.membership.address_book.MAX_REPORTS
+        server.identity.floors.MAX_FORMER
         server.timers.MAX_PAUSES
     """,
 }

@@ -9,7 +9,7 @@ import pytest
 import hraftd
 from hraftd.cli.etcd import flags
 from hraftd.common.spelling import ETCD, Spelling
-from tests.spelling import NATIVE_ONLY, OPTION, native_options_in
+from tests.tools.spelling import NATIVE_ONLY, OPTION, native_options_in
 
 ROOT = Path(hraftd.__file__).parent
 

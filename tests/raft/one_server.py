@@ -15,7 +15,7 @@ from hraftd.raft.log import Log
 from hraftd.raft.messages import Call, Entry, HardState, RequestVoteResponse
 from hraftd.raft.ready import Ready, Timing
 from hraftd.raft.roles import Candidate, PreCandidate
-from hraftd.server.status import describe
+from hraftd.server.monitoring.status import describe
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

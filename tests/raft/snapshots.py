@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from tests import disks
+from tests.tools import disks
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -32,8 +32,8 @@ from inventory import RemoteInventory
 from make_formats import ENVIRONMENT, ask, journal_in
 
 from hraftd.replicated import Member
-from tests.nodes import Node, Processes, ask_leader
-from tests.processes import until
+from tests.tools.nodes import Node, Processes, ask_leader
+from tests.tools.processes import until
 
 ARTICLE = {
     "id": "00000000-0000-0000-0000-000000000007",

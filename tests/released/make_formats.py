@@ -45,12 +45,12 @@ import msgspec
 from inventory import Article, Inventory, Unit
 
 import hraftd
-from hraftd.gateway.backup_file import BackupReader
+from hraftd.gateway.backups.backup_file import BackupReader
 from hraftd.kv.store import KeyValueStore
 from hraftd.replicated import Member
-from tests.etcd_json import call, prefix
-from tests.nodes import Node, Processes
-from tests.processes import until
+from tests.tools.etcd_json import call, prefix
+from tests.tools.nodes import Node, Processes
+from tests.tools.processes import until
 
 YEAR = 31_536_000
 

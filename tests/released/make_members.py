@@ -24,10 +24,10 @@ from tempfile import TemporaryDirectory
 
 from make_formats import ask, start
 
-from tests.etcd_json import call
-from tests.nodes import Processes
-from tests.ports import free_port
-from tests.processes import until
+from tests.tools.etcd_json import call
+from tests.tools.nodes import Processes
+from tests.tools.ports import free_port
+from tests.tools.processes import until
 
 
 def listed(node):

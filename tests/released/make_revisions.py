@@ -26,9 +26,9 @@ from tempfile import TemporaryDirectory
 
 from make_formats import YEAR, ask, restart, start
 
-from tests.etcd_json import call, prefix
-from tests.nodes import Processes
-from tests.processes import until
+from tests.tools.etcd_json import call, prefix
+from tests.tools.nodes import Processes
+from tests.tools.processes import until
 
 LEASE = -7
 

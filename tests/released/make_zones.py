@@ -29,8 +29,8 @@ from inventory import Calendar
 from make_formats import ask, journal_in
 
 from hraftd.replicated import Member
-from tests.nodes import Node
-from tests.processes import until
+from tests.tools.nodes import Node
+from tests.tools.processes import until
 
 ZONES = (
     *(None, UTC, ZoneInfo("Europe/Berlin")),

@@ -21,7 +21,7 @@ from xml.etree import ElementTree
 from attrs import frozen
 
 from tests.integration.releases import PREVIOUS, RELEASED, extract
-from tests.processes import ROOT, environment
+from tests.tools.processes import ROOT, environment
 
 #: The tests that run examples, relative to ``tests``. Each runs a page of commands, a
 #: section of such a page, or some of the Python examples.

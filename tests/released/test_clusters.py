@@ -17,8 +17,6 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import pytest
 
-from tests.disks import reload
-from tests.processes import DEADLINE
 from tests.released.inventory import RemoteInventory
 from tests.released.test_formats import (
     chunks_of,
@@ -30,10 +28,12 @@ from tests.released.test_formats import (
     replay,
     start,
 )
+from tests.tools.disks import reload
+from tests.tools.processes import DEADLINE
 
 if TYPE_CHECKING:
     from hraftd.replicated import Member
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 __all__ = ["node"]
 

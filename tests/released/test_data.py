@@ -19,7 +19,7 @@ from urllib.parse import quote
 import pytest
 from attrs import evolve
 
-from hraftd.gateway.backup_file import BackupReader
+from hraftd.gateway.backups.backup_file import BackupReader
 from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import BackupChunk, Timestamped
 from hraftd.kv.records import Versioned
@@ -28,10 +28,10 @@ from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.messages import Entry, HardState, NoOp
 from hraftd.storage.database import Database
 from hraftd.storage.wal_pairing import MixedFiles, verify_pair
-from tests.disks import reload
 from tests.integration.releases import BEFORE_0_7
-from tests.nodes import Node
-from tests.processes import DEADLINE, until
+from tests.tools.disks import reload
+from tests.tools.nodes import Node
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

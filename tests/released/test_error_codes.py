@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from hraftd.server.error_codes import ErrorCode
+from hraftd.server.requests.error_codes import ErrorCode
 
 
 def promised() -> set[tuple[str, int]]:

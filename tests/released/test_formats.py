@@ -19,18 +19,18 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import pytest
 
-from hraftd.gateway.backup_file import BackupReader
+from hraftd.gateway.backups.backup_file import BackupReader
 from hraftd.kv.codec import decode_command
 from hraftd.kv.etcd.layout import KEYS, span_of
 from hraftd.kv.store import KeyValueStore
 from hraftd.replicated import Member
-from tests.disks import reload
-from tests.etcd_json import call
 from tests.integration.releases import BEFORE_0_7
-from tests.nodes import Node
-from tests.processes import DEADLINE, environment, until
 from tests.released.inventory import Inventory
 from tests.released.test_data import is_ready, listing
+from tests.tools.disks import reload
+from tests.tools.etcd_json import call
+from tests.tools.nodes import Node
+from tests.tools.processes import DEADLINE, environment, until
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

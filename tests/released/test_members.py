@@ -12,9 +12,9 @@ import pytest
 
 from hraftd.common.markers import Marker
 from hraftd.node.replica_monitor import _name_of
-from tests.disks import reload
-from tests.etcd_json import call
 from tests.released.test_formats import node, start  # noqa: F401
+from tests.tools.disks import reload
+from tests.tools.etcd_json import call
 
 ARCHIVES = sorted(Path(__file__).parent.glob("*/members.zip"))
 

@@ -20,8 +20,8 @@ from attrs import frozen
 from twisted.scripts import twistd
 
 from hraftd.__main__ import main
-from tests.nodes import Processes, write
-from tests.processes import command, until
+from tests.tools.nodes import Processes, write
+from tests.tools.processes import command, until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping

@@ -16,9 +16,9 @@ import pytest
 from attrs import frozen
 
 from hraftd.client.blocking import Client
-from tests.nodes import Node, ended_with_one_line
-from tests.processes import DEADLINE
 from tests.released.make_restored import TEN_YEARS, ask, b64
+from tests.tools.nodes import Node, ended_with_one_line
+from tests.tools.processes import DEADLINE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

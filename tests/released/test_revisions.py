@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.etcd_json import call, encoded, prefix
 from tests.released.test_formats import chunks_of, node, start  # noqa: F401
+from tests.tools.etcd_json import call, encoded, prefix
 
 ARCHIVES = sorted(Path(__file__).parent.glob("*/revisions.zip"))
 

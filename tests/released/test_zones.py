@@ -29,7 +29,7 @@ from tests.released.test_formats import (
 )
 
 if TYPE_CHECKING:
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 __all__ = ["node"]
 

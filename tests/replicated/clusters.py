@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.nodes import Processes
-from tests.processes import until
+from tests.tools.nodes import Processes
+from tests.tools.processes import until
 
 
 @pytest.fixture

@@ -15,9 +15,9 @@ from random import Random
 
 import hraftd
 from hraftd.replicated import Member
-from tests.ports import free_port
-from tests.processes import DEADLINE
 from tests.replicated.generated import Version, flatten, random_type
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE
 
 
 def describe(state):

@@ -23,10 +23,10 @@ from hraftd.replicated.remote.outcomes import encode_outcome
 from hraftd.replicated.remote.queries import RemoteInterface
 from hraftd.replicated.runtime.batches import TIME_ZONES
 from hraftd.replicated.runtime.calls import CallSender
-from tests.processes import DEADLINE
 from tests.replicated.test_remote import post, started
 from tests.replicated.virtual import VirtualCluster
-from tests.seeds import SEED
+from tests.tools.processes import DEADLINE
+from tests.tools.seeds import SEED
 
 #: The stored formats of data without and with time zones.
 PLAIN, ZONED = 1, 3

@@ -9,8 +9,8 @@ import pytest
 
 from hraftd.replicated import command
 from hraftd.replicated.classes import Application
-from tests.processes import ROOT
 from tests.replicated.virtual import VirtualCluster
+from tests.tools.processes import ROOT
 
 ORIGINAL = Enum("State", "HELD PAID")
 RENAMED = Enum("State", "HELD SOLD")

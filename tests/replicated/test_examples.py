@@ -10,10 +10,10 @@ from threading import Event
 
 import pytest
 
-from tests.nodes import Connection, leader_among
-from tests.ports import free_port
-from tests.processes import DEADLINE, ROOT, until
 from tests.replicated.clusters import processes, until_voters
+from tests.tools.nodes import Connection, leader_among
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, ROOT, until
 
 __all__ = ["processes"]
 

@@ -31,7 +31,7 @@ def test_emptying_the_object_works_and_soon_shrinks_its_checkpoint(monkeypatch):
     cluster.until_checkpoint()
     # On a disk with room, the next checkpoint would follow after 100 seconds.
     monkeypatch.setattr(service, "CHECKPOINT_BYTES_PER_SECOND", len(JOB) / 10)
-    running.server.condition.record_disk_space(20 * len(JOB))
+    running.server.health.record_disk_space(20 * len(JOB))
     with pytest.raises(Unavailable, match="is full"):
         cluster.call("a", "put", JOB)
     cluster.call("a", "clear")

@@ -8,9 +8,9 @@ import pytest
 
 from tests.cli.real import run_line
 from tests.integration.releases import ROLLBACK_TARGETS, released  # noqa: F401
-from tests.processes import ROOT, environment
 from tests.replicated import generated_members
-from tests.seeds import SEED
+from tests.tools.processes import ROOT, environment
+from tests.tools.seeds import SEED
 
 
 @pytest.mark.slow

@@ -11,8 +11,8 @@ import pytest
 from hraftd.replicated import Member, Remote, command, query
 from hraftd.replicated.classes import Application, is_command
 from hraftd.replicated.code.guards import guard_commands
-from tests.processes import DEADLINE
 from tests.replicated.test_members import ANY_PORT
+from tests.tools.processes import DEADLINE
 
 
 def counter_class():

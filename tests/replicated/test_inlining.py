@@ -17,7 +17,7 @@ from hraftd.replicated.classes import Application
 from hraftd.replicated.upgrades.versions import Versions
 from tests.integration.releases import SINCE_WIRE_4, released  # noqa: F401
 from tests.replicated import wrapped
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 PART_ITEMS = 3
 

@@ -17,14 +17,14 @@ from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.replicated import OutcomeUnknown, Remote, TwistedRemote
 from hraftd.replicated.remote.callee import MemberCallee
 from hraftd.replicated.remote.queries import RemoteInterface
-from hraftd.server.refusals import Refusal
-from tests.network import Network
-from tests.nodes import Node
-from tests.processes import DEADLINE, until
+from hraftd.server.requests.refusals import Refusal
 from tests.replicated.clusters import processes
 from tests.replicated.tally import Tally
 from tests.replicated.virtual import VirtualCluster
-from tests.seeds import SEED
+from tests.tools.network import Network
+from tests.tools.nodes import Node
+from tests.tools.processes import DEADLINE, until
+from tests.tools.seeds import SEED
 
 __all__ = ["processes"]
 

@@ -13,7 +13,7 @@ from twisted.internet.task import Clock
 from hraftd.replicated.runtime.changes import ChangeNotifier
 from hraftd.replicated.runtime.locking import ReadWriteLock
 from hraftd.replicated.runtime.results import STEP_VALUES, copy_outcome
-from tests.processes import DEADLINE, until
+from tests.tools.processes import DEADLINE, until
 
 
 def wake_ups(waiters, writes):

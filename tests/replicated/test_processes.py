@@ -17,10 +17,10 @@ from attrs import define, field
 
 from tests.integration.releases import EACH_WIRE_VERSION, released, speaks_wire_4
 from tests.integration.secure import as_tls_admin, run
-from tests.nodes import Node, leader_among
-from tests.ports import free_port
-from tests.processes import DEADLINE, PAUSE, until
 from tests.replicated.clusters import processes, until_voters
+from tests.tools.nodes import Node, leader_among
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, PAUSE, until
 
 __all__ = ["as_tls_admin", "processes", "released"]
 

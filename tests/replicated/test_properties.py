@@ -18,7 +18,7 @@ from hraftd.replicated import Failed, OutcomeUnknown
 from hraftd.replicated.classes import Application
 from tests.replicated.generated import Version, edit, flatten, random_type
 from tests.replicated.virtual import VirtualCluster
-from tests.seeds import SEED, fresh_seed
+from tests.tools.seeds import SEED, fresh_seed
 
 #: Small values are split like large ones.
 SMALL_PARTS = Tuning(part_items=3)

@@ -24,8 +24,6 @@ from hraftd.replicated import (
 )
 from hraftd.replicated.exceptions import Raised, rebuild_exception
 from hraftd.security.directory import add_user, make_directory
-from tests.processes import DEADLINE, until
-from tests.refusals import until_unavailable
 from tests.replicated.bank import Bank
 from tests.replicated.shop import (
     GiftOrder,
@@ -44,6 +42,8 @@ from tests.replicated.test_members import (
     until_checkpoint,
     voters,
 )
+from tests.tools.processes import DEADLINE, until
+from tests.tools.refusals import until_unavailable
 from tests.web import SLOW_HEADER
 
 __all__ = ["members"]

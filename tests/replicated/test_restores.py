@@ -3,9 +3,9 @@
 import pytest
 
 from hraftd.replicated import Closed
-from tests.processes import DEADLINE, until
 from tests.replicated.test_members import hraftd, members, status
 from tests.replicated.test_upgrades import Account, Charging, Fixed, Retiring
+from tests.tools.processes import DEADLINE, until
 
 __all__ = ["members"]
 

@@ -19,9 +19,9 @@ from hraftd.replicated import (
     command,
 )
 from hraftd.replicated.runtime import service
-from tests.ports import free_port
-from tests.processes import DEADLINE, until
 from tests.replicated.test_members import ANY_PORT, run_python
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, until
 
 #: Gains an item whenever a command runs in this process.
 RUNS = []

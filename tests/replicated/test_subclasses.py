@@ -13,7 +13,7 @@ from hraftd.replicated import command
 from hraftd.replicated.classes import Application
 from hraftd.replicated.remote.json_calls import RemoteMethod
 from tests.replicated.virtual import VirtualCluster
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 SAMPLES = {
     str: ["", "tea", "é\n"],

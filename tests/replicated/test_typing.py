@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.processes import ROOT
+from tests.tools.processes import ROOT
 
 #: A line on which mypy must report an error ends with that error's code.
 PROGRAM = """

@@ -6,7 +6,7 @@ from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.raft.ready import Timing
 from hraftd.replicated.classes import Application
 from hraftd.replicated.runtime.service import ReplicatedService
-from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.testbed.checks.monitor import Monitor
 from hraftd.testbed.clock import World
 from hraftd.testbed.machines import SimulatedCluster

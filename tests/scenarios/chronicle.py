@@ -20,13 +20,13 @@ from hraftd.raft.messages import (
     RequestVote,
     TimeoutNow,
 )
-from hraftd.server.status import describe
+from hraftd.server.monitoring.status import describe
 
 if TYPE_CHECKING:
     from hraftd.raft.configuration import Configuration
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.messages import Entry, Response
-    from tests.servers import Message
+    from tests.tools.servers import Message
 
 
 def describe_configuration(configuration: Configuration) -> str:

@@ -16,11 +16,11 @@ from hraftd.raft.invariants import check_group
 from hraftd.raft.leader import Leader
 from hraftd.raft.messages import HardState
 from hraftd.raft.roles import Candidate, PreCandidate
-from hraftd.server.snapshots import SnapshotPolicy
-from hraftd.server.status import describe
+from hraftd.server.monitoring.status import describe
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from tests.raft.one_server import entries
 from tests.scenarios.chronicle import Chronicle
-from tests.servers import Group, set_command
+from tests.tools.servers import Group, set_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.ready import Timing
     from hraftd.testbed.clock import Process
-    from tests.servers import Message
+    from tests.tools.servers import Message
 
 
 def snapshots_keeping(trailing: int) -> SnapshotPolicy:

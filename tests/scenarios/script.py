@@ -83,7 +83,7 @@ from hraftd.server import timers
 from tests.raft.one_server import member
 from tests.scenarios.chronicle import describe_message
 from tests.scenarios.cluster import Cluster, snapshots_keeping
-from tests.servers import set_command
+from tests.tools.servers import set_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -94,7 +94,7 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hraftd.raft.configuration import Server
-    from tests.servers import Message
+    from tests.tools.servers import Message
 
 
 def is_request(message: Message) -> bool:

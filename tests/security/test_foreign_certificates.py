@@ -27,7 +27,7 @@ from hraftd.security.certificates import new_certificate
 from hraftd.security.contexts import NODE_NAME, for_clients
 from hraftd.security.directory import add_user, read_directory, remove_user
 from hraftd.security.tls import TlsLayer
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 from .test_client_certificates import Link, Node
 

@@ -14,12 +14,12 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import LogLevel
 
+from hraftd.cli.arguments.parsing import read_options
 from hraftd.cli.dispatch import new_client
 from hraftd.cli.etcd import command as etcd_command
 from hraftd.cli.exit_codes import CommandError
-from hraftd.cli.node_options import Exit, Options
+from hraftd.cli.node.options import Exit, Options
 from hraftd.cli.output import Screen
-from hraftd.cli.parsing import read_options
 from hraftd.cli.process import run_command
 from hraftd.client import Client, blocking
 from hraftd.common.redaction import redact

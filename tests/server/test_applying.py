@@ -8,9 +8,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import LeadershipLost
 from hraftd.interfaces import Applied, ReadConfirmation
-from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from tests.server.journal import Journal
-from tests.servers import Group
+from tests.tools.servers import Group
 
 if TYPE_CHECKING:
     from collections.abc import Generator

@@ -9,8 +9,8 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import Stopped
-from hraftd.server.bootstrap import UNDECIDED, Bootstrap, next_promise
-from tests.servers import Group, member
+from hraftd.server.identity.bootstrap import UNDECIDED, Bootstrap, next_promise
+from tests.tools.servers import Group, member
 
 
 @pytest.mark.parametrize(

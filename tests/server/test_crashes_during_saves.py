@@ -34,12 +34,12 @@ from hraftd.raft.messages import (
 )
 from hraftd.raft.ready import STALL_TICKS
 from hraftd.server.raft_server import RaftServer
-from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
 from hraftd.storage.memory_storage import MemoryStorage
-from tests.disks import CLUSTER
-from tests.seeds import SEED
-from tests.servers import member
+from tests.tools.disks import CLUSTER
+from tests.tools.seeds import SEED
+from tests.tools.servers import member
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

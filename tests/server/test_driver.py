@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.errors import LeadershipLost, Stopped
 from hraftd.interfaces import StorageError
 from hraftd.raft.consensus import ConsensusModule
-from tests.servers import Group, set_command
+from tests.tools.servers import Group, set_command
 
 
 class SingleServerTests(SynchronousTestCase):

@@ -17,9 +17,9 @@ from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.log import Log
 from hraftd.raft.messages import HardState, Piece, Snapshot
 from hraftd.raft.snapshot_digest import SnapshotDigest
-from hraftd.server.cluster_ids import ClusterId
-from hraftd.server.identity import ClusterIdentity
-from hraftd.server.pending_recovery import LISTEN_SECONDS
+from hraftd.server.identity.cluster import ClusterIdentity
+from hraftd.server.identity.cluster_ids import ClusterId
+from hraftd.server.identity.pending_recovery import LISTEN_SECONDS
 from hraftd.server.raft_server import RaftServer
 from hraftd.server.timers import TICK
 from hraftd.storage.memory_storage import MemoryStorage

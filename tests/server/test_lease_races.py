@@ -15,11 +15,11 @@ import pytest
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.messages import RequestVote, TimeoutNow
-from tests.seeds import SEED
-from tests.servers import Group
+from tests.tools.seeds import SEED
+from tests.tools.servers import Group
 
 if TYPE_CHECKING:
-    from tests.servers import Message
+    from tests.tools.servers import Message
 
 NAMES = "abc"
 

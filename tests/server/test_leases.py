@@ -9,13 +9,13 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.interfaces import ReadConfirmation, ReadIndex
 from hraftd.raft.messages import TimeoutNow
-from hraftd.server.leases import LeasePolicy
+from hraftd.server.leadership.leases import LeasePolicy
 from hraftd.testbed.peers import SimulatedPeers
-from tests.servers import Group, set_command
+from tests.tools.servers import Group, set_command
 
 if TYPE_CHECKING:
     from hraftd.server.raft_server import RaftServer
-    from tests.servers import Message
+    from tests.tools.servers import Message
 
 #: The election timeout and the duration of the lease, in ticks.
 TIMEOUT = 20

@@ -33,9 +33,9 @@ from hraftd.raft.configuration import (
 )
 from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import TimeoutNow
-from hraftd.server.address_book import MISSED_POLLS, PeerAddressBook
-from hraftd.server.membership import Change
-from tests.servers import Group, member, set_command
+from hraftd.server.membership.address_book import MISSED_POLLS, PeerAddressBook
+from hraftd.server.membership.changes import Change
+from tests.tools.servers import Group, member, set_command
 
 if TYPE_CHECKING:
     from twisted.logger import LogEvent

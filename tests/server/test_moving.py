@@ -12,8 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.interfaces import AddServer, Applicant
 from hraftd.raft.configuration import MembershipConflict, Server, Suffrage
-from hraftd.server.address_book import MAX_REPORTS, PeerAddressBook
-from tests.servers import member
+from hraftd.server.membership.address_book import MAX_REPORTS, PeerAddressBook
+from tests.tools.servers import member
 
 from .test_membership import ChangesTestCase
 

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.raft.messages import AppendEntries
 from hraftd.raft.ready import Timing
 from hraftd.server.timers import PIPELINE_SECONDS
-from tests.servers import Group, set_command
+from tests.tools.servers import Group, set_command
 
 #: Seconds by which the clock advances in each step.
 STEP = 0.001

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import LeadershipLost, Overloaded
 from hraftd.raft.messages import Entry
-from hraftd.server.proposals import Applied, DeferredProposer, Proposals
+from hraftd.server.requests.proposals import Applied, DeferredProposer, Proposals
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -19,7 +19,7 @@ from hraftd.errors import (
 from hraftd.raft.errors import ProtocolViolation
 from hraftd.raft.messages import AppendEntries, RequestVote
 from hraftd.server.raft_server import MAX_COMMAND_BYTES
-from tests.servers import Group, member, set_command
+from tests.tools.servers import Group, member, set_command
 
 
 class OneServerTests(SynchronousTestCase):

@@ -9,7 +9,7 @@ from hraftd.common.tuning import Tuning
 from hraftd.errors import Overloaded
 from hraftd.interfaces import ReadConfirmation
 from hraftd.server.waiters import Waiters
-from tests.servers import Group, set_command
+from tests.tools.servers import Group, set_command
 
 
 class WaitersTests(SynchronousTestCase):

@@ -10,10 +10,10 @@ from twisted.logger import capturedLogs, formatEvent
 from hraftd.errors import SnapshotImpossible
 from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.ready import Timing
-from hraftd.server.slowness import RECOVERED_SECONDS
+from hraftd.server.monitoring.slowness import RECOVERED_SECONDS
 from hraftd.server.timers import TICK
 from hraftd.storage.memory_storage import MemoryStorage
-from tests.servers import Group, set_command
+from tests.tools.servers import Group, set_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -9,10 +9,10 @@ import pytest
 from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.messages import AppendEntries
 from hraftd.raft.ready import Timing
-from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
 from tests.server.test_slow_disks import cluster, slow_parts, write
-from tests.servers import Group, Message, set_command
+from tests.tools.servers import Group, Message, set_command
 
 MEGABIT = 1_000_000 / 8
 

@@ -8,8 +8,8 @@ import pytest
 
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import DeletePrefix, Set
-from hraftd.server.snapshots import SnapshotPolicy
-from tests.servers import Group
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
+from tests.tools.servers import Group
 
 THRESHOLD_BYTES = 20_000
 KEYS_PER_WRITE = 100

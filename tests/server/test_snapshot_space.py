@@ -12,8 +12,8 @@ from hraftd.errors import SnapshotImpossible
 from hraftd.interfaces import InsufficientSpace
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set, Timestamped
-from hraftd.server.snapshots import SnapshotPolicy
-from tests.servers import Group
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
+from tests.tools.servers import Group
 
 #: More ticks than a snapshot waits for further deletes, or for another attempt.
 A_WHILE = 200

@@ -16,9 +16,9 @@ from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Entry, HardState, InstallSnapshot, Piece, RequestVote
 from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.raft.ready import Timing
-from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from tests.server.journal import Journal
-from tests.servers import Group, member
+from tests.tools.servers import Group, member
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence

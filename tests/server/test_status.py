@@ -12,13 +12,13 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.interfaces import ReadConfirmation, ReadIndex
 from hraftd.raft.configuration import Suffrage
-from hraftd.server.snapshots import SnapshotPolicy
-from hraftd.server.status import BOUNDS, Durations
+from hraftd.server.monitoring.stats import BOUNDS, Durations
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
-from tests.servers import Group, member, set_command
+from tests.tools.servers import Group, member, set_command
 
 if TYPE_CHECKING:
-    from hraftd.server.status import MemberStatus, Status
+    from hraftd.server.monitoring.status import MemberStatus, Status
 
 
 class StatusTests(SynchronousTestCase):

@@ -10,9 +10,9 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.raft.configuration import Suffrage
+from hraftd.server.membership.voter_management import VotePolicy
 from hraftd.server.timers import TICK
-from hraftd.server.voter_management import VotePolicy
-from tests.servers import Group, member
+from tests.tools.servers import Group, member
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred

@@ -1,4 +1,4 @@
-"""Simulated histories in the terms of :mod:`tests.linearizability`."""
+"""Simulated histories in the terms of :mod:`tests.tools.linearizability`."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from hraftd.kv.commands import Delete, Set, Transaction
 from hraftd.kv.conditions import Absent, HasValue
 from hraftd.kv.declarations import needs_time
 from hraftd.kv.results import TransactionResult
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 from hraftd.testbed.checks.linearizability import Read
-from tests import linearizability as single
+from tests.tools import linearizability as single
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

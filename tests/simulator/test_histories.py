@@ -14,8 +14,8 @@ from hraftd.kv.results import TransactionResult
 from hraftd.kv.store import Versioned
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.raft.messages import Entry, NoOp
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal, unavailable, unknown
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal, unavailable, unknown
 from hraftd.testbed.checks.histories import check_history
 from hraftd.testbed.checks.linearizability import Operation, Read
 from tests.simulator.linearizable import must_be_linearizable

@@ -9,7 +9,7 @@ from urllib.request import url2pathname
 
 import pytest
 
-from hraftd.cli.dev_options import PUZZLES as COUNT
+from hraftd.cli.arguments.dev_options import PUZZLES as COUNT
 from hraftd.simulator.puzzles import PUZZLES, make_puzzle
 from tests.cli.real import run
 from tests.simulator.test_page import content_of

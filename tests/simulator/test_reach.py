@@ -60,5 +60,7 @@ def test_one_short_schedule_misses_the_target(
     # One schedule executes between half of the package and the target of 90%.
     assert re.search(r"^gateway .* [5-8]\d\.\d% .*below 90%$", table, re.M)
     monkeypatch.setattr(reach, "TARGET", 50)
-    assert reach.main([*data, "--saved", "--missing", "gateway/backups.py"]) == 0
-    assert "gateway/backups.py misses " in capsys.readouterr().out
+    assert (
+        reach.main([*data, "--saved", "--missing", "gateway/backups/streaming.py"]) == 0
+    )
+    assert "gateway/backups/streaming.py misses " in capsys.readouterr().out

@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from hraftd.kv.store import KeyValueStore
-from hraftd.server.replica_checks import ReplicaChecks
+from hraftd.server.monitoring.replica_checks import ReplicaChecks
 from hraftd.simulator.failures import ScheduleFailed
 from hraftd.simulator.whole.checks.comparisons import COMPLETED
 from hraftd.simulator.whole.schedule import WholeSchedule

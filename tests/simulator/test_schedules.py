@@ -16,14 +16,14 @@ from zope.interface.verify import verifyObject
 from hraftd.common.tuning import Tuning
 from hraftd.interfaces import IPeers, IStateMachine, IStorage
 from hraftd.raft.invariants import InvariantViolated
-from hraftd.server.membership import MembershipChanges
+from hraftd.server.membership.changes import MembershipChanges
 from hraftd.server.raft_server import RaftServer
 from hraftd.simulator.events.operators import ACTIONS, TAKE_DOWN
 from hraftd.simulator.schedule import Schedule, ScheduleFailed
 from hraftd.testbed.faults import KINDS
 from hraftd.testbed.machines import SimulatedCluster
-from tests.seeds import SEED
 from tests.simulator.linearizable import must_be_linearizable
+from tests.tools.seeds import SEED
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -119,7 +119,9 @@ def test_liveness_check_detects_a_cluster_stuck_on_a_hung_disk(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Both remedies for a leader's bad disk are disabled here."""
-    monkeypatch.setattr("hraftd.server.failover.Failover.poll", lambda *_: False)
+    monkeypatch.setattr(
+        "hraftd.server.leadership.failover.Failover.poll", lambda *_: False
+    )
     schedule = Schedule(1, seconds=1.0, servers=3, only=["hung disk"])
     schedule.cluster.tuning = Tuning(unsynced_bytes=0)
     with pytest.raises(ScheduleFailed, match=r"no write sent to s. succeeded"):

@@ -18,8 +18,8 @@ from traceback import print_exc
 from typing import TYPE_CHECKING
 
 from tests import soak
-from tests.nodes import Processes
-from tests.processes import until
+from tests.tools.nodes import Processes
+from tests.tools.processes import until
 
 try:
     from .load import Load
@@ -31,7 +31,7 @@ from .operations import Operator
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 #: Seconds between two lines of the report, and between two polls of the nodes.
 _REPORT_SECONDS, _POLL_SECONDS = 60.0, 1.0

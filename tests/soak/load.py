@@ -12,7 +12,7 @@ from random import Random
 from threading import Event
 from typing import TYPE_CHECKING
 
-from tests.processes import until
+from tests.tools.processes import until
 
 from .apis import FAILURES, Grpc, Native, describe
 from .record import Record, Write

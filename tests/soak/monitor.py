@@ -12,7 +12,7 @@ from urllib.parse import quote
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
 _ERROR_LINE = re.compile(r"^\S+ ((?:error|critical): .*)", re.MULTILINE)
 

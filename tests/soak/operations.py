@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 import grpc
 from aetcd import rpc
 
-from tests.nodes import leader_among
-from tests.processes import DEADLINE, command, environment, until
+from tests.tools.nodes import leader_among
+from tests.tools.processes import DEADLINE, command, environment, until
 
 from .apis import CHANNEL_OPTIONS
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from random import Random
 
-    from tests.nodes import Node
+    from tests.tools.nodes import Node
 
     from .load import Load
 

@@ -11,7 +11,6 @@ from hraftd.simulator.schedule import Schedule
 from hraftd.simulator.specification.steps import Steps, run_as_tla
 from hraftd.simulator.specification.tla import literal
 from tests.mutants.catalogue import MUTANTS
-from tests.seeds import SEED
 from tests.specification.checking import ended, explain, record
 from tests.specification.models import (
     FLOORS,
@@ -23,6 +22,7 @@ from tests.specification.models import (
 )
 from tests.specification.planted import hunt, read_refused
 from tests.specification.tlc import SPEC, Unavailable, java_command
+from tests.tools.seeds import SEED
 
 
 def _what_is_missing() -> str:

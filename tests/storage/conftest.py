@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from hraftd.storage import MemoryStorage, SqliteStorage
-from tests.disks import ALL, NODE, Turns, filled
+from tests.tools.disks import ALL, NODE, Turns, filled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

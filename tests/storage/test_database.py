@@ -19,7 +19,7 @@ from hraftd.interfaces import PersistentState, StorageError
 from hraftd.raft.messages import Entry, HardState, Piece
 from hraftd.storage import database_file
 from hraftd.storage.database import Database
-from tests.disks import (
+from tests.tools.disks import (
     ALL,
     CLUSTER,
     FILE,

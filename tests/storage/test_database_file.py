@@ -21,7 +21,7 @@ from hraftd.raft.messages import Entry, HardState
 from hraftd.storage.database import Database
 from hraftd.storage.database_file import connect, is_in_use, run_transaction
 from hraftd.storage.wal_pairing import is_merged
-from tests.disks import (
+from tests.tools.disks import (
     CLUSTER,
     FILE,
     NODE,

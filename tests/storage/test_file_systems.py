@@ -16,7 +16,7 @@ from twisted.internet.task import Clock
 from hraftd.node.disk_space import disk_space_monitor
 from hraftd.raft.messages import Entry
 from hraftd.storage.sqlite_storage import SqliteStorage
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -73,7 +73,7 @@ class Machine:
 
     def start(self) -> None:
         self.storage.load()
-        server = SimpleNamespace(condition=self)
+        server = SimpleNamespace(health=self)
         disk_space_monitor(server, self.storage, self.clock).startService()
 
     def write(self, size: int) -> None:

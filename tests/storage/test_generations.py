@@ -9,7 +9,7 @@ import pytest
 from hraftd.raft.messages import Piece
 from hraftd.raft.snapshot_digest import SnapshotDigest
 from hraftd.storage.generations import Generations
-from tests.disks import LEADERS, OWN, pieces_of, snapshot_of
+from tests.tools.disks import LEADERS, OWN, pieces_of, snapshot_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -12,7 +12,7 @@ from hraftd.interfaces import InsufficientSpace
 from hraftd.raft.messages import Entry, Piece
 from hraftd.storage import reserve
 from hraftd.storage.database import Database
-from tests.disks import NODE
+from tests.tools.disks import NODE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -1,8 +1,8 @@
 """
 How a storage uses its disk thread, and what survives if its process is killed.
 
-The storages' Deferreds are fired by :class:`tests.disks.Turns`. The processes that get
-killed run a real reactor.
+The storages' Deferreds are fired by :class:`tests.tools.disks.Turns`. The processes
+that get killed run a real reactor.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from hraftd.raft.messages import Entry, HardState
 from hraftd.storage.sqlite_storage import DiskThread, SqliteStorage
 from hraftd.storage.wal_mark import POLL_SECONDS
 from tests.crashes.recording import ROOT, plain_environment
-from tests.disks import (
+from tests.tools.disks import (
     ALL,
     DEADLINE,
     FILE,
@@ -38,7 +38,7 @@ from tests.disks import (
     reload,
     snapshot_of,
 )
-from tests.storage_process import entry_of_term
+from tests.tools.storage_process import entry_of_term
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -330,9 +330,9 @@ class TestThread:
 
 
 def run_child(task: str, data_dir: Path) -> subprocess.Popen[str]:
-    """Start a process on that directory; see :mod:`tests.storage_process`."""
+    """Start a process on that directory; see :mod:`tests.tools.storage_process`."""
     return subprocess.Popen(
-        [sys.executable, "-m", "tests.storage_process", task, str(data_dir)],
+        [sys.executable, "-m", "tests.tools.storage_process", task, str(data_dir)],
         cwd=ROOT,
         env=plain_environment(),
         stdout=subprocess.PIPE,

@@ -17,7 +17,7 @@ from zope.interface.verify import verifyClass, verifyObject
 from hraftd.encoding.entries import encode_payload
 from hraftd.interfaces import IStorage, PersistentState, StorageError
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece, Snapshot
-from tests.disks import (
+from tests.tools.disks import (
     ALL,
     CLUSTER,
     LEADERS,

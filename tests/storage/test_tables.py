@@ -15,7 +15,7 @@ from hraftd.interfaces import PersistentState
 from hraftd.raft.messages import HardState
 from hraftd.storage.database import Database
 from hraftd.storage.tables import NO_SNAPSHOT, checksum
-from tests.disks import (
+from tests.tools.disks import (
     CLUSTER,
     FILE,
     LEADERS,

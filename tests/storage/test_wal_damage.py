@@ -25,7 +25,7 @@ from hraftd.raft.messages import Entry, HardState
 from hraftd.storage import database_file
 from hraftd.storage.database import Database
 from hraftd.storage.wal_damage import describe_damage
-from tests.disks import FILE, MARK, NODE, WAL, commands, crash_image, fill, reload
+from tests.tools.disks import FILE, MARK, NODE, WAL, commands, crash_image, fill, reload
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -17,7 +17,7 @@ from hraftd.interfaces import StorageError
 from hraftd.raft.messages import Entry
 from hraftd.storage.database import Database
 from hraftd.storage.wal_mark import SyncMark
-from tests.disks import FILE, NODE, WAL, commands
+from tests.tools.disks import FILE, NODE, WAL, commands
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -28,7 +28,10 @@ from attrs import evolve, frozen
 from hraftd.interfaces import StorageError
 from hraftd.storage.database import Database
 from tests.crashes.conftest import memory  # noqa: F401
-from tests.disks import (
+from tests.integration.releases import RELEASED, unpack
+from tests.storage import histories
+from tests.storage.histories import EMPTY, data_of, read_files, write_files
+from tests.tools.disks import (
     FILE,
     MARK,
     NODE,
@@ -39,10 +42,7 @@ from tests.disks import (
     refusal,
     reload,
 )
-from tests.integration.releases import RELEASED, unpack
-from tests.seeds import SEED
-from tests.storage import histories
-from tests.storage.histories import EMPTY, data_of, read_files, write_files
+from tests.tools.seeds import SEED
 
 if TYPE_CHECKING:
     from pathlib import Path

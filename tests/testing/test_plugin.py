@@ -12,7 +12,7 @@ import pytest
 from hraftd.client.blocking import Client
 from hraftd.testing import controller
 from hraftd.testing.controller import Controller, HostError
-from tests.processes import DEADLINE, ROOT, environment, until
+from tests.tools.processes import DEADLINE, ROOT, environment, until
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -11,9 +11,9 @@ import pytest
 
 from hraftd import Client
 from hraftd.testing.store import TemporaryStore
-from tests.processes import ROOT
 from tests.project.pages import blocks, text_of
 from tests.testing.test_plugin import ALONE, NO_AUTOLOAD, PYTEST, run
+from tests.tools.processes import ROOT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -17,8 +17,8 @@ from hraftd.client import Unavailable, aio
 from hraftd.testing import clearing
 from hraftd.testing.store import TemporaryStore
 from tests.client.test_started_mirrors import forks, in_child
-from tests.processes import DEADLINE, until
 from tests.testing.test_plugin import is_listening
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -17,7 +17,7 @@ from hraftd.security.certificates import new_authority, new_certificate
 from hraftd.security.tls import TlsFactory
 from hraftd.simulator.whole.system.sockets import Endpoint
 from hraftd.web.site import HttpSite
-from tests.network import LOCALHOST, Network
+from tests.tools.network import LOCALHOST, Network
 from tests.web import OneNode
 
 LARGE = "x" * 400_000

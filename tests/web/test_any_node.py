@@ -16,11 +16,11 @@ from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.expiry import POLL_SECONDS
 from hraftd.interfaces import Applied
-from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
 from hraftd.web.site import HttpSite
-from tests.network import Network
-from tests.servers import Group, member
+from tests.tools.network import Network
+from tests.tools.servers import Group, member
 from tests.web import Answer, send
 
 if TYPE_CHECKING:

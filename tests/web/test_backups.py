@@ -10,8 +10,8 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.backup_file import BackupReader
-from hraftd.gateway.backups import RestoreUpload
+from hraftd.gateway.backups.backup_file import BackupReader
+from hraftd.gateway.backups.streaming import RestoreUpload
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.web.routes.backups import STALLED_SECONDS

@@ -35,7 +35,7 @@ from hraftd.raft.errors import NotLeader, TransferInProgress
 from hraftd.web.access.audit import AuditLog
 from hraftd.web.connections.proxies import parse_proxy
 from hraftd.web.site import HttpSite
-from tests.servers import Group, set_command
+from tests.tools.servers import Group, set_command
 from tests.web import LEADER, OTHER, ScriptedServer, connect, http_figures
 from tests.web.secure import Directory
 

@@ -19,7 +19,7 @@ from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.errors import NotLeader
 from hraftd.web.site import HttpSite
-from tests.timers import assert_quiet
+from tests.tools.timers import assert_quiet
 from tests.web import LEADER, ME, Answer, Browser, OneNode, ScriptedServer, ask
 
 

@@ -15,8 +15,8 @@ from twisted.internet.task import Clock
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
 from hraftd.kv.store import KeyValueStore
-from hraftd.server.slowness import Problem, SlowPart
-from hraftd.server.status import Durations
+from hraftd.server.monitoring.slowness import Problem, SlowPart
+from hraftd.server.monitoring.stats import Durations
 from hraftd.web.monitoring.metrics import ROLES, histogram
 from hraftd.web.site import HttpSite
 from tests.project.pages import literals, text_of

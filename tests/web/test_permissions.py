@@ -26,7 +26,7 @@ from hraftd.security.users import Users
 from hraftd.web.access.login_throttle import FIRST, PAUSE_SECONDS
 from hraftd.web.root import APIS
 from hraftd.web.site import HttpSite
-from tests.servers import Group
+from tests.tools.servers import Group
 from tests.web import LEADER, Answer, ScriptedServer, received
 from tests.web.secure import Connection, SecureNodes, request
 

@@ -2,7 +2,8 @@
 A table of the responses to requests that fail or have an unknown outcome.
 
 The errors come from this node's server, or from the leader that it forwarded the
-request to. :data:`hraftd.server.refusals.ERROR_MAPPINGS` defines their meaning.
+request to. :data:`hraftd.server.requests.refusals.ERROR_MAPPINGS` defines their
+meaning.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ from hraftd.raft.errors import (
     NotLeader,
     TransferInProgress,
 )
-from hraftd.server.refusals import ERROR_MAPPINGS
+from hraftd.server.requests.refusals import ERROR_MAPPINGS
 from tests.web import LEADER, ME, OTHER, Answer, ScriptedServer, ask
 
 PAIR = Set((("foo", "bar"),))

@@ -14,7 +14,7 @@ import pytest
 
 from hraftd.node.joining.leaderless import QUERY_SECONDS, LeaderlessDiagnosis
 from hraftd.web.root import APIS
-from tests.servers import member
+from tests.tools.servers import member
 from tests.web.test_any_node import Cluster
 
 if TYPE_CHECKING:

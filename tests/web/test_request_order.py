@@ -17,7 +17,7 @@ from twisted.internet.testing import StringTransport
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.web.connections.channel import BUFFER_BYTES, TURN_SECONDS
 from hraftd.web.site import HttpSite
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 from tests.web import SLOW_HEADER, Answer, OneNode, received
 
 #: The fast path leaves a request with this header to twisted.web.

@@ -12,14 +12,14 @@ from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.common.tuning import SharedTuning, Tuning
-from hraftd.gateway import backups
-from hraftd.gateway.backup_file import BackupReader
-from hraftd.gateway.backups import RestoreUpload
+from hraftd.gateway.backups import streaming as backups
+from hraftd.gateway.backups.backup_file import BackupReader
+from hraftd.gateway.backups.streaming import RestoreUpload
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.messages import AppendEntries
 from hraftd.server.raft_server import RaftServer
-from tests.seeds import SEED
-from tests.servers import Group
+from tests.tools.seeds import SEED
+from tests.tools.servers import Group
 from tests.web.test_any_node import POLICY, Cluster
 
 if TYPE_CHECKING:

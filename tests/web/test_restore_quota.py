@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraftd.common.tuning import Tuning
-from hraftd.gateway.stale_uploads import StaleUploads
+from hraftd.gateway.backups.stale_uploads import StaleUploads
 from tests.etcd_api import b64
 from tests.web import Answer, Browser, OneNode, connect
 from tests.web.test_any_node import Cluster
@@ -177,7 +177,7 @@ def test_upload_is_dropped_on_a_full_disk() -> None:
     node = Node()
     channel = node.begin_upload(backup_of(100_000))
     node.wait(1)
-    node.server.condition.record_disk_space(10_000)
+    node.server.health.record_disk_space(10_000)
     channel.connectionLost(Failure(ConnectionLost()))
     node.wait(1)
     assert not node.store.is_restoring

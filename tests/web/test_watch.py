@@ -18,7 +18,7 @@ from hraftd.kv.commands import Set, Timestamped
 from hraftd.raft.configuration import Configuration
 from hraftd.web.site import HttpSite
 from hraftd.web.watching.watchers import ALIVE_SECONDS, CUT_OFF_SECONDS, STALLED_TIMES
-from tests.timers import assert_quiet
+from tests.tools.timers import assert_quiet
 from tests.web import LEADER, OTHER, OneNode, ScriptedServer
 from tests.web.streams import Event, Stream
 from tests.web.test_any_node import Cluster

@@ -12,6 +12,5 @@ An import passes through these modules, in this order:
 4. :mod:`.report` prints the result.
 
 An export reads its keys with :mod:`.consistent_read`. Both commands start in
-:mod:`.actions`. To keep startup fast, that module and :mod:`.options`, which every
-hraftd command loads, import the other modules only when needed.
+:mod:`.actions`. To keep startup fast, that module imports the others only when needed.
 """

@@ -9,8 +9,8 @@ from os.path import expanduser
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from hraftd.cli.arguments.config_options import FORMATS
 from hraftd.cli.config_files.flattening import flatten
-from hraftd.cli.config_files.options import FORMATS
 from hraftd.cli.config_files.tree import MAX_SIZE, Document, InvalidFile
 from hraftd.cli.exit_codes import FAILED, USAGE, CommandError
 

@@ -57,7 +57,7 @@ def _version() -> str:
 def _run(given: dict[str, str]) -> None:
     from hraftd.cli.etcd.translation import EtcdOptions
     from hraftd.cli.etcd.tuning import log_targets_of
-    from hraftd.cli.run_node import run_node
+    from hraftd.cli.node.foreground import run_node
 
     options = EtcdOptions(given)
     options.log_targets = log_targets_of(given)

@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.tls import certificates_of
 from hraftd.cli.etcd.tuning import limits_of, options_of
-from hraftd.cli.node_options import Exit, Options
+from hraftd.cli.node.options import Exit, Options
 from hraftd.common.addresses import advertised_address, is_loopback, listening_endpoint
 from hraftd.common.environment import SECURE
 from hraftd.common.spelling import ETCD

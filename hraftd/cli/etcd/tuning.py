@@ -9,12 +9,12 @@ from attrs import evolve
 from twisted.logger import Logger
 
 from hraftd.cli.etcd.flags import FlagError
-from hraftd.cli.node_options import LEAST_QUOTA_BYTES, MAX_ELECTION_SECONDS
+from hraftd.cli.node.options import LEAST_QUOTA_BYTES, MAX_ELECTION_SECONDS
 from hraftd.common.parsing import parse_duration
 from hraftd.gateway.limits import Limits
 from hraftd.node.memory import memory_limit
 from hraftd.node.quota_monitor import largest_quota
-from hraftd.server.leases import LEASE_TICKS
+from hraftd.server.leadership.leases import LEASE_TICKS
 from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:

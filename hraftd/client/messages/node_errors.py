@@ -30,7 +30,8 @@ from hraftd.client.messages.fallbacks import NO_SUCH_KEY, is_from_old_node
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-#: The values of :class:`hraftd.server.error_codes.ErrorCode`. Gateways have codes too.
+#: The values of :class:`hraftd.server.requests.error_codes.ErrorCode`. Gateways have
+#: codes too.
 CODES = frozenset(
     (
         *("invalid_request", "tls_required", "not_authenticated", "not_allowed"),

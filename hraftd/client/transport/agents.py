@@ -27,7 +27,7 @@ from zope.interface import implementer
 from hraftd.client.transport.connector import CONNECT_SECONDS, HANDSHAKE_SECONDS
 from hraftd.client.transport.pool import IDLE_SECONDS, MAX_IDLE
 from hraftd.client.transport.transport_errors import NoResponse, NotHttp
-from hraftd.common.addresses import Host
+from hraftd.common.hosts import Host
 
 try:
     from twisted.web._newclient import ParseError

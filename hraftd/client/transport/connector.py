@@ -18,7 +18,8 @@ from hraftd.client.transport.sockets import Connection, open_socket
 from hraftd.client.transport.transport_errors import DeadlinePassed
 from hraftd.client.transport.waiters import ReactorWaiter
 from hraftd.clock import steady_seconds
-from hraftd.common.addresses import Address, Host, parse_address
+from hraftd.common.addresses import Address, parse_address
+from hraftd.common.hosts import Host
 
 if TYPE_CHECKING:
     from ssl import SSLContext

@@ -86,7 +86,7 @@ class Peer:
     """
     The far end of one connection: chooses an IP address, and records how it behaves.
 
-    This implements :class:`hraftd.common.addresses.AddressChooser`.
+    This implements :class:`hraftd.common.hosts.AddressChooser`.
     """
 
     _known: IpAddresses = field(factory=IpAddresses)
@@ -96,7 +96,7 @@ class Peer:
     ip: str | None = None
 
     def rank(self, resolved: Sequence[str]) -> tuple[list[str], list[str]]:
-        """See :meth:`hraftd.common.addresses.AddressChooser.rank`."""
+        """See :meth:`hraftd.common.hosts.AddressChooser.rank`."""
         known = self._known
         known.has_choice = len(resolved) > 1
         for ip in list(known.suspects):
@@ -109,7 +109,7 @@ class Peer:
         return known.suspects.split(others + declined)
 
     def connected(self, ip: str, skipped: Iterable[str]) -> None:
-        """See :meth:`hraftd.common.addresses.AddressChooser.connected`."""
+        """See :meth:`hraftd.common.hosts.AddressChooser.connected`."""
         self.ip = ip
         for failed in skipped:
             self._known.suspects.add(failed, Suspect())

@@ -13,7 +13,7 @@ from hraftd.gateway.pending import Pending
 from hraftd.kv.etcd.layout import LEASES
 from hraftd.kv.etcd.leases import leases_with_keys
 from hraftd.kv.etcd.requests import Sweep
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime

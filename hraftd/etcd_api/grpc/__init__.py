@@ -7,7 +7,7 @@ API.
 
 1. :mod:`.http2` and :mod:`.headers` implement HTTP/2, :mod:`.connection` adds limits,
    and :mod:`.streams` frames gRPC's messages.
-2. :mod:`.protocol` lists etcd's methods and fields, and :mod:`.messages` converts them.
+2. :mod:`.messages` converts between protocol buffers and the JSON API's fields.
 3. :mod:`.service` chooses the class for a call, from :mod:`.calls`, :mod:`.watching` or
    :mod:`.renewals`.
 4. :mod:`.shortcuts` serves the most common calls more quickly.

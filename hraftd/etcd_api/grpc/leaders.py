@@ -54,7 +54,7 @@ class LeaderRequirement:
         self._update_timer()
 
     def _update_timer(self) -> None:
-        if self._knows_leader or self._server.condition.staleness is not None:
+        if self._knows_leader or self._server.health.staleness is not None:
             self._assumed_until = 0.0
         is_needed = bool(self._streams) and not self._knows_leader
         if is_needed and self._timer is None:

@@ -9,12 +9,13 @@ from twisted.internet.defer import Deferred, DeferredLock
 from hraftd.common.steps import pause, run_in_steps
 from hraftd.etcd_api.grpc import messages
 from hraftd.etcd_api.grpc.calls import Call, GrpcRequest
+from hraftd.etcd_api.protobuf import CLASSES
 from hraftd.etcd_api.rights import require
 from hraftd.etcd_api.snapshots.saving import SnapshotFile, cannot_hold, revision_to_save
 from hraftd.etcd_api.wire import etcd_refusal
 from hraftd.gateway import availability
 from hraftd.gateway.availability import Need
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 from hraftd.web.routes.backups import STALLED_SECONDS
 
 if TYPE_CHECKING:
@@ -71,7 +72,7 @@ class SnapshotCall(Call, kw_only=True):
     async def _send_file(self, file: SnapshotFile, revision: int) -> None:
         call_later = self.site.reactor.callLater
         header = messages.encode_header(self.api.backend.header(revision))
-        response = messages.class_of(self.method.response)
+        response = CLASSES[self.method.response]
         remaining = await run_in_steps(file.prepare(), call_later)
         for piece in file.pieces():
             remaining -= len(piece)

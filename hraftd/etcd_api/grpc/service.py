@@ -17,13 +17,13 @@ from hraftd.etcd_api.grpc.health import (
 )
 from hraftd.etcd_api.grpc.leaders import LeaderRequirement
 from hraftd.etcd_api.grpc.observing import ObserveCall
-from hraftd.etcd_api.grpc.protocol import METHODS, PACKAGE
 from hraftd.etcd_api.grpc.renewals import RenewalCall
 from hraftd.etcd_api.grpc.saving import SnapshotCall
 from hraftd.etcd_api.grpc.shortcuts import Shortcuts
 from hraftd.etcd_api.grpc.status import Code, Status
 from hraftd.etcd_api.grpc.streams import GrpcStream
 from hraftd.etcd_api.grpc.watching import WatchCall
+from hraftd.etcd_api.protocol import METHODS, PACKAGE
 
 if TYPE_CHECKING:
     from collections.abc import Callable

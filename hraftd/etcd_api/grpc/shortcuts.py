@@ -24,15 +24,15 @@ from hraftd.common.parsing import ReadLevel
 from hraftd.etcd_api.grpc import messages
 from hraftd.etcd_api.grpc.calls import REQUEST_OVERHEAD, Call, convert
 from hraftd.etcd_api.grpc.deadlines import IMMINENT, TIMEOUT, timeout_of
-from hraftd.etcd_api.grpc.protocol import METHODS, PACKAGE
 from hraftd.etcd_api.grpc.streams import PREFIX_BYTES, respond_at_once
 from hraftd.etcd_api.keys import SMALL_BYTES
+from hraftd.etcd_api.protocol import METHODS, PACKAGE
 from hraftd.gateway.pending import Pending
 from hraftd.interfaces import Applied
 from hraftd.kv.etcd.commands import Evaluated
 from hraftd.kv.etcd.layout import KeyValue, name_of
 from hraftd.kv.etcd.requests import Put, Txn
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from hraftd.etcd_api.grpc.calls import Rest
     from hraftd.etcd_api.grpc.connection import GrpcConnection, Part
     from hraftd.etcd_api.grpc.leaders import LeaderRequirement
-    from hraftd.etcd_api.grpc.protocol import Method
+    from hraftd.etcd_api.protocol import Method
     from hraftd.security.users import User
 
     _Headers: TypeAlias = dict[bytes, bytes]

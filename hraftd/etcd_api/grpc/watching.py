@@ -15,8 +15,8 @@ from hraftd.etcd_api.grpc.calls import Call, GrpcRequest, convert, status_of
 from hraftd.etcd_api.grpc.status import Code, Status
 from hraftd.etcd_api.watching import EtcdWatcher
 from hraftd.etcd_api.wire import EMPTY_RANGE, WatchCreation, etcd_refusal
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
 from hraftd.web.connections.backpressure import Output
 
 if TYPE_CHECKING:

@@ -9,11 +9,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 from hraftd.common.parsing import format_size
-from hraftd.etcd_api.grpc.messages import PARSE_ERRORS, class_of
+from hraftd.etcd_api.protobuf import CLASSES, PARSE_ERRORS
 from hraftd.etcd_api.snapshots.bbolt import Reader
 from hraftd.etcd_api.snapshots.schema import COMPACTIONS, DELETION, POSITION, Damaged
 from hraftd.gateway.limits import Limits
-from hraftd.gateway.quota import MARGIN
+from hraftd.gateway.writes.quota import MARGIN
 from hraftd.kv.commands import ETCD_VERSION
 from hraftd.kv.etcd import layout
 from hraftd.kv.etcd.layout import KeyValue
@@ -152,7 +152,7 @@ class RestoredState:
 
 def _parse(message: str, data: bytes) -> Any:
     try:
-        return class_of(message).FromString(data)
+        return CLASSES[message].FromString(data)
     except PARSE_ERRORS:
         raise Damaged("an item is not a valid protocol buffer") from None
 

@@ -13,7 +13,7 @@ from heapq import merge
 from itertools import chain, islice
 from typing import TYPE_CHECKING
 
-from hraftd.etcd_api.grpc.messages import class_of
+from hraftd.etcd_api.protobuf import CLASSES
 from hraftd.etcd_api.snapshots.bbolt import Writer
 from hraftd.etcd_api.snapshots.schema import COMPACTIONS, DELETION, POSITION
 from hraftd.etcd_api.wire import etcd_refusal
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from hraftd.kv.etcd.deletions import Deletions
     from hraftd.kv.etcd.state import EtcdState
     from hraftd.kv.etcd.view import Steps
-    from hraftd.server.refusals import Refusal
+    from hraftd.server.requests.refusals import Refusal
 
 #: The size of a piece of the file, and the number of names that are sorted in a step.
 _PIECE_BYTES = 32 << 10
@@ -128,7 +128,7 @@ class SnapshotFile:
         }
 
     def _key_items(self) -> Iterator[Item]:
-        message, revision, number = class_of("KeyValue"), 0, 0
+        message, revision, number = CLASSES["KeyValue"], 0, 0
         for name in merge(*self._keys, key=self._last_change):
             stored = self._state.get(name)
             assert stored is not None
@@ -147,7 +147,7 @@ class SnapshotFile:
         for name in merge(*self._leases, key=_lease_position):
             # As in etcd's own snapshots, a lease starts again with its whole TTL.
             seconds, _ = layout.parse_numbers(self._state.get(name))
-            lease = class_of("StoredLease")(ID=_lease_id(name), TTL=seconds)
+            lease = CLASSES["StoredLease"](ID=_lease_id(name), TTL=seconds)
             yield _lease_position(name), lease.SerializeToString()
 
 

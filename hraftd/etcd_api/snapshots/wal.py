@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 import msgspec
 
-from hraftd.etcd_api.grpc.messages import PARSE_ERRORS, class_of
+from hraftd.etcd_api.protobuf import CLASSES, PARSE_ERRORS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -42,7 +42,7 @@ def restored_members(log: BinaryIO) -> list[Member] | None:
     """Return the members in a restored log; ``None`` if it is used or damaged."""
     try:
         data = islice(_records(log), _MAX_RECORDS)
-        records = [*map(class_of("WalRecord").FromString, data)]
+        records = [*map(CLASSES["WalRecord"].FromString, data)]
         if not _RESTORED.fullmatch(" ".join(str(it.type) for it in records)):
             return None
         return [_member_in(it.data) for it in records if it.type == _ENTRY]
@@ -59,5 +59,5 @@ def _records(log: BinaryIO) -> Iterator[bytes]:
 
 
 def _member_in(entry: bytes) -> Member:
-    change = class_of("WalEntry").FromString(entry).change
+    change = CLASSES["WalEntry"].FromString(entry).change
     return msgspec.json.decode(change.member, type=Member)

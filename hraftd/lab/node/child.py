@@ -23,7 +23,7 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from hraftd.cli.run_node import run_node, stop_node
+from hraftd.cli.node.foreground import run_node, stop_node
 from hraftd.lab.children import TEMPORARY
 from hraftd.lab.node.instrumentation import Instrumentation
 from hraftd.lab.node.reports import Reports

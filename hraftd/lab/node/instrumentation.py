@@ -30,8 +30,8 @@ from hraftd.peers.links import PROBE_SECONDS, PeerLinks, ProbeFailed
 from hraftd.peers.outbound import ANSWER_SECONDS, NotConnected
 from hraftd.raft.messages import RequestVote
 from hraftd.server import raft_server
+from hraftd.server.monitoring.round_trips import RoundTripTimes
 from hraftd.server.raft_server import RaftServer
-from hraftd.server.round_trips import RoundTripTimes
 from hraftd.server.timers import TICK
 from hraftd.storage.sqlite_storage import DiskThread, SqliteStorage
 

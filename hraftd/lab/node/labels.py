@@ -19,7 +19,8 @@ from hraftd.raft.messages import (
     TimeoutNowResponse,
 )
 from hraftd.raft.roles import Candidate, PreCandidate
-from hraftd.server.status import failures_tolerated, role_of
+from hraftd.server.monitoring.fault_tolerance import failures_tolerated
+from hraftd.server.monitoring.status import role_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -12,7 +12,9 @@ from twisted.internet.protocol import Factory, Protocol
 from hraftd.client.messages.fallbacks import requires_tls
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.transport.connections import Connections, NotSent, ResponseLost
-from hraftd.common.addresses import Address, Host, is_loopback, parse_address, resolve
+from hraftd.common.addresses import Address, is_loopback, parse_address
+from hraftd.common.hosts import Host
+from hraftd.common.resolver import resolve
 from hraftd.common.spelling import NATIVE, Spelling
 from hraftd.web.restricted import OTHER_TOKEN
 

@@ -1,10 +1,11 @@
 """
 How a member of etcd's ``--initial-cluster`` takes its place when it first starts.
 
-The founder (:mod:`hraftd.server.bootstrap`) lists all members as voters. Each is
-*unstarted* until it records its HTTP address, and no command is committed with its help
-before that (:meth:`hraftd.raft.leader.Leader.advance_commit_index`). An empty node may
-take an unstarted voter's place without a leader, since an election may need its vote.
+The founder (:mod:`hraftd.server.identity.bootstrap`) lists all members as voters. Each
+is *unstarted* until it records its HTTP address, and no command is committed with its
+help before that (:meth:`hraftd.raft.leader.Leader.advance_commit_index`). An empty node
+may take an unstarted voter's place without a leader, since an election may need its
+vote.
 
 A member that has lost its data must not do so, because it could elect a leader that
 lacks committed entries. The node therefore asks all members, and gives up if any knows
@@ -20,8 +21,8 @@ from typing import TYPE_CHECKING
 from twisted.logger import Logger
 
 from hraftd.node.joining.survey import awaiting_running
-from hraftd.server.bootstrap import GRACE_SECONDS
-from hraftd.server.cluster_ids import ClusterId
+from hraftd.server.identity.bootstrap import GRACE_SECONDS
+from hraftd.server.identity.cluster_ids import ClusterId
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -78,7 +79,7 @@ class UnstartedPlace:
             for its first entry. Otherwise the node should ask to join.
         """
         server, me = self._server, self._server.server_id
-        if not self._addresses or server.condition.is_member:
+        if not self._addresses or server.health.is_member:
             return False
         if self._taken_at and self._clock.seconds() < self._taken_at + GRACE_SECONDS:
             # Waiting for a silent member's answer would only delay the next step.
@@ -127,7 +128,7 @@ class UnstartedPlace:
             return False
         silent = members.keys() - {me, *(status.id for status in others)}
         # A node that has made a promise has been empty since before the cluster began.
-        has_promised = bool(self._server.condition.founder)
+        has_promised = bool(self._server.health.founder)
         if has_promised or not silent or any(view.leader == view.id for view in views):
             return True
         voters = {name for name, it in members.items() if it.suffrage == "voter"}
@@ -143,7 +144,7 @@ class UnstartedPlace:
             awaited = awaiting_running(running, danger)
         else:
             return True
-        if awaited != self._server.condition.join_status:
-            self._server.condition.record_join_status(awaited)
+        if awaited != self._server.health.join_status:
+            self._server.health.record_join_status(awaited)
             self._log.info("{id} waits for {what}", id=me, what=awaited)
         return False

@@ -10,9 +10,10 @@ The reports are stored in the journal. A member that replays the journal after a
 therefore also compares its rebuilt copy with the checksums that it and the other
 members reported originally.
 
-As in :mod:`hraftd.server.replica_checks`, only *witnesses* count towards a majority. A
-member that has loaded another's checkpoint has copied any fault in it, so it becomes a
-witness only when it agrees with a majority of witnesses, or with every member.
+As in :mod:`hraftd.server.monitoring.replica_checks`, only *witnesses* count towards a
+majority. A member that has loaded another's checkpoint has copied any fault in it, so
+it becomes a witness only when it agrees with a majority of witnesses, or with every
+member.
 """
 
 from __future__ import annotations

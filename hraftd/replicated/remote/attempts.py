@@ -1,10 +1,11 @@
 """
 Lets an attempt of a remote call run once or refuses it, however late it arrives.
 
-The rule and the meaning of ``since`` are those of :mod:`hraftd.gateway.attempts`. The
-leader's check differs: it cannot take a retry out of a member's batch, but the keys of
-remote calls are forgotten by number alone. So it counts the calls that will be recorded
-first, and refuses the batch if they could push out a key that is newer than ``since``.
+The rule and the meaning of ``since`` are those of
+:mod:`hraftd.gateway.writes.attempts`. The leader's check differs: it cannot take a
+retry out of a member's batch, but the keys of remote calls are forgotten by number
+alone. So it counts the calls that will be recorded first, and refuses the batch if they
+could push out a key that is newer than ``since``.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from attrs import define, field
 
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import Overloaded
-from hraftd.gateway.attempts import DELAYED, too_old
+from hraftd.gateway.writes.attempts import DELAYED, too_old
 from hraftd.kv.codec import decode_command
 from hraftd.kv.commands import JournalEntry
 from hraftd.replicated.remote.remote_calls import TAG_BYTES
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
     from hraftd.gateway.client_requests import Gateway
     from hraftd.replicated.runtime.replica import Replica
-    from hraftd.server.refusals import Refusal
+    from hraftd.server.requests.refusals import Refusal
 
 
 @define(eq=False)

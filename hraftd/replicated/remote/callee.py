@@ -21,8 +21,8 @@ from hraftd.replicated.code.guards import read_only
 from hraftd.replicated.remote.outcomes import RESULT, encode_outcome
 from hraftd.replicated.remote.remote_calls import KeyReused, tag_of
 from hraftd.security.fairness import TimeSlicer
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal, invalid, unavailable, unknown
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal, invalid, unavailable, unknown
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

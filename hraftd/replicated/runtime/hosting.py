@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 import twisted.internet
 from twisted.logger import formatEvent, globalLogPublisher
 
-from hraftd.cli.node_options import Exit, Options
+from hraftd.cli.node.options import Exit, Options
 from hraftd.client.threaded.background import Background
 from hraftd.common.log_escaping import escape_record
 from hraftd.common.reactor_patches import install_epoll_loop

@@ -18,7 +18,7 @@ from attrs import frozen
 
 from hraftd.common.paths import is_dir
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.gateway.backup_file import BackupReader
+from hraftd.gateway.backups.backup_file import BackupReader
 from hraftd.interfaces import StorageError
 from hraftd.kv.store import KeyValueStore
 from hraftd.node.recovery import CannotRecover, stopped_node

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from attrs import define, evolve, field, frozen
 
-from hraftd.cli.node_options import Options
+from hraftd.cli.node.options import Options
 from hraftd.kv.codec import kind_of
 from hraftd.kv.commands import BackupChunk
 from hraftd.kv.store import KeyValueStore

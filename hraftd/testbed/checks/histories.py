@@ -32,7 +32,7 @@ from hraftd.kv.declarations import needs_time
 from hraftd.kv.records import INDEX_BYTES, Versioned
 from hraftd.kv.results import TransactionResult
 from hraftd.raft.invariants import InvariantViolated, require
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 from hraftd.testbed.checks.linearizability import check_order
 from hraftd.testbed.checks.model import Model
 

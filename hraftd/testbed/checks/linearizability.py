@@ -20,7 +20,7 @@ from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.kv.commands import Idempotent
 from hraftd.raft.invariants import InvariantViolated
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from hraftd.raft.configuration import Configuration
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.messages import Call, Entry, Response
-    from hraftd.server.voter_management import VotePolicy
+    from hraftd.server.membership.voter_management import VotePolicy
     from hraftd.testbed.clock import ProcessClock
     from hraftd.testbed.trace import Transcript
 

@@ -20,7 +20,7 @@ from prometheus_client.metrics_core import CounterMetricFamily
 from twisted.web import server
 
 from hraftd.kv.commands import DeletePrefix, Set, Transaction
-from hraftd.server.error_codes import ErrorCode
+from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.web.connections.request import Request
 from hraftd.web.responses import KeysAndRanges
 

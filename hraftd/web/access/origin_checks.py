@@ -33,7 +33,7 @@ from functools import lru_cache
 from platform import node as machine_name
 from typing import TYPE_CHECKING
 
-from hraftd.server.error_codes import ErrorCode
+from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.web.monitoring.probe_paths import RAW_PROBE_PATHS
 from hraftd.web.responses import Refusal
 

@@ -26,7 +26,7 @@ from hraftd.kv.commands import DeletePrefix
 from hraftd.kv.declarations import keys_of
 from hraftd.kv.etcd.layout import KEYS, LEASES, MEMBERS
 from hraftd.security.tokens import Tokens, is_token
-from hraftd.server.error_codes import ErrorCode
+from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.web.access.login_throttle import LoginThrottle
 from hraftd.web.access.origin_checks import is_browser, is_from_page
 from hraftd.web.monitoring.probe_paths import RAW_PROBE_PATHS

@@ -36,7 +36,7 @@ from twisted.logger import Logger
 from twisted.web.http import HTTPChannel
 from zope.interface import implementer
 
-from hraftd.server.error_codes import ErrorCode
+from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.web.connections.backpressure import Output
 from hraftd.web.connections.teardown import Teardown
 from hraftd.web.responses import Refusal, error_content

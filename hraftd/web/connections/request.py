@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.web import server
 
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal, unavailable
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal, unavailable
 from hraftd.web.connections.channel import BUFFER_BYTES
 from hraftd.web.connections.proxies import address_of
 from hraftd.web.responses import PHRASES, REVALIDATE, failed, refuse, refused, send

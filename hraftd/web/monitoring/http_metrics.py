@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field
 
-from hraftd.server.status import Durations
+from hraftd.server.monitoring.stats import Durations
 from hraftd.web.parsing.target import PARAMETERS
 
 if TYPE_CHECKING:

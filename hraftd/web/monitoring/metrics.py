@@ -2,7 +2,7 @@
 The metrics of a node, for Prometheus.
 
 Nothing is stored here. On each ``GET /metrics``, the values are read from the server's
-status and counters (:mod:`hraftd.server.status`) and from the HTTP counters
+status and counters (:mod:`hraftd.server.monitoring.status`) and from the HTTP counters
 (:mod:`hraftd.web.monitoring.http_metrics`).
 
 To add a metric, put its help text in :data:`_TEXTS` and yield it from one of the
@@ -38,8 +38,9 @@ if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
 
     from hraftd.gateway.client_requests import Gateway
+    from hraftd.server.monitoring.stats import Durations
+    from hraftd.server.monitoring.status import Status
     from hraftd.server.raft_server import RaftServer
-    from hraftd.server.status import Durations, Status
     from hraftd.web.connections.backpressure import OutputBudget
     from hraftd.web.monitoring.http_metrics import HttpMetrics
     from hraftd.web.watching.watchers import Watchers
@@ -267,7 +268,7 @@ def _server_metrics(server: RaftServer, gateway: Gateway) -> Iterator[Metric]:
     )
     backlog = server.backlog()
     yield from gauges(
-        hraftd_staleness_seconds=server.condition.staleness,
+        hraftd_staleness_seconds=server.health.staleness,
         hraftd_sync_under_way_seconds=backlog.save_seconds,
         hraftd_unsynced_entries=backlog.unsynced_entries,
         hraftd_unsynced_bytes=backlog.unsynced_bytes,
@@ -280,9 +281,9 @@ def _server_metrics(server: RaftServer, gateway: Gateway) -> Iterator[Metric]:
         hraftd_data_bytes=gateway.store.total_bytes,
         hraftd_quota_bytes=gateway.quota.limit(),
         hraftd_quota_full=gateway.quota.is_full,
-        hraftd_disk_full=server.condition.free_disk_bytes is not None,
+        hraftd_disk_full=server.health.free_disk_bytes is not None,
         hraftd_comparison_age_seconds=server.replica_checks.age,
-        hraftd_outvoted=server.condition.is_outvoted,
+        hraftd_outvoted=server.health.is_outvoted,
         hraftd_replicas_disputed=server.replica_checks.is_disputed,
         hraftd_tokens=gateway.store.idempotency_keys,
         hraftd_expiring_keys=gateway.store.deadlines,

@@ -19,8 +19,8 @@ import msgspec
 
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.encoding.nesting import MAX_NESTING, is_nested_too_deeply
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import invalid
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import invalid
 from hraftd.web.parsing.target import quote_briefly, size_of
 from hraftd.web.responses import Refusal
 

@@ -17,7 +17,7 @@ import msgspec
 from hraftd.kv.commands import Set, SetKeepingTTL
 from hraftd.kv.declarations import SYNTAXES
 from hraftd.kv.records import Versioned
-from hraftd.server.refusals import invalid
+from hraftd.server.requests.refusals import invalid
 from hraftd.web.parsing.bodies import check_value
 from hraftd.web.parsing.target import milliseconds, quote_briefly
 

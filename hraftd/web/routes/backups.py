@@ -4,8 +4,8 @@
 A backup is never held in memory in full. The node reads it from disk only as fast as
 the client reads the response. During a restore, the node reads the request only as fast
 as the cluster accepts the data. No other route consumes its request body while it is
-still arriving; :class:`Upload` does this for a restore. :mod:`hraftd.gateway.backups`
-creates and restores backups.
+still arriving; :class:`Upload` does this for a restore.
+:mod:`hraftd.gateway.backups.streaming` creates and restores backups.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from zope.interface import implementer
 
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import SnapshotImpossible
-from hraftd.gateway.backup_file import BackupDamaged, BackupReader
+from hraftd.gateway.backups.backup_file import BackupDamaged, BackupReader
 from hraftd.interfaces import StorageError
 from hraftd.kv.results import ChunkStaged
-from hraftd.server.refusals import Refusal, invalid
+from hraftd.server.requests.refusals import Refusal, invalid
 from hraftd.web.app import new_app
 from hraftd.web.parsing.headers import FORM_BYTES, check_no_form, no_preconditions
 from hraftd.web.parsing.target import (
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
     from twisted.web import http
 
-    from hraftd.gateway.backups import Backup, Backups
+    from hraftd.gateway.backups.streaming import Backup, Backups
     from hraftd.gateway.reads import ReadLevel
     from hraftd.web.connections.request import Request
 

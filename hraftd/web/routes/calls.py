@@ -8,8 +8,8 @@ from urllib.parse import unquote
 
 from hraftd.common.parsing import parse_duration, quote_briefly
 from hraftd.gateway.pending import Pending
-from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import invalid
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import invalid
 from hraftd.web.app import new_app
 from hraftd.web.parsing.headers import (
     no_preconditions,

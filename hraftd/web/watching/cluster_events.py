@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
     from hraftd.gateway.timeline import Moment
-    from hraftd.server.status import MemberStatus, Status
+    from hraftd.server.monitoring.status import MemberStatus, Status
     from hraftd.web.connections.request import Request
     from hraftd.web.context import SiteContext
     from hraftd.web.watching.watchers import Watchers
@@ -227,7 +227,7 @@ class ClusterEvents:
         if reported is not None and not is_me:
             last, silent = reported.match_index, reported.last_contact_ms
         state = self._timeline.state_of(server.id) or "up"
-        if not self._server.condition.is_member:
+        if not self._server.health.is_member:
             # A removed server receives no updates about the other members.
             state, silent = "unknown", None
         # "last" is 0 until a member has responded to its leader for the first time.

@@ -67,7 +67,7 @@ class Heartbeats:
     @property
     def staleness(self) -> float | None:
         """The staleness to report; see ``RaftServer.staleness``."""
-        return self._server.condition.staleness
+        return self._server.health.staleness
 
     def add(self, watcher: HeartbeatWatcher) -> None:
         """Start sending heartbeats to a watcher."""

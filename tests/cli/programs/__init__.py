@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from attrs import frozen
 
-from tests.other_processes import is_running, kill
-from tests.processes import until
+from tests.tools.other_processes import is_running, kill
+from tests.tools.processes import until
 
 posix_only = pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX signals")
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="needs a subreaper")

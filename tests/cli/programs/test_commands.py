@@ -11,8 +11,8 @@ import pytest
 from hraftd.client import NotAcquired
 from hraftd.client.blocking import Client
 from tests.cli import real
-from tests.ports import free_port
-from tests.processes import Program, until
+from tests.tools.ports import free_port
+from tests.tools.processes import Program, until
 
 from . import Job, linux_only, posix_only, python
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
     Hraftd = Callable[..., real.Process]
 

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.client.blocking import Client
-from tests.nodes import leader_among
-from tests.processes import until
+from tests.tools.nodes import leader_among
+from tests.tools.processes import until
 
 from . import Job, linux_only
 from .test_commands import waiters
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from tests.cli.real import Process
-    from tests.nodes import Processes
+    from tests.tools.nodes import Processes
 
     from .test_commands import Hraftd
 

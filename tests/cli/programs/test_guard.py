@@ -17,7 +17,7 @@ from hraftd.cli.programs import guard as guard_module
 from hraftd.cli.programs import supervisor
 from hraftd.cli.programs.channel import now
 from hraftd.cli.programs.supervisor import Outcome
-from tests.processes import until
+from tests.tools.processes import until
 
 from . import Job, linux_only, posix_only, python
 

@@ -7,10 +7,10 @@ import sys
 
 import pytest
 
+from hraftd.cli.arguments.parsing import read_options
+from hraftd.cli.client.shell import _Shell
 from hraftd.cli.exit_codes import USAGE, CommandError
 from hraftd.cli.output import Screen
-from hraftd.cli.parsing import read_options
-from hraftd.cli.shell import _Shell
 from tests.cli.real import run_line
 
 
@@ -75,5 +75,5 @@ def test_other_commands_do_not_import_the_supervisor() -> None:
         "print(*sys.modules)"
     )
     modules = run_line([sys.executable, "-c", code]).stdout.split()
-    assert "hraftd.cli.keys" in modules
+    assert "hraftd.cli.client.keys" in modules
     assert "hraftd.cli.programs" not in modules

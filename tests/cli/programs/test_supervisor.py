@@ -12,7 +12,7 @@ import pytest
 
 from hraftd.cli.programs.signals import Signal, Signals
 from hraftd.cli.programs.supervisor import Outcome, Supervisor
-from tests.processes import DEADLINE
+from tests.tools.processes import DEADLINE
 
 from . import python
 

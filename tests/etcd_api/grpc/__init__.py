@@ -20,7 +20,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.common.steps import PAUSE_SECONDS
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.web.site import HttpSite
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 from tests.web import OneNode
 from tests.web.secure import Connection
 

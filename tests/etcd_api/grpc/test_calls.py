@@ -7,11 +7,12 @@ import json
 from random import Random
 
 from hraftd.common.steps import run_to_completion
-from hraftd.etcd_api.grpc import messages, protocol
-from hraftd.server.refusals import Refusal
+from hraftd.etcd_api import protocol
+from hraftd.etcd_api.grpc import messages
+from hraftd.server.requests.refusals import Refusal
 from hraftd.web.access.audit import AuditLog
 from tests.etcd_api.grpc import Client, WithClient, framed, message, parse
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 from tests.web import connect
 from tests.web.secure import SECRET, Directory
 

@@ -11,7 +11,7 @@ from hraftd.etcd_api.grpc import headers
 from hraftd.etcd_api.grpc.headers import Decoder
 from tests.fuzz.http2 import check_blocks
 from tests.fuzz.mutation import mutated
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 huffman = hpack.Encoder().huffman_coder.encode
 

@@ -33,7 +33,7 @@ from tests.etcd_api.grpc.frames import (
     frame,
     setting,
 )
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 
 KEY = message((1, b"a"))
 MOST = (1 << 31) - 1

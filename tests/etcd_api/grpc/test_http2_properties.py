@@ -34,7 +34,7 @@ from tests.etcd_api.grpc.frames import (
 )
 from tests.fuzz.http2 import STRICTER
 from tests.fuzz.mutation import mutated, pieces
-from tests.seeds import SEED
+from tests.tools.seeds import SEED
 
 FRAME_BYTES = 16_384
 REQUEST = [(b":method", b"POST"), (b":scheme", b"http"), (b":authority", b"a")]

@@ -11,7 +11,7 @@ from hraftd.etcd_api.grpc import connection, renewals, streams
 from hraftd.web.connections.backpressure import STALLED_TICKS, TICK_SECONDS
 from hraftd.web.site import TIMEOUT
 from tests.etcd_api.grpc import Client, WithClient, framed, message
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 from tests.web.secure import Directory
 
 #: The numbers of fields in the responses to a range and to a call about a lease.

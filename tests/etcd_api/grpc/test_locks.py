@@ -5,8 +5,8 @@ from __future__ import annotations
 from random import Random
 
 from tests.etcd_api.grpc import Client, WithClient, framed, message, parse
-from tests.grpc_codes import Code
-from tests.seeds import SEED
+from tests.tools.grpc_codes import Code
+from tests.tools.seeds import SEED
 from tests.web.secure import SECRET, SecureNodes
 
 LOCK, ELECTION = "/v3lockpb.Lock", "/v3electionpb.Election"

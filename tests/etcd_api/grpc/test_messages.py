@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hraftd.etcd_api.grpc import messages
-from hraftd.server.refusals import Refusal
+from hraftd.server.requests.refusals import Refusal
 
 #: Opens a group, in a field that no message has.
 GROUP = b"\x7b"

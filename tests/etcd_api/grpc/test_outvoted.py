@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from hraftd.server.replica_checks import OUTVOTED
+from hraftd.server.monitoring.replica_checks import OUTVOTED
 from tests.etcd_api.grpc import WithClient, message, parse
 from tests.etcd_api.grpc.test_locks import LOCK
 from tests.etcd_api.grpc.test_watching import create
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 
 REFUSED = Code.UNAVAILABLE, OUTVOTED
 

@@ -6,7 +6,7 @@ from h2.errors import ErrorCodes
 
 from hraftd.etcd_api.grpc.connection import MAX_UNTRUSTED_STREAMS
 from tests.etcd_api.grpc import Client, WithClient, framed, message
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 
 KEY = message((1, b"a"))
 KEYS, EVENTS = 2, 11

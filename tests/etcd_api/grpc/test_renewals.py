@@ -13,7 +13,7 @@ from hraftd.gateway.expiry import Expiry
 from hraftd.gateway.pending import Pending
 from hraftd.security.users import basic_authorization
 from tests.etcd_api.grpc import WithClient, framed, message
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 from tests.web.secure import SECRET, Directory
 
 #: The numbers of fields in the responses about a lease.

@@ -17,7 +17,7 @@ from hraftd.web.access.audit import AuditLog
 from hraftd.web.routes.backups import STALLED_SECONDS
 from tests.etcd_api.etcd_files import position
 from tests.etcd_api.grpc import Call, Client, WithClient, message, parse
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 from tests.web.secure import SECRET, Directory
 
 SAVE = "Maintenance/Snapshot"

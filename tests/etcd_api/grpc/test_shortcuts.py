@@ -19,7 +19,7 @@ from hraftd.security.users import basic_authorization
 from hraftd.web.access.audit import AuditLog
 from hraftd.web.site import HttpSite
 from tests.etcd_api.grpc import Client, WithClient, framed, message
-from tests.grpc_codes import Code
+from tests.tools.grpc_codes import Code
 from tests.web import OneNode
 from tests.web.secure import SECRET, Directory
 

@@ -6,7 +6,7 @@ import traceback
 from collections import Counter
 
 from tests.replicated.edits.seeds import check
-from tests.seeds import fresh_seed
+from tests.tools.seeds import fresh_seed
 
 
 def main(count, first=None):

@@ -1,7 +1,8 @@
 """
 Fixed samples of generated edits, which must reach each outcome.
 
-The seeds do not follow ``tests.seeds``, since another sample might miss a rare outcome.
+The seeds do not follow ``tests.tools.seeds``, since another sample might miss a rare
+outcome.
 """
 
 from collections import Counter

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from twisted.logger import LogLevel
 
 from hraftd.node import replica_monitor
-from hraftd.server import replica_checks
+from hraftd.server.monitoring import replica_checks
 
 if TYPE_CHECKING:
     from twisted.logger import LogEvent

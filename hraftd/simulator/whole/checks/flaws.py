@@ -99,7 +99,7 @@ class Flaws:
 
     def _judge_verdicts(self, machine: Machine, node: Node) -> None:
         server = node.server
-        scanned_flaw, was_outvoted = 0, server.condition.is_outvoted
+        scanned_flaw, was_outvoted = 0, server.health.is_outvoted
 
         def with_flaw(checksums: Iterator[int]) -> Iterator[int]:
             nonlocal scanned_flaw
@@ -108,12 +108,12 @@ class Flaws:
 
         def judge() -> None:
             nonlocal was_outvoted
-            if server.condition.is_outvoted and not was_outvoted:
+            if server.health.is_outvoted and not was_outvoted:
                 Situation.OUTVOTED.count(self._cluster.transcript, machine.id)
                 if not scanned_flaw:
                     details = f"{machine.id} is outvoted, although its data is correct"
                     self._cluster.verdict.fail(Promise.COMPARISONS, details)
-            was_outvoted = server.condition.is_outvoted
+            was_outvoted = server.health.is_outvoted
 
         after(server.replica_checks, "_checksums", with_flaw)
         server.on_change(judge)

@@ -24,7 +24,7 @@ from hraftd.kv.commands import (
 )
 from hraftd.kv.records import Versioned
 from hraftd.raft.invariants import InvariantViolated
-from hraftd.server.refusals import Refusal, invalid
+from hraftd.server.requests.refusals import Refusal, invalid
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.states import VERSION_4
 from hraftd.simulator.whole.checks.timeline import TRACKED, Cause, Timeline

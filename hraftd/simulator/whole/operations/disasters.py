@@ -23,7 +23,7 @@ from hraftd.simulator.whole.operations.slips import Recovery, Slips, makes_slip
 from hraftd.simulator.whole.system.volume import Volume
 
 if TYPE_CHECKING:
-    from hraftd.server.cluster_ids import Position
+    from hraftd.server.identity.cluster_ids import Position
     from hraftd.simulator.whole.machines import Machine
     from hraftd.simulator.whole.operations.backups import Backups
     from hraftd.simulator.whole.operations.upkeep import Upkeep

@@ -161,7 +161,7 @@ class Recovery:
     def is_complete(self) -> bool:
         return self.members == self.survivors and all(
             server is not None
-            and server.condition.has_caught_up
+            and server.health.has_caught_up
             and server.configuration.voter_ids == {one.id for one in self.survivors}
             for server in map(server_of, self.survivors)
         )

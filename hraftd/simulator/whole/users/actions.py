@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from hraftd.client.responses import Page, VersionedValue
     from hraftd.kv.commands import Operation, Write
     from hraftd.kv.conditions import Condition
-    from hraftd.server.refusals import Refusal
+    from hraftd.server.requests.refusals import Refusal
     from hraftd.simulator.whole.checks.timeline import Timeline
     from hraftd.simulator.whole.users.user import User
 

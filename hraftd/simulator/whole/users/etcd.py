@@ -20,7 +20,7 @@ from hraftd.kv.conditions import ChangedAt, Exists, HasValue
 from hraftd.kv.etcd.layout import KEYS as STORED
 from hraftd.kv.records import Versioned
 from hraftd.kv.results import TransactionResult
-from hraftd.server.refusals import invalid
+from hraftd.server.requests.refusals import invalid
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.states import VERSION_4
 from hraftd.simulator.whole.checks.timeline import ETCD

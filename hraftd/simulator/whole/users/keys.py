@@ -18,7 +18,7 @@ from hraftd.interfaces import Applied
 from hraftd.kv.commands import Set, SetKeepingTTL, Transaction
 from hraftd.kv.conditions import Absent, HasValue
 from hraftd.kv.results import TransactionResult
-from hraftd.server.refusals import invalid
+from hraftd.server.requests.refusals import invalid
 from hraftd.simulator.whole.checks.history import ConditionFailed, is_for_version
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.quota import QUOTA_EXCEEDED

@@ -16,7 +16,7 @@ from hraftd.client.keys import KeyMethods
 from hraftd.client.responses import InvalidResponse, parse_optional_value
 from hraftd.gateway.forwarding import SEEN_SECONDS
 from hraftd.gateway.reads import ReadLevel
-from hraftd.server.refusals import invalid
+from hraftd.server.requests.refusals import invalid
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.history import ConditionFailed, is_for_version
 from hraftd.simulator.whole.checks.idempotency import Evictions

@@ -1,0 +1,386 @@
+"""The cluster management commands: status, nodes, remove and transfer."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hraftd.cli.client.survey import Survey, are_unrelated
+from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, CommandError
+from hraftd.cli.output import count_keys
+from hraftd.common.spelling import EITHER
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from hraftd.cli.output import Screen
+    from hraftd.client import Client
+
+#: Milliseconds without a response after which a voter is reported as silent.
+_SILENT_MS = 500
+
+_FEW_VOTERS = "the cluster has only"
+
+
+async def status(client: Client, options: Namespace, screen: Screen) -> int:
+    """
+    Show each member's status.
+
+    :raises CommandError: if there is no leader, or if ``--check`` finds a warning.
+    """
+    survey = await Survey.of_endpoints(client, options)
+    endpoints = [survey.statuses[address] for address in survey.ranked()]
+    seen = endpoints[0]
+    members = await _query_all(survey, seen["members"], endpoints)
+    leader = _leader(members)
+    if leader is not None:
+        # The leader has the latest list of members.
+        members = await _query_all(survey, leader["members"], endpoints)
+        # The endpoints may all be former members, from before a recovery.
+        seen = {**seen, "cluster": leader["cluster"]}
+    elif not members:
+        # The node itself is not a member: it was removed, or has not joined yet.
+        me = {"id": seen["me"]["id"], "http": "", "suffrage": ""}
+        members = [{**me, "reachable": True, "error": None, "status": seen}]
+    term, named = max(
+        (
+            (own["term"], own["leader"]["id"])
+            for member in members
+            if (own := member["status"]) and own["leader"]
+        ),
+        default=(seen["term"], None),
+    )
+    rows = [_row(member, leader) for member in members]
+    others = survey.other_clusters(seen["cluster"])
+    warnings = _warnings(leader, term, named, rows)
+    if named is not None:
+        warnings += _leaderless_nodes(survey, seen["cluster"])
+    for other in others:
+        warnings.append(f"second cluster: {other.describe(seen['cluster'], EITHER)}")
+    if options.json:
+        document = {
+            "cluster": seen["cluster"],
+            "leader": named,
+            "term": term,
+            "failures_tolerated": leader and leader.get("failures_tolerated"),
+            "members": rows,
+            "other_clusters": [other.as_json() for other in others],
+        }
+        screen.json(document)
+    else:
+        _show(screen, seen, leader, term, named, rows)
+        for warning in warnings:
+            screen.line(warning)
+    if named is None:
+        raise CommandError(
+            UNAVAILABLE, seen.get("leaderless") or _leaderless_advice(members)
+        )
+    # The number of voters is the operator's choice, not a fault.
+    faults = [warning for warning in warnings if _FEW_VOTERS not in warning]
+    if options.check and faults:
+        more = f" (and {len(faults) - 1} more)" if len(faults) > 1 else ""
+        raise CommandError(FAILED, f"the check failed: {faults[0]}{more}")
+    return DONE
+
+
+def _leaderless_advice(members: Sequence[Mapping[str, Any]]) -> str:
+    """Return generic advice for a cluster without a leader."""
+    voters = [member for member in members if member["suffrage"] == "voter"]
+    answering = sum(member["reachable"] for member in voters)
+    needed = len(voters) // 2 + 1
+    if answering >= needed or not voters:
+        return "there is no leader; if this persists, check the members' logs"
+    return (
+        f"there is no leader: {answering} of {len(voters)} voters can be reached, but "
+        f"{needed} are required; start more members, with their own data. If that data "
+        "is permanently lost, see: hraftd recover --help"
+    )
+
+
+async def _query_all(
+    survey: Survey,
+    named: Sequence[Mapping[str, Any]],
+    endpoints: Sequence[Mapping[str, Any]],
+) -> list[dict[str, Any]]:
+    """
+    Request the status of the given members concurrently.
+
+    :param endpoints: the statuses of the endpoints, the most authoritative first. They
+        stand in for a member that does not respond at its advertised address, because
+        it may be reachable only at the address that the user gave.
+    """
+    await survey.query(one["http"] for one in named if one["http"])
+    cluster_id = endpoints[0]["cluster"]
+    given = {
+        own["me"]["id"]: {"reachable": True, "error": None, "status": own}
+        for own in reversed(endpoints)
+        if own["cluster"] == cluster_id
+    }
+    found = [_member(survey, one, cluster_id) for one in named]
+    addresses = [one["http"] for one in named if one["http"]]
+    for one in found:
+        if one["error"] and addresses.count(one["http"]) > 1:
+            one["error"] = "it shares its address; add one of its own to --endpoint"
+    return [one if one["status"] else one | given.get(one["id"], {}) for one in found]
+
+
+def _member(
+    survey: Survey, one: Mapping[str, Any], cluster_id: str | None
+) -> dict[str, Any]:
+    """Return a member with its status, or with the reason why it has none."""
+    status = survey.statuses.get(one["http"])
+    error = survey.errors.get(one["http"])
+    if not one["http"]:
+        error = "its HTTP address is not known"
+    if status is not None and (found := status["me"]["id"]) != one["id"]:
+        status, error = (
+            None,
+            f"a different node ({found}) is running at this member's address",
+        )
+    if status is not None and are_unrelated(cluster_id, status["cluster"]):
+        # Its term and its role mean nothing in this cluster.
+        status, error = None, "the node at this address belongs to another cluster"
+    if status is not None and not status["cluster"]:
+        status, error = None, "the node at this address has none of the member's data"
+    return {
+        **{name: one[name] for name in ("id", "http", "suffrage")},
+        "reachable": status is not None,
+        "error": error,
+        "status": status,
+    }
+
+
+def _leader(members: Iterable[Mapping[str, Any]]) -> Mapping[str, Any] | None:
+    """Return the status of the member that claims leadership in the highest term."""
+    leading = [
+        own
+        for member in members
+        if (own := member["status"]) and own["role"] == "leader"
+    ]
+    return max(leading, key=lambda status: status["term"], default=None)
+
+
+def _row(member: Mapping[str, Any], leader: Mapping[str, Any] | None) -> dict[str, Any]:
+    lag = silence = None
+    version = member["status"] and member["status"].get("version")
+    if leader is not None:
+        [progress] = [one for one in leader["members"] if one["id"] == member["id"]]
+        silence = progress["last_contact_ms"]
+        version = version or progress.get("version")
+        if progress["match_index"] is not None:
+            # The number of entries in the leader's log that this member has not stored.
+            lag = leader["last_log_index"] - progress["match_index"]
+    role = member["status"] and member["status"]["role"]
+    return {
+        **member,
+        "role": role,
+        "lag": lag,
+        "last_contact_ms": silence,
+        "version": version,
+    }
+
+
+def _show(
+    screen: Screen,
+    seen: Mapping[str, Any],
+    leader: Mapping[str, Any] | None,
+    term: int,
+    named: str | None,
+    members: Sequence[Mapping[str, Any]],
+) -> None:
+    answering = f"{sum(one['reachable'] for one in members)} of {len(members)}"
+    # Two short lines, so that they fit in a terminal.
+    cluster = f"Cluster {seen['cluster']}" if seen["cluster"] else "No cluster yet"
+    application = seen.get("application")
+    screen.line(f"{cluster}, replicating {application}" if application else cluster)
+    # Older nodes do not report how many failures the cluster tolerates.
+    tolerated = leader and leader.get("failures_tolerated")
+    more = "" if tolerated is None else f"; can lose {tolerated or 'no'} more"
+    screen.line(
+        f"Leader: {named or 'none'}, term {term}; {answering} members reachable{more}"
+    )
+    rows: list[tuple[object, ...]] = []
+    for member in members:
+        leads = member["id"] == named
+        own = member["status"] or {}
+        contact = member["last_contact_ms"]
+        rows.append(
+            (
+                "*" if leads else "",
+                member["id"],
+                member["role"] or ("leader" if leads else member["suffrage"]),
+                member["http"] or None,
+                own.get("term"),
+                own.get("last_applied"),
+                member["lag"],
+                None if contact is None else _ago(contact),
+                "unreachable" if member["error"] else count_keys(own.get("keys")),
+            )
+        )
+    screen.table(
+        ("", "ID", "ROLE", "HTTP", ">TERM", ">APPLIED", ">LAG", ">CONTACT", "STATE"),
+        rows,
+    )
+    screen.line(_versions(members))
+
+
+def _warnings(
+    leader: Mapping[str, Any] | None,
+    term: int,
+    named: str | None,
+    members: Sequence[Mapping[str, Any]],
+) -> list[str]:
+    """Return the warnings about the cluster's members."""
+    lines = []
+    if leader is not None and leader.get("failures_tolerated") == 0:
+        lines.append(_explain_no_tolerance(leader))
+    lines += _slow_parts(members, leader) + _member_warnings(members)
+    if any(one["id"] == named and not one["reachable"] for one in members):
+        by = [
+            one["id"]
+            for one in members
+            if (own := one["status"]) and own["leader"] and own["term"] == term
+        ]
+        lines.append(
+            f"{named} is the leader according to {', '.join(by)}, but its own "
+            "status is unavailable"
+        )
+    return lines
+
+
+def _versions(members: Iterable[Mapping[str, Any]]) -> str:
+    """Return a line that says which version of hraftd each member runs."""
+    by_version: dict[str, list[str]] = {}
+    for member in members:
+        unreported = "0.6.0 or older" if member["reachable"] else "unknown"
+        by_version.setdefault(member["version"] or unreported, []).append(member["id"])
+    return "Version: " + "; ".join(
+        f"{version} on {', '.join(names)}" for version, names in by_version.items()
+    )
+
+
+def _leaderless_nodes(survey: Survey, cluster_id: str | None) -> list[str]:
+    """Return why nodes have no leader, including endpoints that are not members."""
+    return sorted(
+        {
+            f"{own['me']['id']}: {own['leaderless']}"
+            for own in survey.statuses.values()
+            if own.get("leaderless") and not are_unrelated(cluster_id, own["cluster"])
+        }
+    )
+
+
+def _slow_parts(
+    members: Iterable[Mapping[str, Any]], leader: Mapping[str, Any] | None
+) -> list[str]:
+    """
+    Return a message for each disk or network link that is reported to be slow.
+
+    If several members report the same slow disk, the leader's report is used.
+    """
+    lines: dict[tuple[str, ...], str] = {}
+    for own in filter(None, (*(member["status"] for member in members), leader)):
+        for slow in own.get("slow", ()):
+            other_end = own["me"]["id"] if slow["part"] == "link" else ""
+            lines[slow["id"], other_end] = f"slow {slow['part']}: {slow['message']}"
+    return list(lines.values())
+
+
+def _member_warnings(members: Iterable[Mapping[str, Any]]) -> list[str]:
+    """
+    Return warnings about members that are unreachable or have insecure settings.
+
+    A further warning is added if the members' users files differ.
+    """
+    lines = []
+    members_by_users: dict[str, list[str]] = {}
+    for member in members:
+        # Older nodes report neither weaknesses nor users.
+        own = member["status"] or {}
+        reported = filter(None, (member["error"], *own.get("weaknesses", ())))
+        lines += [f"{member['id']}: {problem}" for problem in reported]
+        if own.get("users"):
+            members_by_users.setdefault(own["users"], []).append(member["id"])
+    if len(members_by_users) > 1:
+        *few, most = sorted(members_by_users.values(), key=len)
+        lines.append(
+            f"{', '.join(name for names in few for name in names)} and "
+            f"{', '.join(most)} have different users; copy the users file to every node"
+        )
+    return lines
+
+
+def _explain_no_tolerance(leader: Mapping[str, Any]) -> str:
+    """Explain why the cluster cannot tolerate another failure."""
+    voters = [one for one in leader["members"] if one["suffrage"] == "voter"]
+    hung = [
+        one["id"] for one in leader.get("slow", ()) if one["problem"] == "hung_disk"
+    ]
+    silent = [
+        one["id"]
+        for one in voters
+        if one["id"] not in (leader["me"]["id"], *hung)
+        and (one["last_contact_ms"] is None or one["last_contact_ms"] >= _SILENT_MS)
+    ]
+    if silent:
+        why = f"the leader has not heard from {', '.join(silent)}"
+    elif len(voters) > 2:
+        why = "some voters are lagging behind the leader"
+    else:
+        plural = "" if len(voters) == 1 else "s"
+        why = f"{_FEW_VOTERS} {len(voters)} voter{plural}"
+    return f"no further failures can be tolerated, because {why}"
+
+
+def _ago(milliseconds: int) -> str:
+    for unit, size in (("h", 3_600_000), ("min", 60_000), ("s", 1_000)):
+        if milliseconds >= size:
+            return f"{milliseconds // size} {unit} ago"
+    return f"{milliseconds} ms ago"
+
+
+async def nodes(client: Client, options: Namespace, screen: Screen) -> int:
+    """Print the cluster's members, as seen by the node that handles the request."""
+    content = await client.nodes()
+    if reason := content.get("leaderless"):
+        screen.error(f"this list may be out of date; {content['me']} says: {reason}")
+    if options.json:
+        screen.json(content["nodes"])
+        return DONE
+    rows = [
+        (
+            "*" if one["role"] == "leader" else "",
+            *(one["id"], one["role"], one["suffrage"], one["http"] or None),
+            *(one["raft"] or None, "yes" if one["reachable"] else "no"),
+        )
+        for one in content["nodes"]
+    ]
+    linked = f"LINKED TO {content['me']}"
+    screen.table(("", "ID", "ROLE", "SUFFRAGE", "HTTP", "RAFT", linked), rows)
+    return DONE
+
+
+async def remove(client: Client, options: Namespace, screen: Screen) -> int:
+    """Remove a member from the cluster."""
+    index = await client.remove(options.id, force=options.force)
+    if options.json:
+        screen.json({"id": options.id, "index": index})
+    else:
+        screen.line(
+            f"{options.id} is no longer a member; stop it if it is still running, "
+            "because restarting it with --join would add it again, and so would "
+            "restarting it with hraftd-etcd"
+        )
+    return DONE
+
+
+async def transfer(client: Client, options: Namespace, screen: Screen) -> int:
+    """Transfer leadership, and print the new leader if it is known."""
+    leader = await client.transfer(options.id)
+    if options.json:
+        screen.json({"leader": leader and leader.id})
+    elif leader is None:
+        screen.line("done; run hraftd status to see the new leader")
+    else:
+        screen.line(f"Leader: {leader.id}, term {leader.term}")
+    return DONE

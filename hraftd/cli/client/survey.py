@@ -1,0 +1,179 @@
+"""
+Finds out which cluster a command's endpoints belong to.
+
+An endpoint may be down, may wait to join, may have been removed, or may have formed a
+cluster of its own. So a command that must not mistake one of them for the cluster asks
+all of them first. Its choices depend only on their answers, never on their order.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+from attrs import define, field
+from twisted.internet.defer import DeferredList
+
+from hraftd.cli.exit_codes import FAILED, CommandError
+from hraftd.client import HraftdError, Refused, Unavailable
+from hraftd.client.responses import NOT_HRAFTD
+from hraftd.common.addresses import split_https
+from hraftd.server.identity.cluster_ids import ClusterId
+from hraftd.server.identity.other_clusters import OtherCluster, find_other_clusters
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Iterable, Mapping
+
+    from hraftd.cli.output import Screen
+    from hraftd.client import Client
+
+#: Timeout in seconds for each node's status. It is short so that a node that is down
+#: does not hold up the command.
+_STATUS_TIMEOUT = 2.0
+
+#: Every release has these fields, and other services with a ``/status`` do not.
+_FIELDS = {"cluster", "leader", "me", "members", "role", "term"}
+
+
+@define
+class Survey:
+    """What the nodes at some addresses report about themselves."""
+
+    _client: Client
+    _timeout: float
+    #: Each address that has been queried is in exactly one of these.
+    statuses: dict[str, Mapping[str, Any]] = field(factory=dict)
+    errors: dict[str, str] = field(factory=dict)
+
+    @classmethod
+    async def of_endpoints(cls, client: Client, options: Namespace) -> Survey:
+        """Query all endpoints; raise :exc:`HraftdError` if none of them responds."""
+        survey = cls(client, min(options.timeout, _STATUS_TIMEOUT))
+        addresses = _addresses(options)
+        if len(addresses) == 1:
+            survey._record(addresses[0], await client.status())
+        await survey.query(addresses)
+        if not survey.statuses and len(addresses) > 1:
+            # The nodes may be slow or restarting. Wait for one, or fail as usual.
+            await client.status()
+            survey.errors.clear()
+            await survey.query(addresses, options.timeout)
+        if not survey.statuses:
+            raise Unavailable("; ".join(sorted(survey.errors.values())))
+        return survey
+
+    async def query(
+        self, addresses: Iterable[str], timeout: float | None = None
+    ) -> None:
+        """Query those addresses that have not been queried yet, concurrently."""
+        new = sorted({*addresses}.difference(self.statuses, self.errors))
+        outcomes: list[tuple[bool, Any]] = await DeferredList(
+            [self._client.status(one, timeout=timeout or self._timeout) for one in new],
+            consumeErrors=True,
+        )
+        for address, (has_responded, outcome) in zip(new, outcomes, strict=True):
+            if has_responded:
+                self._record(address, outcome)
+            else:
+                outcome.trap(HraftdError)
+                self.errors[address] = str(outcome.value)
+
+    def _record(self, address: str, status: Mapping[str, Any]) -> None:
+        if status.keys() >= _FIELDS:
+            self.statuses[address] = status
+        else:
+            self.errors[address] = f"{address}: {NOT_HRAFTD}"
+
+    def ranked(self) -> list[str]:
+        """
+        Return the addresses that have responded, the most authoritative first.
+
+        The cluster with the most members comes first, or else the one with the most of
+        them here. Within a cluster, the latest recovery comes first, and then the
+        members that know the latest leader.
+        """
+        sizes: Counter[str] = Counter()
+        present: Counter[str] = Counter()
+        for address, status in self.statuses.items():
+            original, members = _cluster_of(status).original, status["members"]
+            sizes[original] = max(sizes[original], len(members))
+            present[original] += any(one["http"] == address for one in members)
+
+        def authority(address: str) -> tuple[object, ...]:
+            status = self.statuses[address]
+            original, _, start, _ = _cluster_of(status)
+            is_member = bool(status["members"]) and status["role"] != "removed"
+            return (
+                *(sizes[original], present[original], original, start, is_member),
+                *(bool(status["leader"]), status["term"], status["role"] == "leader"),
+            )
+
+        return sorted(sorted(self.statuses), key=authority, reverse=True)
+
+    def other_clusters(self, ours: str | None) -> tuple[OtherCluster, ...]:
+        """Return the other clusters that the nodes have found, or belong to."""
+        reported = {
+            address: other["cluster"]
+            for status in self.statuses.values()
+            # Older nodes do not look for other clusters.
+            for other in status.get("other_clusters", ())
+            for address in other["addresses"]
+        }
+        reported |= {address: own["cluster"] for address, own in self.statuses.items()}
+        return find_other_clusters(ours, reported)
+
+
+def _addresses(options: Namespace) -> list[str]:
+    return sorted({split_https(endpoint)[1] for endpoint in options.endpoint})
+
+
+def _cluster_of(status: Mapping[str, Any]) -> ClusterId:
+    return ClusterId.parse(status["cluster"] or "")
+
+
+def are_unrelated(one: str | None, other: str | None) -> bool:
+    """Return whether two cluster ids differ by more than a recovery."""
+    if not one or not other:
+        return False
+    return ClusterId.parse(one).original != ClusterId.parse(other).original
+
+
+async def endpoints_of_one_cluster(
+    client: Client, options: Namespace, screen: Screen
+) -> list[str]:
+    """
+    Return the endpoints that are known to belong to the cluster, the best first.
+
+    A silent endpoint is left out, because it could come back as anything.
+
+    :raises CommandError: if the endpoints belong to different clusters.
+    :raises HraftdError: if none of them responds.
+    """
+    # One endpoint with https:// turns on TLS for all of them.
+    scheme = max(split_https(endpoint)[0] for endpoint in options.endpoint)
+    try:
+        survey = await Survey.of_endpoints(client, options)
+    except Refused as error:
+        if error.status != 401 or options.user or options.secure:
+            raise
+        # An anonymous client may have the right to import, but never to see a status.
+        return [scheme + address for address in _addresses(options)]
+    ranked = survey.ranked()
+    first = survey.statuses[ranked[0]]
+    clusters = {address: survey.statuses[address]["cluster"] for address in ranked}
+    ours = [address for address in ranked if clusters[address]]
+    if any(find_other_clusters(clusters[address], clusters) for address in ours):
+        found = ", ".join(f"{one} is in cluster {clusters[one]}" for one in ours)
+        raise CommandError(
+            FAILED,
+            f"the endpoints belong to different clusters, so nothing was done: {found}"
+            "; see hraftd status, and list only one cluster's nodes in --endpoint",
+        )
+    if ours and len(survey.errors) > len(first["members"]):
+        screen.error(
+            f"warning: using cluster {first['cluster']} at {ours[0]}, which may be the "
+            "wrong one: it has fewer members than there are endpoints that do not "
+            f"respond ({', '.join(survey.errors)})"
+        )
+    return [scheme + address for address in ours or ranked[:1]]

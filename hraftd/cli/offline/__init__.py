@@ -1,0 +1,6 @@
+"""
+The commands that work on files instead of a running cluster.
+
+:mod:`.security` writes the security directory, and :mod:`.recover` changes the data of
+a stopped node.
+"""

@@ -1,0 +1,353 @@
+"""
+Backing up and restoring the whole state of a cluster.
+
+A backup is a snapshot in the format of :mod:`hraftd.gateway.backups.backup_file`. This
+node takes it once its state is fresh enough for the requested read level.
+
+A restore goes through the log: each chunk of the backup is a command. Clients see no
+effect until the last command replaces the whole state, at the same index on every node.
+A node that was down, or that joins later, therefore ends up with the same state as the
+others.
+
+The chunks are numbered, and repeating one that was already applied has no effect. So a
+chunk whose outcome is unknown is simply sent again, and a restore survives the election
+of a new leader.
+
+Every restore makes the indexes that clients see jump ahead (:mod:`hraftd.kv.indexes`).
+The size of the jump is fixed by the first chunk, and the restored keys get that chunk's
+new index. Other clients keep writing during the upload, so the restore is completed
+only if their writes cannot have reached that index. Otherwise a key's index could fall,
+and a comparison with an index from before the restore could succeed.
+
+``docs/reference/recovery.rst`` says when a node aborts the download of a backup.
+
+A restore waits for the clock if it is at most five seconds behind, so two restores in
+quick succession take about two seconds longer.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from math import inf
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from hraftd.common.parsing import format_size
+from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.gateway import availability
+from hraftd.gateway.availability import Need
+from hraftd.gateway.backups.backup_file import BackupHeader, frame
+from hraftd.gateway.backups.restore_quota import RestoreQuota
+from hraftd.gateway.client_requests import snapshot_refusal
+from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.reads import Consistency, ReadLevel
+from hraftd.kv.commands import ETCD_VERSION, BackupChunk, RequireVersion
+from hraftd.kv.etcd.layout import LEASES
+from hraftd.kv.etcd.leases import has_leases
+from hraftd.kv.indexes import (
+    BumpTooLarge,
+    continue_index,
+    index_warnings,
+    seconds_ahead,
+)
+from hraftd.kv.results import BackupRejected
+from hraftd.kv.snapshot_header import version_of_snapshot
+from hraftd.kv.staged_backup import CANCEL, encode_restore_name
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal, invalid, unavailable, unknown
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.gateway.client_requests import Gateway
+    from hraftd.interfaces import Applied
+    from hraftd.kv.commands import Command
+    from hraftd.server.raft_server import RaftServer
+    from hraftd.server.snapshots.lifecycle import SnapshotReading
+
+_log = Logger()
+
+#: How many seconds sending a chunk is retried. An election takes two or three.
+LEADER_WAIT_SECONDS = 30.0
+
+#: Seconds between two attempts.
+PAUSE_SECONDS = 0.25
+
+#: The least that a restore raises the cluster's index by, which leaves room for the
+#: entries that are appended during the upload.
+MIN_JUMP = 2 * DEFAULT_TUNING.shared.stale_upload_entries
+
+#: How many seconds a restore may wait for the time of day to pass the cluster's index.
+#: A wait is needed just after another restore, or if the nodes' clocks differ.
+CLOCK_WAIT_SECONDS = 5.0
+
+#: Refusals that waiting for another leader does not end.
+_OUT_OF_ROOM = (ErrorCode.QUOTA_EXCEEDED, ErrorCode.DISK_FULL)
+
+_CANNOT_JUMP = (
+    "some members run an older version of hraftd, so the restore cannot raise the "
+    "cluster's index"
+)
+
+
+class Backup:
+    """A backup that is being read. The caller must close it, even after an error."""
+
+    def __init__(self, header: BackupHeader, reading: SnapshotReading) -> None:
+        self.header = header
+        self._reading = reading
+
+    async def read(self) -> bytes:
+        """Return the next length-prefixed chunk, or empty bytes at the end."""
+        chunk = await self._reading.read()
+        return frame(chunk) if chunk else b""
+
+    def close(self) -> None:
+        """Release the snapshot; may be called more than once."""
+        self._reading.close()
+
+
+@frozen
+class Backups:
+    """Makes backups of one node's state, and restores them into its cluster."""
+
+    gateway: Gateway
+    server: RaftServer
+    clock: IReactorTime
+
+    async def begin_backup(
+        self, consistency: Consistency, *, is_default: bool
+    ) -> Backup:
+        """
+        Take a snapshot for a backup, once this node's state is fresh enough.
+
+        :param is_default: whether the client left the consistency to this node. A
+            former member then refuses, or else a nightly job would keep saving the same
+            old data without anyone noticing.
+        :raises Refusal: if the node cannot catch up or take a snapshot now.
+        """
+        await self.gateway.until_fresh(consistency)
+        if is_default:
+            availability.require(self.server, Need.DEFAULT_BACKUP)
+        store = self.gateway.store
+        while True:
+            index_offset = store.index_offset
+            reading = await self.server.read_snapshot().addErrback(snapshot_refusal)
+            if store.index_offset == index_offset:
+                break
+            # A restore has completed, and the snapshot may be from before or after it.
+            reading.close()
+        snapshot, quota = reading.snapshot, self.gateway.quota.limit()
+        header = BackupHeader(
+            cluster=self.server.cluster_id or "",
+            index=snapshot.last_index + index_offset,
+            term=snapshot.last_term,
+            size=snapshot.size,
+            digest=snapshot.digest,
+            data_bytes=store.snapshot_data_bytes,
+            quota_bytes=int(quota) if quota < inf else 0,
+        )
+        return Backup(header, reading)
+
+    def begin_restore(
+        self, on_follower: OnFollower | None, bump_index: int = 0
+    ) -> RestoreUpload:
+        """
+        Prepare to replace the state of the cluster with a backup.
+
+        :param bump_index: the least that the index must rise by.
+        """
+        return RestoreUpload(self, on_follower, bump_index)
+
+
+class RestoreUpload:
+    """
+    Uploads one backup to the cluster in chunks.
+
+    :ivar warnings: what the client must be told about the indexes after the restore.
+    """
+
+    #: Set by :meth:`check_fits`.
+    _quota: RestoreQuota
+
+    def __init__(
+        self, backups: Backups, on_follower: OnFollower | None, bump_index: int
+    ) -> None:
+        """Give the upload a unique name, to distinguish it from concurrent uploads."""
+        self._backups = backups
+        self._on_follower = on_follower
+        self._bump_index = bump_index
+        self.warnings: list[str] = []
+        self._name = backups.gateway.rng.randbytes(16).hex()
+        self._number = 0
+        self._has_sent = False
+        self._has_leases = False
+        #: The restored keys get a higher index than this one, if indexes can jump.
+        self._jumps_to: int | None = None
+        #: The index of the latest chunk's entry, as clients see it.
+        self._uploaded_at = 0
+
+    async def check_fits(self, header: BackupHeader) -> None:
+        """
+        Check a backup's header. Call this first.
+
+        :raises Refusal: if the backup does not fit the quota or this node's disk.
+        """
+        gateway, server = self._backups.gateway, self._backups.server
+        gateway.check_write(self._on_follower)
+        self._quota = RestoreQuota(gateway, server.server_id, header)
+        self._quota.check_size(header.data_bytes)
+        room = await server.disk_room_for(header.size).addErrback(snapshot_refusal)
+        if header.size > room:
+            raise unavailable(
+                ErrorCode.DISK_FULL,
+                f"the backup needs {format_size(header.size)}, but the disk of "
+                f"{server.server_id} has room for {format_size(room)}; nothing was "
+                "changed, so enlarge the disk",
+            )
+
+    async def continue_after(self, index: int) -> None:
+        """
+        Choose the index from which the cluster continues after the restore.
+
+        Call this before sending the first chunk. If any server is too old to support an
+        index offset, indexes simply continue from the current position in the log.
+
+        :param index: the last index in the backup. Clients may have seen higher
+            indexes, from writes made after the backup was taken.
+        :raises Refusal: if this node cannot carry out the restore now.
+        """
+        gateway = self._backups.gateway
+        gateway.check_write(self._on_follower)
+        # The offset is the distance from the end of the log, which a follower may lack.
+        await gateway.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
+        index_offset = gateway.store.index_offset
+        if gateway.all_peers_support_user_tokens():
+            known = max(index, gateway.applied_index + MIN_JUMP)
+            self._jumps_to = await self._choose_index(known)
+            index_offset = self._jumps_to - self._backups.server.last_applied
+        elif self._bump_index:
+            raise Refusal(
+                ErrorCode.RESTORE_CONFLICT,
+                f"{_CANNOT_JUMP}; nothing was changed, so upgrade them and try again",
+            )
+        else:
+            self.warnings = [
+                f"{_CANNOT_JUMP}; clients may see lower indexes than before"
+            ]
+        for warning in self.warnings:
+            _log.warn("restoring a backup: {warning}", warning=warning)
+        self._name = encode_restore_name(self._name, index_offset)
+
+    async def _choose_index(self, known: int) -> int:
+        """Return the index to continue from, and record any warnings about it."""
+        now = await self._time_after(known)
+        try:
+            self.warnings = index_warnings(known, now, self._bump_index)
+        except BumpTooLarge as error:
+            raise invalid(str(error)) from None
+        return continue_index(known, now, self._bump_index)
+
+    async def _time_after(self, index: int) -> float:
+        """Return the time of day, after waiting briefly for it to pass an index."""
+        now = self._backups.gateway.time_of_day()
+        ahead = seconds_ahead(index, now)
+        if -PAUSE_SECONDS < ahead <= CLOCK_WAIT_SECONDS:
+            wait = ahead + PAUSE_SECONDS
+            await deferLater(self._backups.clock, wait)
+            now += wait
+        return now
+
+    async def put(self, chunk: bytes) -> Applied:
+        """
+        Replicate and apply the next chunk of the backup.
+
+        :param chunk: the chunk. An empty chunk marks the end of the backup, and causes
+            the backup to replace the cluster's state.
+        :raises Refusal: if the chunk was not applied, or its outcome is unknown.
+        """
+        gateway = self._backups.gateway
+        if self._number == 0:
+            await self._require(version_of_snapshot(chunk))
+        self._has_leases |= LEASES.encode() in chunk
+        involves_leases = self._has_leases or has_leases(gateway.store.etcd_state)
+        if not chunk and involves_leases and gateway.gate.allows(ETCD_VERSION):
+            # Earlier versions do not preserve etcd leases across a restore.
+            await self._require(ETCD_VERSION)
+        if not chunk:
+            await self._quota.check_leases(self._backups.clock)
+            self._check_jump()
+        command = BackupChunk(self._name, self._number, chunk)
+        self._has_sent = True
+        applied = await self._write(command, is_last=not chunk)
+        self._uploaded_at = applied.index
+        self._number += 1
+        # If leadership changes from here on, forward the remaining chunks.
+        self._on_follower = OnFollower.FORWARD
+        # The header of an older backup does not give the size.
+        self._quota.check_size(gateway.store.staged_bytes)
+        return applied
+
+    async def cancel(self) -> None:
+        """Try to make the cluster drop the chunks of a restore that has failed."""
+        if not self._has_sent:
+            return
+        # The latest chunk may or may not have arrived. Number 0 would begin an upload.
+        for number in range(max(self._number, 1), self._number + 2):
+            command = BackupChunk(self._name, number, CANCEL)
+            with suppress(Refusal):
+                await self._backups.gateway.write(command, OnFollower.FORWARD)
+
+    def _check_jump(self) -> None:
+        """Check that no write before the last chunk can reach the keys' new index."""
+        # The store drops the upload unless the last chunk arrives by this index.
+        stale_entries = self._backups.gateway.tuning.shared.stale_upload_entries
+        latest = self._uploaded_at + stale_entries
+        if self._jumps_to is not None and latest > self._jumps_to:
+            raise Refusal(
+                ErrorCode.RESTORE_CONFLICT,
+                "too many other writes arrived during the upload; nothing was changed, "
+                "so try again",
+            )
+
+    async def _require(self, version: int) -> None:
+        """Make the cluster require a wire version; fails if a member is too old."""
+        if version > self._backups.gateway.store.version:
+            await self._write(RequireVersion(version), is_last=False)
+
+    async def _write(self, command: Command, *, is_last: bool) -> Applied:
+        """Replicate an idempotent command, retrying if the leader changes."""
+        gateway, clock = self._backups.gateway, self._backups.clock
+        until = clock.seconds() + LEADER_WAIT_SECONDS
+        may_have_happened = False
+        while True:
+            try:
+                applied = await gateway.write(command, self._on_follower)
+            except Refusal as refusal:
+                if self._number == 0 and not refusal.is_unknown:
+                    raise
+                if refusal.code in _OUT_OF_ROOM and not may_have_happened:
+                    raise
+                may_have_happened |= refusal.is_unknown
+            else:
+                if isinstance(applied.result, BackupRejected):
+                    raise Refusal(ErrorCode.RESTORE_CONFLICT, applied.result.reason)
+                return applied
+            if clock.seconds() >= until:
+                break
+            await deferLater(clock, PAUSE_SECONDS)
+        if may_have_happened and is_last:
+            message = (
+                "the backup was uploaded completely, but the restore may or may not "
+                "have taken effect"
+            )
+            raise unknown("; warning: ".join([message, *self.warnings]))
+        raise unavailable(
+            ErrorCode.NO_LEADER,
+            f"the restore timed out after waiting {LEADER_WAIT_SECONDS:g} seconds "
+            "for a "
+            "leader; nothing was changed, so try again",
+        )

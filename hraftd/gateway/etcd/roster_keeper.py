@@ -1,0 +1,195 @@
+"""
+Reads and stores the :mod:`.roster`, and enforces it at a join.
+
+The roster and the configuration change in separate entries, and a restore or a delete
+can replace the roster's key. So nodes keep using the last valid roster that they have
+seen, and whichever node leads brings the stored one up to date.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+from attrs import evolve
+from twisted.internet.defer import Deferred, succeed
+
+from hraftd.errors import NoSuchServer, UnreachableServer
+from hraftd.gateway.etcd.roster import Roster, numeric_id
+from hraftd.gateway.forwarding import OnFollower
+from hraftd.kv.commands import Set, Transaction
+from hraftd.kv.conditions import Absent, ChangedAt
+from hraftd.kv.etcd.layout import MEMBERS
+from hraftd.kv.results import TransactionResult
+from hraftd.raft.configuration import MembershipConflict, Server, Suffrage
+from hraftd.raft.errors import ChangeInProgress
+from hraftd.server.monitoring.fault_tolerance import silent_voters
+from hraftd.server.requests.refusals import Refusal
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.gateway.etcd.roster import Record
+    from hraftd.interfaces import Applied
+    from hraftd.kv.etcd.layout import Stored
+    from hraftd.kv.store import KeyValueStore
+    from hraftd.server.raft_server import RaftServer
+
+#: A removal that has not happened this many seconds after it was recorded has failed.
+REMOVAL_SECONDS = 60.0
+
+#: Ends the refusal of a removed node, which may then exit. Other releases compare this
+#: text, so it must not change.
+REMOVAL_IS_COMMITTED = ". The removal is committed"
+
+
+class RosterKeeper:
+    """One node's access to the roster."""
+
+    def __init__(
+        self,
+        server: RaftServer,
+        store: KeyValueStore,
+        clock: IReactorTime,
+        write: Callable[[Transaction, OnFollower], Deferred[Applied]],
+    ) -> None:
+        self._server, self._store, self._clock = server, store, clock
+        self._write = write
+        #: The key as it was last read, and when it was seen to change.
+        self._stored: Stored | None = None
+        self._changed_at = clock.seconds()
+        #: The roster in that key, if it is valid; and the latest records that were.
+        self._valid: Roster | None = None
+        self._records: tuple[Record, ...] = ()
+        #: This node's numeric id, or 0 while that may still change.
+        self._own_id = 0
+        self._settling: Deferred[None] = succeed(None)
+        server.on_change(self._poll)
+        server.screen_joins(self._screen)
+        # Floors protect only voters, and only once an upgraded node has led.
+        server.address_book.ban(lambda it: self.read().was_removed(it))
+
+    def read(self) -> Roster:
+        """Return the roster as this node has applied it."""
+        store = self._store
+        origin = self._server.cluster_id or "", store.index_offset
+        if (stored := store.stored(MEMBERS)) != self._stored:
+            self._stored, self._changed_at = stored, self._clock.seconds()
+            self._valid = _decode(stored, origin)
+            if self._valid is not None:
+                self._records = self._valid.records
+        return Roster(1, origin, self._records)
+
+    @property
+    def written_at(self) -> int | None:
+        """The index of the key's last change as of :meth:`read`, if it exists."""
+        return self._stored[0] if self._stored else None
+
+    async def replace(self, roster: Roster, policy: OnFollower) -> int | None:
+        """
+        Store a roster, unless the key has changed since :meth:`read`.
+
+        :return: the index of the write, or ``None`` if the key has changed.
+        """
+        stored = self._stored
+        unchanged = ChangedAt(MEMBERS, (stored[0],)) if stored else Absent(MEMBERS)
+        write = Set(((MEMBERS, msgspec.json.encode(roster).decode()),))
+        applied = await self._write(Transaction((unchanged,), (write,)), policy)
+        result = applied.result
+        is_stored = isinstance(result, TransactionResult) and result.succeeded
+        return applied.index if is_stored else None
+
+    def id_of(self, name: str) -> int:
+        """Return the numeric id of the server with a name."""
+        server = self._server.configuration.get(name) or Server(name, "")
+        record = self.read().find(server)
+        return numeric_id(name) if record is None else record.id
+
+    @property
+    def own_id(self) -> int:
+        """The numeric id of this node, cached because every response has it."""
+        return self._own_id or self.id_of(self._server.server_id)
+
+    def _screen(self, newcomer: Server) -> Server:
+        """Return a server as it may join this leader, or raise if it may not."""
+        self._server.consensus.check_leader()
+        if newcomer.suffrage is Suffrage.LEARNER:
+            self._check_in_sync(newcomer.id)
+        if (known := self._server.configuration.get(newcomer.id)) is not None:
+            # It would pass for its replacement, moving back to the old address.
+            if known.raft != newcomer.raft and self.read().was_removed(newcomer):
+                raise MembershipConflict(
+                    f"the {known.id} at {newcomer.raft} was removed through etcd's "
+                    f"API, and the {known.id} at {known.raft} has replaced it; stop "
+                    "the old node. To reuse its address, run etcdctl member add first"
+                )
+            return newcomer
+        if not self._server.is_established_leader:
+            raise ChangeInProgress("the leader is still applying its log; try again")
+        record = self.read().find(newcomer)
+        if record is not None and record.is_removed:
+            core, advice = self._server.consensus, _removal_advice(newcomer, record)
+            if core.log.configuration_index <= core.commit_index:
+                advice += REMOVAL_IS_COMMITTED
+            raise MembershipConflict(advice)
+        if record is not None and record.is_learner and not record.name:
+            return evolve(newcomer, suffrage=Suffrage.NONVOTER)
+        return newcomer
+
+    def _check_in_sync(self, name: str) -> None:
+        """Check the condition of :meth:`.ClusterChanges.promote`."""
+        core = self._server.consensus
+        if core.configuration.is_voter(name):
+            return
+        if core.configuration.get(name) is None:
+            raise NoSuchServer(f"the cluster has no member named {name}")
+        leader = core.check_leader()
+        lag = leader.ticks_behind(name)
+        if (
+            leader.progress[name].match_index < core.log.configuration_index
+            or not leader.has_contact(name)
+            or lag is None
+            or lag >= core.timing.election_timeout
+        ):
+            raise MembershipConflict(f"{name} has not caught up with the leader")
+        if not core.may_add_voter():
+            # The promotion would wait until that voter is presumed dead.
+            silent = ", ".join(silent_voters(core))
+            raise UnreachableServer(f"start or remove {silent} before promoting {name}")
+
+    def _poll(self) -> None:
+        server, roster = self._server, self.read()
+        is_steady = server.health.is_member and server.health.has_caught_up
+        self._own_id = self.id_of(server.server_id) if is_steady else 0
+        if not roster.records:
+            return
+        if server.is_established_leader and self._settling.called:
+            is_old = self._clock.seconds() - self._changed_at > REMOVAL_SECONDS
+            settled = roster.settled(server.configuration, ends_removals=is_old)
+            if settled != self._valid:
+                self._settling = Deferred.fromCoroutine(self._settle(settled))
+
+    async def _settle(self, roster: Roster) -> None:
+        # The next poll tries again.
+        with suppress(Refusal):
+            await self.replace(roster, OnFollower.ERROR)
+
+
+def _decode(stored: Stored | None, origin: tuple[str, int]) -> Roster | None:
+    """Return the roster in a key, unless it is malformed or has another origin."""
+    try:
+        roster = msgspec.json.decode(stored[1] if stored else b"", type=Roster)
+    except (msgspec.DecodeError, RecursionError):
+        return None
+    return roster if roster.origin == origin else None
+
+
+def _removal_advice(server: Server, record: Record) -> str:
+    return (
+        f"{server.id} was removed through etcd's API, and stays out of the cluster; to "
+        f"bring it back, run `etcdctl member add {server.id} "
+        f"--peer-urls={record.scheme}://{server.raft}`"
+    )

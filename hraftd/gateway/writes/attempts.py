@@ -1,0 +1,190 @@
+"""
+Lets an attempt of a write run once or refuses it, however late it arrives.
+
+An idempotency key that is missing from the table (:mod:`hraftd.kv.idempotency`) may be
+new or forgotten. So an attempt comes with an index, called ``since``, with the claim
+that *the write has not run at or before that index*. A client can take any index that
+it saw before its first attempt. If the table has forgotten nothing after that index, a
+missing key is new. The index is not stored in the log.
+
+The node that receives an attempt checks it against its own table, and moves an old
+``since`` up to its applied index. The leader checks again just before it appends the
+command, because a forwarded command may have been delayed too.
+
+Entries that are not applied yet may still push a key out of the table, and nobody knows
+the size of their results in advance. The leader therefore never appends a checked
+command whose key it has seen before. It answers from the record instead.
+
+Dissertation 6.3 solves the same problem with sessions, which would cost each client a
+log entry. Remote calls have their own table; see
+:mod:`hraftd.replicated.remote.attempts`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import isinf
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+from twisted.internet.defer import succeed
+
+from hraftd.errors import Overloaded
+from hraftd.interfaces import Applied
+from hraftd.kv.codec import STAMP_BYTES, idempotency_keys_in, kind_of, needs_stamp
+from hraftd.kv.commands import Batch, JournalEntry
+from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.idempotency import digest_of
+from hraftd.kv.results import plain
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from twisted.internet.defer import Deferred
+
+    from hraftd.kv.store import KeyValueStore
+    from hraftd.server.raft_server import RaftServer
+
+#: Why the leader refuses a command that was checked against an older state.
+DELAYED = (
+    "the request was delayed while the cluster forgot earlier idempotency keys; "
+    "try again"
+)
+
+
+def too_old(index: int, remembered_seconds: float) -> Refusal:
+    """
+    Return the refusal of an attempt whose key is missing, but may have been forgotten.
+
+    :param index: the index up to which this node has looked for the key.
+    :param remembered_seconds: no key that was recorded this recently is forgotten.
+    """
+    return Refusal(
+        ErrorCode.ATTEMPT_TOO_OLD,
+        "the index in Hraftd-Since is too old or belongs to another cluster, so this "
+        "node cannot tell whether an earlier attempt has run; this attempt has not",
+        index=index,
+        remembered_seconds=None if isinf(remembered_seconds) else remembered_seconds,
+    )
+
+
+@define(eq=False)
+class Attempts:
+    """The checks of one node, both for its own clients and as the leader."""
+
+    _server: RaftServer
+    _store: KeyValueStore
+    #: The leader's check of a journal entry: takes the command, its ``since`` and the
+    #: sizes of the unapplied journal entries, and may raise ``Overloaded``.
+    check_journal_entry: Callable[[bytes, int, Sequence[int]], object] = field(
+        default=lambda *_: None, init=False
+    )
+    #: The term in which this server has appended the following.
+    _term: int = field(default=0, init=False)
+    #: The log index of every idempotency key in the entries after ``_recent_from``,
+    #: and the same by entry. That includes all unapplied entries.
+    _recent: dict[str, int] = field(factory=dict, init=False)
+    _recent_from: int = field(default=0, init=False)
+    _keyed_entries: deque[tuple[int, list[str]]] = field(factory=deque, init=False)
+    #: The log index and the size of each unapplied journal entry.
+    _journal_entries: deque[tuple[int, int]] = field(factory=deque, init=False)
+
+    # On the node that receives an attempt.
+
+    def is_ahead(self, since: int) -> bool:
+        """Return whether an index is beyond this node's log."""
+        return since > self._store.client_index(self._server.consensus.log.last_index)
+
+    def renew(self, idempotency_key: str, since: int | None) -> int | None:
+        """
+        Return a recent index up to which a write is known not to have run.
+
+        :param since: the client's index; ``None`` to assume that a missing key is new.
+        :return: ``None`` if this node cannot tell.
+        """
+        store = self._store
+        applied = self._server.last_applied + store.history.index_offset
+        is_covered = since is None or store.forgotten_index <= since <= applied
+        recent = store.tuning.recent_entries
+        if since is not None and is_covered and applied - since < recent:
+            return since
+        if (known := store.idempotency_table.find(idempotency_key)) is not None:
+            return known.index - 1
+        if since is None or is_covered:
+            return applied
+        return since if since > applied and not self.is_ahead(since) else None
+
+    def refusal(self) -> Refusal:
+        """Return the refusal of an attempt that :meth:`renew` has just rejected."""
+        applied = self._store.client_index(self._server.last_applied)
+        return too_old(applied, self._store.idempotency_table.remembered_seconds())
+
+    # On the leader.
+
+    def admit(self, command: bytes, since: int | None) -> Deferred[Applied] | None:
+        """See :meth:`hraftd.server.raft_server.RaftServer.guard_commands`."""
+        if (kind := kind_of(command)) is EtcdCommand:
+            return None
+        keys = idempotency_keys_in(command)
+        if not keys and kind is not JournalEntry:
+            return None
+        self._drop_old()
+        index = self._server.consensus.log.last_index + 1
+        if kind is JournalEntry:
+            if since is not None:
+                sizes = [size for _, size in self._journal_entries]
+                self.check_journal_entry(command, since, sizes)
+            self._journal_entries.append((index, len(command)))
+            return None
+        if since is not None and not self._are_new(keys, since):
+            if any(map(self._is_used, keys)):
+                if kind is Batch:
+                    # The sender then submits the writes one by one.
+                    raise Overloaded("the batch contains a retry; try again")
+                return self._replay(command, keys[0], since)
+            if since < self._store.forgotten_index:
+                raise Overloaded(DELAYED)
+        self._recent.update(dict.fromkeys(keys, index))
+        self._keyed_entries.append((index, keys))
+        return None
+
+    def _are_new(self, keys: list[str], since: int) -> bool:
+        """Return whether the recent entries alone show that no key has been used."""
+        is_recent = since >= self._store.client_index(self._recent_from)
+        return is_recent and self._recent.keys().isdisjoint(keys)
+
+    def _is_used(self, key: str) -> bool:
+        """Return whether a key is in the table or in an unapplied entry."""
+        is_unapplied = self._recent.get(key, 0) > self._server.last_applied
+        return is_unapplied or self._store.idempotency_table.find(key) is not None
+
+    def _replay(self, command: bytes, key: str, since: int) -> Deferred[Applied]:
+        """Answer a retry from the record, once the earlier attempt is applied."""
+        server = self._server
+        digest = digest_of(command[STAMP_BYTES:] if needs_stamp(command) else command)
+        result = self._store.idempotency_table.replay(key, digest)
+        if result is None:
+            return server.flush().addCallback(lambda _: server.propose(command, since))
+        return succeed(Applied(server.last_applied, plain(result)))
+
+    def _drop_old(self) -> None:
+        """Forget the entries that are no longer recent, or of an earlier term."""
+        applied, consensus = self._server.last_applied, self._server.consensus
+        if consensus.current_term != self._term:
+            # A command with an index to check waits until earlier terms are applied.
+            self._term = consensus.current_term
+            self._recent_from = consensus.log.last_index
+            self._recent.clear()
+            self._keyed_entries.clear()
+            self._journal_entries.clear()
+        while self._journal_entries and self._journal_entries[0][0] <= applied:
+            self._journal_entries.popleft()
+        oldest = applied - self._store.tuning.recent_entries
+        while self._keyed_entries and self._keyed_entries[0][0] <= oldest:
+            self._recent_from, keys = self._keyed_entries.popleft()
+            for key in keys:
+                # An unchecked retry may have the same key in a later entry.
+                if self._recent.get(key) == self._recent_from:
+                    del self._recent[key]

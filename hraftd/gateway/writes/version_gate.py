@@ -1,0 +1,109 @@
+"""
+Keeps new kinds of commands out of the log until every member can apply them.
+
+A server that encounters an unknown command must stop, because skipping it would make
+its data diverge. So each command has a minimum wire version, which is the newest that
+any of its parts needs (:mod:`hraftd.kv.declarations`), and there are two rules:
+
+1. The leader accepts a command only if every member is known to support the command's
+   version. The node that creates the command makes the same check, and uses older kinds
+   of commands for as long as the check fails.
+2. Once such a command is in the log, the cluster *requires* that version, and refuses
+   older servers. The requirement is part of the replicated state, so it survives
+   restarts and snapshots. Commands of that version can then be used even while a member
+   is down and its version cannot be checked.
+
+The required version is raised when a new command is first needed, not when the last
+node is upgraded. ``hraftd/README.rst`` has the steps for adding a command.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+
+from hraftd.common.causes import Cause
+from hraftd.errors import Overloaded
+from hraftd.kv.codec import version_of
+from hraftd.kv.commands import FIRST_VERSION, NEWEST_VERSION
+from hraftd.kv.staged_backup import INDEX_OFFSET_VERSION
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hraftd.kv.store import KeyValueStore
+    from hraftd.server.raft_server import RaftServer
+
+
+@define(eq=False)
+class VersionGate:
+    """Checks commands and peers against the wire versions that the members support."""
+
+    _server: RaftServer
+    _store: KeyValueStore
+    #: Returns the wire version of the latest link to a member, or ``None`` if none.
+    _version_of_peer: Callable[[str], int | None]
+    #: The newest version among the commands that this server has accepted as leader.
+    #: They are sent to peers before they are applied.
+    _accepted: int = field(default=FIRST_VERSION, init=False)
+
+    @property
+    def required(self) -> int:
+        """The oldest wire version that a peer may speak."""
+        # Older servers would evaluate conditions against different indexes.
+        for_indexes = (
+            INDEX_OFFSET_VERSION if self._store.index_offset else FIRST_VERSION
+        )
+        return max(self._store.version, self._accepted, for_indexes)
+
+    @property
+    def is_informed(self) -> bool:
+        """Whether this server has caught up, and so knows what the cluster requires."""
+        return self._server.health.has_caught_up
+
+    def allows(self, version: int) -> bool:
+        """Return whether commands of a wire version may be used now."""
+        return version <= self._store.version or not self.outdated_members(version)
+
+    def outdated_members(self, version: int) -> list[str]:
+        """Return the members that are not known to speak a wire version."""
+        return [
+            member.id
+            for member in self._server.configuration.servers
+            if self._version_of_member(member.id) < version
+        ]
+
+    def _version_of_member(self, server_id: str) -> int:
+        # This server counts too, because a newer follower may forward a command to it.
+        if server_id == self._server.server_id:
+            return NEWEST_VERSION
+        return self._version_of_peer(server_id) or FIRST_VERSION
+
+    def check(self, command: bytes) -> int:
+        """
+        Check that an encoded command may be used now, and return its wire version.
+
+        :raises Overloaded: if any member is not known to support the command. This
+            error type tells the client that nothing was written and that it may retry.
+        """
+        version = version_of(command)
+        if version > FIRST_VERSION and not self.allows(version):
+            raise Overloaded(self.why_not(version), Cause.MEMBER_OUTDATED)
+        return version
+
+    def why_not(self, version: int) -> str:
+        """Return an error message naming the members that may need an upgrade."""
+        members = ", ".join(self.outdated_members(version))
+        return (
+            "this request requires every member to support wire protocol version "
+            f"{version}; upgrade or start {members}"
+        )
+
+    def accept(self, command: bytes) -> None:
+        """
+        Check a command that the leader is about to append, and record its version.
+
+        From then on, peers must support that wire version.
+        """
+        self._accepted = max(self._accepted, self.check(command))

@@ -1,0 +1,8 @@
+"""
+Which cluster a server belongs to, and whether a peer is the member it claims to be.
+
+:mod:`.cluster` decides which peers a server accepts, by the rules of
+:mod:`.cluster_ids`. :mod:`.bootstrap` and :mod:`.formation` create a cluster, and
+:mod:`.pending_recovery` completes a recovery. :mod:`.other_clusters` explains a second
+cluster, and :mod:`.floors` recognises an old data directory.
+"""

@@ -1,0 +1,67 @@
+"""What counts as a second cluster, and what an operator is told about it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from hraftd.common.spelling import NATIVE, Spelling
+from hraftd.server.identity.cluster_ids import ClusterId
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+#: No cluster id is this long, so a longer text does not come from hraftd.
+_MAX_ID_LENGTH = 256
+
+
+@frozen
+class OtherCluster:
+    """A cluster that responds at addresses where another one is expected."""
+
+    cluster_id: str
+    #: The HTTP addresses at which its nodes have responded.
+    addresses: tuple[str, ...]
+
+    def as_json(self) -> dict[str, object]:
+        """Return the item for the ``other_clusters`` field of a status."""
+        return {"cluster": self.cluster_id, "addresses": list(self.addresses)}
+
+    def describe(self, expected: str | None, spelling: Spelling = NATIVE) -> str:
+        """Say what was found instead of the expected cluster, and what to do."""
+        return (
+            f"cluster {self.cluster_id} responds at {', '.join(self.addresses)} "
+            f"instead of cluster {expected}, and the two do not share their data. "
+            "Decide which one to keep, and back up the other if it has writes that you "
+            "need. Then stop all of the other cluster's nodes, move their data "
+            f"directories aside, and start them with {spelling.joining()}. If the "
+            "cluster that you keep still lists one of them as a member, remove that "
+            "member first, with hraftd remove. If it has no majority without them, it "
+            "cannot remove them: stop its nodes too, and use hraftd recover instead. "
+            "If you intend to run both clusters, keep their addresses apart"
+        )
+
+
+def find_other_clusters(
+    ours: str | None, reported: Mapping[str, object]
+) -> tuple[OtherCluster, ...]:
+    """
+    Return the clusters other than ``ours``, in the order of their ids.
+
+    :param reported: the ``cluster`` field of each node's status, by HTTP address.
+    """
+    addresses: dict[str, list[str]] = {}
+    for address, theirs in sorted(reported.items()):
+        if ours and isinstance(theirs, str) and _is_another(ours, theirs):
+            addresses.setdefault(theirs, []).append(address)
+    return tuple(OtherCluster(one, tuple(addresses[one])) for one in sorted(addresses))
+
+
+def _is_another(ours: str, theirs: str) -> bool:
+    if theirs in ("", ours) or len(theirs) > _MAX_ID_LENGTH:
+        return False
+    one, other = ClusterId.parse(ours), ClusterId.parse(theirs)
+    # A member of a joint recovery does not know its cluster's new id yet.
+    is_undecided = one.is_pending or other.is_pending
+    return one.original != other.original or not is_undecided
