@@ -14,9 +14,8 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.task import deferLater
 
+from hraftd.common.releases import UNKNOWN, Feature
 from hraftd.etcd_api import wire
-from hraftd.kv.commands import FIRST_VERSION
-from hraftd.kv.etcd.requests import FULL_ETCD_VERSION
 from hraftd.security.users import basic_authorization, digest_in
 from hraftd.server.requests.refusals import Refusal
 
@@ -62,22 +61,21 @@ class LoginService:
             raise wire.etcd_refusal(
                 400, f"etcdserver: authentication failed, {why}"
             ) from None
-        while self._unheard_members() and clock.seconds() < self._connected_by:
+        while self._has_unreached_member() and clock.seconds() < self._connected_by:
             await deferLater(clock, _POLL_SECONDS)
         if not self._has_older_member():
             token = permissions.tokens.issue(digest_in(token))
         return self._backend.respond({"token": token.decode("ascii")})
 
-    def _unheard_members(self) -> list[str]:
-        """Return the members that this node has never reached, or that run 0.1.0."""
-        return self._context.gateway.gate.outdated_members(FIRST_VERSION + 1)
+    def _has_unreached_member(self) -> bool:
+        members = self._context.server.configuration.servers
+        gate = self._context.gateway.gate
+        return any(gate.member_version(it.id) is UNKNOWN for it in members)
 
     def _has_older_member(self) -> bool:
-        """Return whether a member is known to run a release without these tokens."""
-        context = self._context
-        members = context.server.configuration.servers
-        if any((context.version_of(it.id) or "").startswith("0.") for it in members):
-            return True
-        # Releases before 0.7.0 do not give their number, but speak an older protocol.
-        outdated = context.gateway.gate.outdated_members(FULL_ETCD_VERSION)
-        return outdated != self._unheard_members()
+        """Return whether a running member lacks these tokens."""
+        members = self._context.server.configuration.servers
+        versions = {self._context.connected_version(it.id) for it in members}
+        return not all(
+            version.supports(Feature.OPAQUE_TOKENS) for version in versions - {UNKNOWN}
+        )

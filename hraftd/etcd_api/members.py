@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from hraftd.common.addresses import dialled_address
+from hraftd.common.releases import UNKNOWN, Feature
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.rights import require_admin
 from hraftd.gateway.etcd.roster import Member, Record
@@ -37,9 +38,6 @@ if TYPE_CHECKING:
 
 #: How many members may have been added without having started.
 MAX_UNSTARTED = 16
-
-#: The releases that ignore the roster when they lead.
-_OLD_RELEASE = re.compile(r"0\.[0-8]\.")
 
 #: gRPC's code for a failed precondition, which has the status 400 in etcd's JSON API.
 _PRECONDITION = 9
@@ -120,7 +118,11 @@ class MemberService:
     async def _remove(self, request: AnyRequest, fields: wire.MemberChange) -> Answer:
         record, server = await self._target(request, fields.ID)
         others = [it for it in self._members(request) if it.record.id != record.id]
-        self._check_releases(others)
+        if self._is_running(Member(record, server)):
+            self._check_releases(others)
+        else:
+            # Otherwise, two members that are down would block each other's removal.
+            self._check_releases([*filter(self._is_running, others)])
         is_only_removal = True
 
         def mark() -> Record:
@@ -233,9 +235,18 @@ class MemberService:
 
     def _check_releases(self, members: list[Member]) -> None:
         """Refuse a change that one of these members would ignore as the leader."""
-        for record, _ in members:
-            if _OLD_RELEASE.match(self._context.version_of(record.name) or ""):
+        for record, server in members:
+            if server is None:
+                continue
+            version = self._gateway.gate.member_version(server.id)
+            if version is UNKNOWN:
+                # etcd says the same while a voter is down, so its clients try again.
+                raise EtcdError(503, _UNHEALTHY)
+            if not version.supports(Feature.ETCD_MEMBERS):
                 raise _refused(f"hraftd 0.9.0 is required; upgrade {record.name}")
+
+    def _is_running(self, member: Member) -> bool:
+        return self._context.connected_version(member.record.name) is not UNKNOWN
 
     def _urls(self, request: AnyRequest) -> Urls:
         scheme = "https" if request.isSecure() else "http"

@@ -52,7 +52,7 @@ def encode_header(header: Header) -> bytes:
     return _VERSIONED_HEADER.pack(VERSIONED_FORMAT, *numbers, header.version)
 
 
-def version_of_snapshot(first_chunk: bytes) -> int:
+def snapshot_version(first_chunk: bytes) -> int:
     """Return the minimum wire version that a server needs to load a snapshot."""
     try:
         return read_header(first_chunk)[0].version

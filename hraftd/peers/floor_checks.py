@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hraftd.common.releases import Feature
 from hraftd.errors import OutdatedServer
 from hraftd.peers.hello import FloorsRequest
 from hraftd.raft.messages import (
@@ -56,7 +57,8 @@ async def check_floor(
     peer.checked = floors.revision
     floor = floors.required_of(server.id)
     try:
-        if peer.accepts_floors and (leader_term or floor != NO_POSITION):
+        has_floors = peer.version.supports(Feature.FLOORS)
+        if has_floors and (leader_term or floor != NO_POSITION):
             sent = floors.for_follower(server.id) if leader_term else {server.id: floor}
             response = await peer.check_floor(FloorsRequest(sent, leader_term))
             is_reached = response.has_floor or floor == NO_POSITION

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from hraftd.common.releases import UNKNOWN, PeerVersion
 from hraftd.security import tokens
 from hraftd.security.users import Users, basic_authorization, user_line
 from hraftd.web.access.login_throttle import FIRST
@@ -129,7 +130,7 @@ def test_short_password_cannot_be_guessed_with_logins_or_tokens() -> None:
 
 @pytest.mark.parametrize(
     ("wire_version", "release", "is_older"),
-    [(5, "0.9.0", True), (4, None, True), (5, "1.0.0", False), (5, None, False)],
+    [(5, "0.9.0", True), (4, None, True), (5, "1.0.0", False)],
 )
 def test_token_is_the_password_only_beside_an_older_member(
     wire_version: int, release: str | None, is_older: bool, monkeypatch
@@ -141,16 +142,17 @@ def test_token_is_the_password_only_beside_an_older_member(
     node.status(node.log_in())
     configuration = SimpleNamespace(servers=members, get=server.configuration.get)
     monkeypatch.setattr(type(server), "configuration", configuration)
-    gate._version_of_peer = lambda _: None
+    gate._last_version = lambda _: UNKNOWN
     login = node.begin("auth/authenticate", None, name="app", password="secret")
     assert not login.value()
-    gate._version_of_peer, site._release_of = lambda _: wire_version, lambda _: release
+    version = PeerVersion(wire_version, release)
+    gate._last_version = site._peer_version = lambda _: version
     node.node.clock.advance(0.1)
     [answer] = received(login.value())
     password = basic_authorization("app:secret").decode()
     assert (answer.json["token"] == password) == is_older
 
     # A member that is down does not count.
-    gate._version_of_peer = site._release_of = lambda _: None
+    site._peer_version = lambda _: UNKNOWN
     node.node.clock.advance(1)
     assert node.log_in().startswith("hraftd1.")

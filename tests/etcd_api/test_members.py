@@ -12,11 +12,13 @@ import pytest
 from attrs import define, evolve
 from twisted.internet.task import Clock
 
+from hraftd.common.releases import CURRENT, UNKNOWN, PeerVersion
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.etcd_api.members import MAX_UNSTARTED
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.etcd.roster import MAX_REMOVED
 from hraftd.gateway.etcd.roster_keeper import REMOVAL_SECONDS, RosterKeeper
+from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.security.users import basic_authorization
 from hraftd.web.site import HttpSite
 from tests.etcd_api import WithNode, b64, kv
@@ -414,17 +416,54 @@ class OneNodeTests(WithNode):
         self.response_to(REMOVE, ID=self.add(0)["member"]["ID"])
 
 
-@pytest.mark.medium
-def test_change_is_refused_while_another_member_would_ignore_it() -> None:
+def with_versions(down: str = "", **versions: PeerVersion) -> Members:
+    """Return a cluster in which ``a`` knows these versions of its peers."""
     cluster = Members()
-    server, clock = cluster.group.servers["a"], cluster.group.clock
-    gateway = Gateway(server, cluster.group.stores["a"], clock)
+    server, store = cluster.group.servers["a"], cluster.group.stores["a"]
+    clock = cluster.group.clock
+    gate = VersionGate(server, store, lambda peer: versions.get(peer, CURRENT))
     cluster.network.sites[member("a").http] = HttpSite(
-        gateway, server, clock, load_etcd_api, release_of={"c": "0.8.0"}.get
+        Gateway(server, store, clock, gate=gate),
+        server,
+        clock,
+        load_etcd_api,
+        connected_version=lambda it: UNKNOWN if it in down else gate.member_version(it),
     )
-    assert "upgrade c" in cluster.call("a", ADD, peerURLs=[url_of("d")])["message"]
-    assert "upgrade c" in cluster.call("a", REMOVE, ID=cluster.id_of("b"))["message"]
+    return cluster
+
+
+OUTDATED = 9, "hraftd 0.9.0 is required; upgrade c"
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("version", "down", "refusal"),
+    [
+        (PeerVersion(5, "0.8.0"), "", OUTDATED),
+        (PeerVersion(5, "0.8.0"), "c", OUTDATED),
+        # 0.6.0 names no release.
+        (PeerVersion(4), "", OUTDATED),
+        (UNKNOWN, "c", UNHEALTHY),
+    ],
+)
+def test_change_is_refused_while_another_member_may_ignore_it(version, down, refusal):
+    cluster = with_versions(down, c=version)
+    assert outcome(cluster.call("a", ADD, peerURLs=[url_of("d")])) == refusal
+    assert outcome(cluster.call("a", REMOVE, ID=cluster.id_of("b"))) == refusal
     assert outcome(cluster.call("a", REMOVE, ID=cluster.id_of("c"))) == OK
+
+
+@pytest.mark.medium
+def test_member_that_is_down_keeps_the_version_that_it_last_showed() -> None:
+    cluster = with_versions("c")
+    assert outcome(cluster.call("a", ADD, peerURLs=[url_of("d")])) == OK
+
+
+@pytest.mark.medium
+def test_unreached_members_do_not_block_each_others_removal() -> None:
+    cluster = with_versions("bc", b=UNKNOWN, c=UNKNOWN)
+    for name in "bc":
+        assert outcome(cluster.call("a", REMOVE, ID=cluster.id_of(name))) == OK
 
 
 def test_calls_over_grpc() -> None:

@@ -97,7 +97,7 @@ class Answers(Attempts):
         """Respond to requests, and send more if the Hello succeeded."""
         welcome = response_box(_HELLO, Welcome(1, 1, CLUSTER, "n2"))
         yield self._answer(rng, welcome, 0.1)
-        if not peer.version:
+        if not peer.version.wire:
             return
         for _ in range(rng.choice((1, 3, 10))):
             transport.clear()

@@ -16,10 +16,10 @@ from hraftd.encoding.entries import CodecError
 from hraftd.gateway.limits import Limits
 from hraftd.interfaces import ClientRequest
 from hraftd.kv.codec import (
+    command_version,
     decode_command,
     encode_command,
     encode_in_steps,
-    version_of,
 )
 from hraftd.kv.commands import (
     NEWEST_VERSION,
@@ -72,7 +72,7 @@ def write_concurrently(at: str, know_of_old_member: str) -> dict[str, Any]:
         "statuses": [getattr(each, "status", 200) for each in outcomes],
         "messages": [*{each.message for each in outcomes if hasattr(each, "status")}],
         "forwarded": [
-            version_of(each.command) for each in group.sent_by(at, ClientRequest)
+            command_version(each.command) for each in group.sent_by(at, ClientRequest)
         ],
         "log": [
             entry.payload.hex()

@@ -8,6 +8,7 @@ import pytest
 from twisted.python.failure import Failure
 
 from hraftd.common.causes import Cause
+from hraftd.common.releases import PeerVersion
 from hraftd.errors import Overloaded
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.interfaces import Applied, ClientRequest, CommandList
@@ -118,7 +119,7 @@ def test_older_leader_is_sent_no_list(is_known_in_time) -> None:
     at = gateway(group, "b")
     writes = [] if is_known_in_time else submit(at, PUTS)
     for connection in group.network.connections:
-        connection.accepts_lists = False
+        connection.version = PeerVersion(5, "0.8.0")
     assert [it.status for it in outcomes(group, writes)] == [503] * len(writes)
     assert [it.index for it in outcomes(group, submit(at, PUTS))] == indexes(group)
     assert forwarded(group) == ([], 3)
@@ -139,7 +140,7 @@ def test_outcomes_are_true_whenever_the_leader_changes() -> None:
         elif not frozen and rng.random() < 0.03:
             freeze(group, frozen := rng.choice("abc"))
         elif at.leads and rng.random() < 0.2:
-            at.transfer(None).addErrback(lambda _: None)
+            at.changes.transfer(None).addErrback(lambda _: None)
         group.ticks(rng.randrange(2))
     if frozen:
         wake(group, frozen)

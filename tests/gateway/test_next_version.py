@@ -20,7 +20,7 @@ import pytest
 
 import hraftd
 from hraftd.encoding.entries import CodecError
-from hraftd.kv.codec import decode_command, version_of
+from hraftd.kv.codec import command_version, decode_command
 from hraftd.kv.commands import BATCH_VERSION, NEWEST_VERSION
 from hraftd.kv.store import KeyValueStore
 
@@ -33,7 +33,7 @@ NEW_WRITES, OLD_WRITES = 6, 3
 
 #: A file, a text that occurs once in it, and what to insert after that text.
 INSERTIONS = [
-    ("common/wire_versions.py", "\nRELEASES = {", f'{NEXT}: "9.9.9", '),
+    ("common/releases.py", "\nRELEASES = {", f'{NEXT}: "9.9.9", '),
     # An operation.
     ("kv/commands.py", "\nOperation: TypeAlias = ", "FutureAppend | Count | "),
     (
@@ -221,7 +221,7 @@ def test_new_part_determines_the_properties_of_its_command(
     assert found["allowed when full"] == is_allowed_when_full
     # An old node can tell the version, although it cannot decode the command.
     encoded = bytes.fromhex(found["encoded"])
-    assert version_of(encoded) == NEXT
+    assert command_version(encoded) == NEXT
     with pytest.raises(CodecError, match=f"unsupported wire version {NEXT}"):
         decode_command(encoded)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
-from hraftd.common.wire_versions import RELEASES
+from hraftd.common.releases import RELEASES, PeerVersion
 from hraftd.errors import Overloaded
 from hraftd.gateway.backups.backup_file import BackupHeader
 from hraftd.gateway.backups.streaming import Backups
@@ -36,7 +36,9 @@ class GatedCluster(Cluster):
     def serve(self, name: str) -> Gateway:
         running = self.group.machines[name].running
         server, store = running.server, running.store
-        gate = self.gates[name] = VersionGate(server, store, self.seen[name].get)
+        gate = self.gates[name] = VersionGate(
+            server, store, lambda peer: PeerVersion(self.seen[name].get(peer) or 0)
+        )
         return Gateway(server, store, running.clock, gate=gate)
 
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.batches import batched
-from hraftd.kv.codec import decode_command, encode_command, version_of
+from hraftd.kv.codec import command_version, decode_command, encode_command
 from hraftd.kv.commands import (
     BackupChunk,
     Batch,
@@ -84,7 +84,9 @@ def test_batch_encoding_is_stable() -> None:
     ]
     assert decode_command(encoded) == command
     assert (
-        version_of(encoded) == version_of(encode_command(Timestamped(1, command))) == 4
+        command_version(encoded)
+        == command_version(encode_command(Timestamped(1, command)))
+        == 4
     )
 
 
@@ -110,7 +112,7 @@ def test_batch_with_a_malformed_write_is_refused(write: list) -> None:
 
 def test_require_version_command_has_a_stable_encoding() -> None:
     encoded = encode_command(RequireVersion(4))
-    assert (encoded, version_of(encoded)) == (b"U\0\0\0\4", 4)
+    assert (encoded, command_version(encoded)) == (b"U\0\0\0\4", 4)
     assert decode_command(encoded) == RequireVersion(4)
     with pytest.raises(CodecError, match="unsupported wire version 99"):
         decode_command(encode_command(RequireVersion(99)))

@@ -7,7 +7,7 @@ from typing import get_args, get_type_hints
 import pytest
 from hypothesis import given, settings
 
-from hraftd.kv.codec import encode_command, headers, version_of
+from hraftd.kv.codec import command_version, encode_command, headers
 from hraftd.kv.commands import (
     NEWEST_VERSION,
     BackupChunk,
@@ -233,7 +233,7 @@ def test_version_and_full_disk_rule_follow_from_the_parts(
     command: Command, version: int, is_allowed: bool
 ) -> None:
     encoded = encode_command(command)
-    assert required_version(command) == version_of(encoded) == version
+    assert required_version(command) == command_version(encoded) == version
     assert stores_nothing(encoded) == is_allowed
 
 

@@ -11,9 +11,9 @@ import pytest
 from hraftd.common.steps import run_to_completion
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec import (
+    command_version,
     decode_command,
     encode_command,
-    version_of,
 )
 from hraftd.kv.commands import (
     Command,
@@ -54,7 +54,7 @@ def test_prefix_and_ttl_commands_have_a_stable_encoding_and_require_version_4(
         Idempotent("token", command),
         Timestamped(1, Idempotent("t", command)),
     ):
-        assert version_of(encode_command(wrapped)) == 4
+        assert command_version(encode_command(wrapped)) == 4
         store = KeyValueStore()
         store.apply(1, encode_command(wrapped))
         assert restored(store.snapshot()).version == 4

@@ -541,7 +541,7 @@ MUTANTS = (
     Mutant(
         "a snapshot after a batch has the old format",
         "hraftd.kv.store",
-        "        self._require(version_of(encoded))\n        result: Result",
+        "        self._require(command_version(encoded))\n        result: Result",
         "        result: Result",
         "hraftd",
     ),

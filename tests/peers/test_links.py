@@ -15,6 +15,7 @@ from twisted.logger import LogLevel
 from twisted.protocols import amp
 from zope.interface.verify import verifyObject
 
+from hraftd.common.releases import CURRENT, UNKNOWN
 from hraftd.errors import OutdatedServer
 from hraftd.interfaces import IPeers
 from hraftd.peers.arguments import MAX_PACKED
@@ -103,7 +104,8 @@ class VersionTests(LinksTestCase):
         self.network.advance(5, step=0.1)
         assert links.is_linked("n2")
         assert links.all_peers_support_user_tokens()
-        assert (links.version_of("n2"), links.version_of("n9")) == (5, None)
+        assert links.last_version("n2") == CURRENT
+        assert links.last_version("n9") is UNKNOWN
 
     def test_outdated_peer_is_rejected_and_the_reason_is_logged(self) -> None:
         self.factory.versions = lambda: Versions(oldest=4)

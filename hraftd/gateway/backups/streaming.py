@@ -54,7 +54,7 @@ from hraftd.kv.indexes import (
     seconds_ahead,
 )
 from hraftd.kv.results import BackupRejected
-from hraftd.kv.snapshot_header import version_of_snapshot
+from hraftd.kv.snapshot_header import snapshot_version
 from hraftd.kv.staged_backup import CANCEL, encode_restore_name
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal, invalid, unavailable, unknown
@@ -271,7 +271,7 @@ class RestoreUpload:
         """
         gateway = self._backups.gateway
         if self._number == 0:
-            await self._require(version_of_snapshot(chunk))
+            await self._require(snapshot_version(chunk))
         self._has_leases |= LEASES.encode() in chunk
         involves_leases = self._has_leases or has_leases(gateway.store.etcd_state)
         if not chunk and involves_leases and gateway.gate.allows(ETCD_VERSION):

@@ -24,9 +24,10 @@ from typing import TYPE_CHECKING
 from attrs import define, field
 
 from hraftd.common.causes import Cause
+from hraftd.common.releases import CURRENT, PeerVersion
 from hraftd.errors import Overloaded
-from hraftd.kv.codec import version_of
-from hraftd.kv.commands import FIRST_VERSION, NEWEST_VERSION
+from hraftd.kv.codec import command_version
+from hraftd.kv.commands import FIRST_VERSION
 from hraftd.kv.staged_backup import INDEX_OFFSET_VERSION
 
 if TYPE_CHECKING:
@@ -42,8 +43,8 @@ class VersionGate:
 
     _server: RaftServer
     _store: KeyValueStore
-    #: Returns the wire version of the latest link to a member, or ``None`` if none.
-    _version_of_peer: Callable[[str], int | None]
+    #: Returns what a peer showed of itself when it was last connected.
+    _last_version: Callable[[str], PeerVersion]
     #: The newest version among the commands that this server has accepted as leader.
     #: They are sent to peers before they are applied.
     _accepted: int = field(default=FIRST_VERSION, init=False)
@@ -71,14 +72,15 @@ class VersionGate:
         return [
             member.id
             for member in self._server.configuration.servers
-            if self._version_of_member(member.id) < version
+            if self.member_version(member.id).wire < version
         ]
 
-    def _version_of_member(self, server_id: str) -> int:
+    def member_version(self, server_id: str) -> PeerVersion:
+        """Return what is known of a member's version, even if it is down."""
         # This server counts too, because a newer follower may forward a command to it.
         if server_id == self._server.server_id:
-            return NEWEST_VERSION
-        return self._version_of_peer(server_id) or FIRST_VERSION
+            return CURRENT
+        return self._last_version(server_id)
 
     def check(self, command: bytes) -> int:
         """
@@ -87,7 +89,7 @@ class VersionGate:
         :raises Overloaded: if any member is not known to support the command. This
             error type tells the client that nothing was written and that it may retry.
         """
-        version = version_of(command)
+        version = command_version(command)
         if version > FIRST_VERSION and not self.allows(version):
             raise Overloaded(self.why_not(version), Cause.MEMBER_OUTDATED)
         return version

@@ -83,19 +83,20 @@ from hraftd.kv.codec.decoder import decode_command, decode_long
 from hraftd.kv.codec.encoder import encode_command, encode_in_steps
 from hraftd.kv.codec.headers import (
     STAMP_BYTES,
+    command_version,
     count_pairs,
     kind_of,
     may_have_parts,
     needs_stamp,
     read_envelope,
     stamped,
-    version_of,
 )
 from hraftd.kv.codec.messagepack import decode_etcd, idempotency_keys_in
 from hraftd.kv.codec.sets import decode_pairs
 
 __all__ = [
     "STAMP_BYTES",
+    "command_version",
     "count_pairs",
     "decode_command",
     "decode_etcd",
@@ -109,5 +110,4 @@ __all__ = [
     "needs_stamp",
     "read_envelope",
     "stamped",
-    "version_of",
 ]

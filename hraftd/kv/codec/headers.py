@@ -103,7 +103,7 @@ def kind_of(command: bytes) -> type | None:
     return KINDS.get(letter)
 
 
-def version_of(command: bytes) -> int:
+def command_version(command: bytes) -> int:
     """Return the oldest wire version whose servers can apply an encoded command."""
     letter, position = _find_letter(command)
     if letter == VERSIONED:

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
     from prometheus_client.metrics_core import Metric
 
+    from hraftd.common.releases import PeerVersion
     from hraftd.gateway.client_requests import Gateway
     from hraftd.server.monitoring.stats import Durations
     from hraftd.server.monitoring.status import Status
@@ -206,12 +207,12 @@ class Metrics:
         self,
         server: RaftServer,
         gateway: Gateway,
-        version_of: Callable[[str], str | None],
+        connected_version: Callable[[str], PeerVersion],
     ) -> None:
         # Not the global registry: a process may run several nodes.
         self._registry = CollectorRegistry()
         self.add(lambda: _server_metrics(server, gateway))
-        self.add(lambda: _versions(server, version_of))
+        self.add(lambda: _versions(server, connected_version))
 
     def add_process(self) -> None:
         """Also export the standard metrics of the process and the interpreter."""
@@ -380,14 +381,14 @@ def _members(status: Status) -> Iterator[Metric]:
 
 
 def _versions(
-    server: RaftServer, version_of: Callable[[str], str | None]
+    server: RaftServer, connected_version: Callable[[str], PeerVersion]
 ) -> Iterator[Metric]:
     family = InfoMetricFamily(
         "hraftd_member",
         "Each member's version; unknown if it is not connected, or older than 0.7.0.",
     )
     for member in server.configuration.servers:
-        version = version_of(member.id) or "unknown"
+        version = connected_version(member.id).release or "unknown"
         family.add_metric((), {"member": member.id, "version": version})
     yield family
 
