@@ -2,8 +2,7 @@
 Sends the batches of :mod:`.batching`, and gives each write its outcome.
 
 The writes of a :class:`WriteBatch` share a log entry. Each write of etcd's API needs an
-entry of its own, so :class:`SeparateWrites` proposes them one by one on the leader, and
-:class:`ListedWrites` forwards them in one request from a follower.
+entry of its own, so :class:`ListedWrites` proposes or forwards them as a list.
 """
 
 from __future__ import annotations
@@ -28,7 +27,6 @@ from hraftd.kv.commands import BATCH_VERSION, Batch, Idempotent, Set, Timestampe
 from hraftd.kv.declarations import needs_time
 from hraftd.kv.etcd.commands import Evaluated
 from hraftd.kv.results import Skipped
-from hraftd.raft.errors import TransferInProgress
 from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
@@ -40,7 +38,6 @@ if TYPE_CHECKING:
     from hraftd.gateway.writes.version_gate import VersionGate
     from hraftd.kv.commands import Command, Write
     from hraftd.kv.etcd.commands import EtcdCommand
-    from hraftd.kv.store import KeyValueStore
     from hraftd.server.raft_server import RaftServer
 
 
@@ -48,7 +45,6 @@ class Batcher(Protocol):
     """What a batch uses of :class:`hraftd.gateway.writes.batching.WriteBatcher`."""
 
     server: RaftServer
-    store: KeyValueStore
     gate: VersionGate
     deadline: TimeoutQueue
     send: Callable[[bytes, OnFollower, int | None], Deferred[Applied]]
@@ -56,7 +52,6 @@ class Batcher(Protocol):
     refusal: Callable[[Exception, OnFollower], Exception]
     result_bytes: int
 
-    def stamp(self) -> bytes | None: ...
     def close_batches(self) -> None: ...
     def record_completion(self, answered: int) -> None: ...
 
@@ -73,18 +68,6 @@ class PendingWrite(Pending[Applied]):
 
     def _cancelled(self) -> None:
         self.batch.record_cancellation()
-
-
-class PendingEntry(PendingWrite):
-    """A write in :class:`SeparateWrites`, which is its own ``Proposer``."""
-
-    batch: SeparateWrites
-
-    def applied(self, index: int, result: object) -> None:
-        self.batch.complete(self, index, result)
-
-    def failed(self, error: Exception) -> None:
-        self.batch.complete(self, 0, error)
 
 
 @define(eq=False)
@@ -267,54 +250,21 @@ class WriteBatch:
 
 
 @define(eq=False)
-class SeparateWrites(WriteBatch):
-    """Etcd writes on the leader, which share a timeout and a timestamp but no entry."""
-
-    _unfinished: int = 0
-    _answered: int = 0
-
-    def send(self) -> None:
-        self._unfinished = len(self.writes)
-        if not self.writes:
-            self._batcher.record_completion(0)
-        stamp, propose = self._batcher.stamp(), self._batcher.server.propose_for
-        for write in cast("list[PendingEntry]", self.writes):
-            try:
-                if stamp is None:
-                    # It began after the batch was opened. The caller will retry.
-                    raise TransferInProgress
-                propose(write, stamp + encode_command(write.write))
-            except Exception as error:
-                write.failed(error)
-
-    def complete(self, write: PendingWrite, index: int, result: Any) -> None:
-        """Deliver the result of one write's entry, or an error."""
-        self._unfinished -= 1
-        self._answered += not write.is_done
-        if not self._unfinished:
-            self._batcher.record_completion(self._answered)
-            self._finish()
-        if isinstance(result, Exception):
-            self._failed([write], Failure(result))
-        else:
-            index = self._batcher.store.client_index(index)
-            write.resolve(Applied(index, msgspec.convert(result, Evaluated)))
-
-
-@define(eq=False)
 class ListedWrites(WriteBatch):
     """
-    Etcd writes on a follower, which share a request to the leader but no entry.
+    Etcd writes that share a timeout, and any request to the leader, but no entry.
 
-    Nothing is retried here. As on the leader, a write that has had no effect is
-    refused, and :mod:`hraftd.etcd_api.execution` decides whether to submit it again.
+    Nothing is retried here. A write that has had no effect is refused, and
+    :mod:`hraftd.etcd_api.execution` decides whether to submit it again.
     """
 
     #: The command of each write.
     encoded: list[bytes] = field(factory=list)
 
     def _submit(self, writes: list[PendingWrite]) -> None:
-        request = self._batcher.send_list(self.encoded)
+        batcher = self._batcher
+        send = batcher.send_list if self.forwards else batcher.server.propose_each
+        request = send(self.encoded)
         self._commands.append(request)
         request.addBoth(self._responded, writes)
 

@@ -31,13 +31,7 @@ from attrs import define, field
 from hraftd.gateway import availability
 from hraftd.gateway.availability import Need
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.writes.batches import (
-    ListedWrites,
-    PendingEntry,
-    PendingWrite,
-    SeparateWrites,
-    WriteBatch,
-)
+from hraftd.gateway.writes.batches import ListedWrites, PendingWrite, WriteBatch
 from hraftd.kv.codec import STAMP_BYTES, encode_command
 from hraftd.kv.commands import Set, Timestamped
 from hraftd.kv.declarations import keys_of
@@ -115,9 +109,7 @@ class WriteBatcher:
     _open: list[WriteBatch] = field(factory=list, init=False)
     _latest: list[WriteBatch] = field(factory=list, init=False)
     _count: int = field(default=0, init=False)
-    #: The open batch for writes that this node will propose one by one.
-    _separate: SeparateWrites | None = field(default=None, init=False)
-    #: The open batch for writes that this node will forward in one list.
+    #: The open list of etcd writes.
     _listed: ListedWrites | None = field(default=None, init=False)
     #: How many writes are worth waiting for (rule 2).
     _expected: int = field(default=1, init=False)
@@ -189,28 +181,42 @@ class WriteBatcher:
         :return: the pending write, or ``None`` if this node would refuse it.
         """
         forwards = on_follower is _FORWARD
-        is_open = (self._listed if forwards else self._separate) is not None
-        if not (is_open or self._serves(forwards)):
+        if self._listed is not None and self._listed.forwards is not forwards:
+            self._listed = None
+        if self._listed is None and not self._serves(forwards):
             return None
-        if not forwards and self._separate is None and self.stamp() is not None:
-            self._separate = SeparateWrites(self, forwards)
-            self._open_batch(self._separate)
-        pending: PendingWrite
-        if forwards or self._separate is None:
-            batch: WriteBatch | None = self._add_to_list(command) if forwards else None
-            if batch is None:
-                # No later write should overtake this one.
-                self._listed = None
-                batch = self._open_batch(WriteBatch(self, forwards, is_plain=False))
-            pending = PendingWrite(command, None, None, on_follower, batch)
-        else:
-            pending = PendingEntry(command, None, None, on_follower, self._separate)
-        pending.batch.writes.append(pending)
+        batch: WriteBatch | None = self._add_to_list(command, forwards)
+        if batch is None:
+            # No later write should overtake this one.
+            self._listed = None
+            batch = self._open_batch(WriteBatch(self, forwards, is_plain=False))
+        pending = PendingWrite(command, None, None, on_follower, batch)
+        batch.writes.append(pending)
         self._count_write()
         return pending
 
-    def _add_to_list(self, command: EtcdCommand) -> ListedWrites | None:
-        """Add a command to a list for the leader, unless it has to go alone."""
+    def _add_to_list(self, command: EtcdCommand, forwards: bool) -> ListedWrites | None:
+        """Add a command to a list, unless it has to go alone."""
+        size = self._forwarded_size(command) if forwards else 0
+        if size is None or size > self._max_bytes:
+            return None
+        listed = self._listed
+        if (
+            listed is None
+            or listed.size + size > self._max_bytes
+            or len(listed.writes) >= self._max_keys
+        ):
+            if not self._may_list(forwards):
+                return None
+            listed = self._listed = ListedWrites(self, forwards)
+            self._open_batch(listed)
+        # The leader fills in the time.
+        listed.encoded.append(_STAMPED[:STAMP_BYTES] + encode_command(command))
+        listed.size += size
+        return listed
+
+    def _forwarded_size(self, command: EtcdCommand) -> int | None:
+        """Return a command's share of a forwarded list, if it may be in one."""
         request = command.put or command.txn
         if request is None or (put := only_put(request)) is None:
             return None
@@ -218,25 +224,13 @@ class WriteBatcher:
         if put is not request:
             # A failed comparison may read the key, and all results share one response.
             size += len(self.store.record(name_of(put.key)) or b"")
-        listed = self._listed
-        if (
-            listed is None
-            or listed.size + size > self._max_bytes
-            or len(listed.writes) >= self._max_keys
-        ):
-            if size > self._max_bytes or not self.server.leader_accepts_lists:
-                return None
-            listed = self._listed = ListedWrites(self, forwards=True)
-            self._open_batch(listed)
-        # The leader fills in the time.
-        listed.encoded.append(_STAMPED[:STAMP_BYTES] + encode_command(command))
-        listed.size += size
-        return listed
+        return size
 
-    def stamp(self) -> bytes | None:
-        """Return the envelope for a new command; ``None`` if it would be postponed."""
-        stamped = self.server.admission.stamped(_STAMPED)
-        return stamped[:STAMP_BYTES] if isinstance(stamped, bytes) else None
+    def _may_list(self, forwards: bool) -> bool:
+        """Return whether the leader accepts a list, and would postpone none of it."""
+        if forwards:
+            return self.server.leader_accepts_lists
+        return self.server.admission.stamped(_STAMPED) is not None
 
     def _serves(self, forwards: bool) -> bool:
         """Return whether this node would propose or forward a batch."""
@@ -292,7 +286,7 @@ class WriteBatcher:
 
     def close_batches(self) -> None:
         """Stop adding writes to the batches that are currently open."""
-        self._latest, self._separate, self._listed = [], None, None
+        self._latest, self._listed = [], None
 
     def record_completion(self, answered: int) -> None:
         """
