@@ -2,5 +2,5 @@
 The parts of etcd's API that a node needs even if it never loads :mod:`hraftd.etcd_api`.
 
 :mod:`.roster` is what that API records about members, and :mod:`.roster_keeper` stores
-it and enforces it at a join.
+it and enforces it at a join. :mod:`.write_lists` sends its writes.
 """

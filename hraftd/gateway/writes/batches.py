@@ -1,15 +1,9 @@
-"""
-Sends the batches of :mod:`.batching`, and gives each write its outcome.
-
-The writes of a :class:`WriteBatch` share a log entry. Each write of etcd's API needs an
-entry of its own, so :class:`ListedWrites` proposes or forwards them as a list.
-"""
+"""Sends the batches of :mod:`.batching`, and gives each write its outcome."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-import msgspec
 from attrs import define, field
 from twisted.internet.defer import fail
 from twisted.internet.error import TimeoutError
@@ -25,7 +19,6 @@ from hraftd.kv.batches import batched
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BATCH_VERSION, Batch, Idempotent, Set, Timestamped
 from hraftd.kv.declarations import needs_time
-from hraftd.kv.etcd.commands import Evaluated
 from hraftd.kv.results import Skipped
 from hraftd.server.requests.refusals import Refusal
 
@@ -48,7 +41,6 @@ class Batcher(Protocol):
     gate: VersionGate
     deadline: TimeoutQueue
     send: Callable[[bytes, OnFollower, int | None], Deferred[Applied]]
-    send_list: Callable[[list[bytes]], Deferred[list[Applied | Exception]]]
     refusal: Callable[[Exception, OnFollower], Exception]
     result_bytes: int
 
@@ -247,46 +239,3 @@ class WriteBatch:
         # written data would stay in memory until the next garbage collection, which is
         # rare.
         self.writes = []
-
-
-@define(eq=False)
-class ListedWrites(WriteBatch):
-    """
-    Etcd writes that share a timeout, and any request to the leader, but no entry.
-
-    Nothing is retried here. A write that has had no effect is refused, and
-    :mod:`hraftd.etcd_api.execution` decides whether to submit it again.
-    """
-
-    #: The command of each write.
-    encoded: list[bytes] = field(factory=list)
-
-    def _submit(self, writes: list[PendingWrite]) -> None:
-        batcher = self._batcher
-        send = batcher.send_list if self.forwards else batcher.server.propose_each
-        request = send(self.encoded)
-        self._commands.append(request)
-        request.addBoth(self._responded, writes)
-
-    def _responded(
-        self, outcomes: list[Applied | Exception] | Failure, writes: list[PendingWrite]
-    ) -> None:
-        self._commands.clear()
-        self._batcher.record_completion(len(writes) - self._cancellations)
-        self._finish()
-        if isinstance(outcomes, Failure):
-            outcomes = [cast("Exception", outcomes.value)] * len(writes)
-        for write, outcome in zip(writes, outcomes, strict=True):
-            if isinstance(outcome, Applied):
-                write.resolve(_evaluated(outcome))
-            else:
-                self._failed([write], Failure(outcome))
-
-
-def _evaluated(applied: Applied) -> Applied | Failure:
-    """Convert the leader's outcome of a listed write into what its client sees."""
-    try:
-        result = msgspec.convert(applied.result, Evaluated)
-    except msgspec.ValidationError:
-        return Failure(undecodable_result())
-    return Applied(applied.index + (applied.index_offset or 0), result)

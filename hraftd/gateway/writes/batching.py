@@ -16,10 +16,6 @@ Sets that have no TTL or idempotency key are merged into one ``Set`` command, wh
 every release understands. Any other combination needs the newer
 :class:`~hraftd.kv.commands.Batch` command, and is used only if
 :mod:`hraftd.gateway.writes.version_gate` allows it.
-
-Each write of etcd's API has a revision of its own, and so needs its own entry. It still
-waits with the batches, because entries that are sent together share a sync and a
-message to each follower. A follower forwards those that put one key in a single list.
 """
 
 from __future__ import annotations
@@ -31,12 +27,9 @@ from attrs import define, field
 from hraftd.gateway import availability
 from hraftd.gateway.availability import Need
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.writes.batches import ListedWrites, PendingWrite, WriteBatch
-from hraftd.kv.codec import STAMP_BYTES, encode_command
-from hraftd.kv.commands import Set, Timestamped
+from hraftd.gateway.writes.batches import PendingWrite, WriteBatch
+from hraftd.kv.commands import Set
 from hraftd.kv.declarations import keys_of
-from hraftd.kv.etcd.layout import name_of
-from hraftd.kv.etcd.shortcuts import only_put
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -49,8 +42,6 @@ if TYPE_CHECKING:
     from hraftd.gateway.writes.version_gate import VersionGate
     from hraftd.interfaces import Applied
     from hraftd.kv.commands import Write
-    from hraftd.kv.etcd.commands import EtcdCommand
-    from hraftd.kv.store import KeyValueStore
     from hraftd.server.raft_server import RaftServer
 
 
@@ -62,9 +53,6 @@ RETURN_SECONDS = 0.001
 
 # Looking up a member of an enumeration is slow.
 _FORWARD = OnFollower.FORWARD
-
-#: Any command that needs a timestamp.
-_STAMPED = encode_command(Timestamped(0, Set((("key", ""),))))
 
 
 @define(eq=False)
@@ -88,7 +76,6 @@ class WriteBatcher:
     """
 
     server: RaftServer
-    store: KeyValueStore
     _clock: IReactorTime
     gate: VersionGate
     #: The timeout of each write.
@@ -96,8 +83,6 @@ class WriteBatcher:
     #: Proposes an encoded command; with ``FORWARD``, forwards it if necessary. The
     #: outcome has the index that clients see.
     send: Callable[[bytes, OnFollower, int | None], Deferred[Applied]]
-    #: See :meth:`hraftd.gateway.forwarding.Forwarding.send_list`.
-    send_list: Callable[[list[bytes]], Deferred[list[Applied | Exception]]]
     #: Converts an error into the refusal that a client sees.
     refusal: Callable[[Exception, OnFollower], Exception]
     #: See the ``batch_`` fields of :class:`~hraftd.common.tuning.Tuning`.
@@ -109,8 +94,8 @@ class WriteBatcher:
     _open: list[WriteBatch] = field(factory=list, init=False)
     _latest: list[WriteBatch] = field(factory=list, init=False)
     _count: int = field(default=0, init=False)
-    #: The open list of etcd writes.
-    _listed: ListedWrites | None = field(default=None, init=False)
+    #: Rises whenever the open batches stop taking writes.
+    generation: int = field(default=0, init=False)
     #: How many writes are worth waiting for (rule 2).
     _expected: int = field(default=1, init=False)
     #: How many batches are in flight, and when the last one was sent.
@@ -156,10 +141,10 @@ class WriteBatcher:
             if (
                 size > self._max_bytes
                 or keys > self._max_keys
-                or not self._serves(forwards)
+                or not self.serves(forwards)
             ):
                 return None
-            batch = self._open_batch(WriteBatch(self, forwards))
+            batch = self.open_batch(WriteBatch(self, forwards))
             self._latest = [*self._latest, batch][-self._max_open :]
         pending = PendingWrite(write, idempotency_key, since, on_follower, batch)
         batch.writes.append(pending)
@@ -169,81 +154,22 @@ class WriteBatcher:
         if not is_plain:
             batch.is_plain = False
             batch.read.update(read)
-        self._count_write()
+        self.count_write()
         return pending
 
-    def add_alone(
-        self, command: EtcdCommand, on_follower: OnFollower
-    ) -> Pending[Applied] | None:
-        """
-        Queue a command that needs an entry of its own, to be sent with the batches.
-
-        :return: the pending write, or ``None`` if this node would refuse it.
-        """
-        forwards = on_follower is _FORWARD
-        if self._listed is not None and self._listed.forwards is not forwards:
-            self._listed = None
-        if self._listed is None and not self._serves(forwards):
-            return None
-        batch: WriteBatch | None = self._add_to_list(command, forwards)
-        if batch is None:
-            # No later write should overtake this one.
-            self._listed = None
-            batch = self._open_batch(WriteBatch(self, forwards, is_plain=False))
-        pending = PendingWrite(command, None, None, on_follower, batch)
-        batch.writes.append(pending)
-        self._count_write()
-        return pending
-
-    def _add_to_list(self, command: EtcdCommand, forwards: bool) -> ListedWrites | None:
-        """Add a command to a list, unless it has to go alone."""
-        size = self._forwarded_size(command) if forwards else 0
-        if size is None or size > self._max_bytes:
-            return None
-        listed = self._listed
-        if (
-            listed is None
-            or listed.size + size > self._max_bytes
-            or len(listed.writes) >= self._max_keys
-        ):
-            if not self._may_list(forwards):
-                return None
-            listed = self._listed = ListedWrites(self, forwards)
-            self._open_batch(listed)
-        # The leader fills in the time.
-        listed.encoded.append(_STAMPED[:STAMP_BYTES] + encode_command(command))
-        listed.size += size
-        return listed
-
-    def _forwarded_size(self, command: EtcdCommand) -> int | None:
-        """Return a command's share of a forwarded list, if it may be in one."""
-        request = command.put or command.txn
-        if request is None or (put := only_put(request)) is None:
-            return None
-        size = len(put.key) + len(put.value)
-        if put is not request:
-            # A failed comparison may read the key, and all results share one response.
-            size += len(self.store.record(name_of(put.key)) or b"")
-        return size
-
-    def _may_list(self, forwards: bool) -> bool:
-        """Return whether the leader accepts a list, and would postpone none of it."""
-        if forwards:
-            return self.server.leader_accepts_lists
-        return self.server.admission.stamped(_STAMPED) is not None
-
-    def _serves(self, forwards: bool) -> bool:
+    def serves(self, forwards: bool) -> bool:
         """Return whether this node would propose or forward a batch."""
         server = self.server
         is_usable = availability.refusal(server, Need.CONSENSUS) is None
         return is_usable and (forwards or server.leads)
 
-    def _open_batch(self, batch: WriteBatch) -> WriteBatch:
+    def open_batch(self, batch: WriteBatch) -> WriteBatch:
+        """Start a batch's timeout, and queue it to be sent with the others."""
         self.deadline.begin(batch)
         self._open.append(batch)
         return batch
 
-    def _count_write(self) -> None:
+    def count_write(self) -> None:
         """Count a new write, and send the open batches if it ends their wait."""
         self._count += 1
         if not self._is_due and (self._timer is None or self._count >= self._expected):
@@ -286,7 +212,8 @@ class WriteBatcher:
 
     def close_batches(self) -> None:
         """Stop adding writes to the batches that are currently open."""
-        self._latest, self._listed = [], None
+        self._latest = []
+        self.generation += 1
 
     def record_completion(self, answered: int) -> None:
         """
