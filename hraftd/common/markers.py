@@ -25,7 +25,7 @@ MarkerName: TypeAlias = Literal[
 ]
 
 
-class Marker:
+class MarkerFile:
     """
     One marker file. A node without a data directory has none, and stores nothing.
 

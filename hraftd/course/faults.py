@@ -22,6 +22,10 @@ _COMMANDS_PER_ROUND = (0, 0, 1, 1, 2, 4)
 _FOCUS_WEIGHTS = (0, 9)
 _DELIVERY_LIMITS = (4, 30, 30)
 
+#: How many peers a partition leaves a server, for a majority: too few in half of the
+#: cases. Each entry is equally likely.
+_REACHABLE_PEERS = ("too few", "too few", "just enough", "all")
+
 # The chance of each event, whenever it is possible.
 _RIVAL_TIMEOUT_CHANCE = 0.2
 _LOST_MESSAGES_CHANCE = 0.7
@@ -139,10 +143,11 @@ class Faults:
         self._deliver(leader)
 
     def _partition(self, name: str, min_peers: int = 0) -> None:
-        """Choose the peers that a server can reach: just enough or too few, mostly."""
+        """Choose the peers that a server can reach."""
         peers = self._cluster.machines[name].peers
         enough = len(self._names) // 2
-        count = self._random.choice((enough - 1, enough - 1, enough, len(peers)))
+        counts = {"too few": enough - 1, "just enough": enough, "all": len(peers)}
+        count = counts[self._random.choice(_REACHABLE_PEERS)]
         shuffled = self._random.sample(peers, len(peers))
         if self._happens(_FOCUS_IS_REACHABLE_CHANCE):
             shuffled.sort(key=lambda peer: peer == self._focus, reverse=True)

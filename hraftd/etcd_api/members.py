@@ -19,7 +19,7 @@ from hraftd.common.addresses import dialled_address
 from hraftd.common.releases import UNKNOWN, Feature
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.rights import require_admin
-from hraftd.gateway.etcd.roster import Member, Record
+from hraftd.gateway.etcd.roster import EtcdMember, Record
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.etcd.errors import EtcdError
 from hraftd.kv.etcd.layout import omit_defaults
@@ -95,7 +95,9 @@ class MemberService:
 
         request.record_outcome(await self._store(check), ran_else=False)
         await self._catch_up()
-        return self._respond(request, member=self._shown(request, Member(record, None)))
+        return self._respond(
+            request, member=self._shown(request, EtcdMember(record, None))
+        )
 
     async def _promote(self, request: AnyRequest, fields: wire.MemberChange) -> Answer:
         record, server = await self._target(request, fields.ID)
@@ -118,7 +120,7 @@ class MemberService:
     async def _remove(self, request: AnyRequest, fields: wire.MemberChange) -> Answer:
         record, server = await self._target(request, fields.ID)
         others = [it for it in self._members(request) if it.record.id != record.id]
-        if self._is_running(Member(record, server)):
+        if self._is_running(EtcdMember(record, server)):
             self._check_releases(others)
         else:
             # Otherwise, two members that are down would block each other's removal.
@@ -206,7 +208,7 @@ class MemberService:
 
     async def _target(
         self, request: AnyRequest, number: int, missing: EtcdError | None = None
-    ) -> Member:
+    ) -> EtcdMember:
         """Authorise a change, and return the member that it concerns."""
         require_admin(request.as_user)
         await self._backend.until_fresh()
@@ -233,7 +235,7 @@ class MemberService:
         with suppress(Refusal):
             await self._backend.until_fresh()
 
-    def _check_releases(self, members: list[Member]) -> None:
+    def _check_releases(self, members: list[EtcdMember]) -> None:
         """Refuse a change that one of these members would ignore as the leader."""
         for record, server in members:
             if server is None:
@@ -245,24 +247,24 @@ class MemberService:
             if not version.supports(Feature.ETCD_MEMBERS):
                 raise _refused(f"hraftd 0.9.0 is required; upgrade {record.name}")
 
-    def _is_running(self, member: Member) -> bool:
+    def _is_running(self, member: EtcdMember) -> bool:
         return self._context.connected_version(member.record.name) is not UNKNOWN
 
     def _urls(self, request: AnyRequest) -> Urls:
         scheme = "https" if request.isSecure() else "http"
         return self._context.urls or Urls(scheme, scheme, None)
 
-    def _members(self, request: AnyRequest) -> list[Member]:
+    def _members(self, request: AnyRequest) -> list[EtcdMember]:
         configuration = self._context.server.configuration
         scheme = self._urls(request).peer_scheme
         return self._roster.read().members(configuration, scheme)
 
-    def _find(self, request: AnyRequest, number: int) -> Member | None:
+    def _find(self, request: AnyRequest, number: int) -> EtcdMember | None:
         return next(
             (it for it in self._members(request) if it.record.id == number), None
         )
 
-    def _shown(self, request: AnyRequest, member: Member) -> Response:
+    def _shown(self, request: AnyRequest, member: EtcdMember) -> Response:
         record, server = member
         scheme = self._urls(request).client_scheme
         return omit_defaults(
@@ -293,7 +295,7 @@ def _refused(reason: str) -> EtcdError:
     return EtcdError(400, reason, _PRECONDITION)
 
 
-def _lost_quorum(remaining: list[Member]) -> EtcdError:
+def _lost_quorum(remaining: list[EtcdMember]) -> EtcdError:
     """Return etcd's error for a removal after which too few voters would respond."""
     if any(it.server and it.server.is_voter for it in remaining):
         return EtcdError(503, _UNHEALTHY)

@@ -74,8 +74,10 @@ _VANISHING_TTL = 1000
 #: The line before an etcd value ends within this many bytes of a record.
 _LINE_END = 80
 
-#: The record of etcd's members is smaller than this.
-_MEMBERS_BYTES = 1 << 16
+#: The keys that are written on the way out of a full quota, and that are free while
+#: their records are smaller than this. etcd's procedure begins with a compaction, and
+#: another way is to replace the members with larger machines.
+_EXEMPT_BYTES = {COMPACTED: _LINE_END, MEMBERS: 1 << 16}
 
 #: A key's record, and the milliseconds until it expires, if it does.
 _Item: TypeAlias = tuple[bytes, int | None]
@@ -288,24 +290,25 @@ class _Evaluation:
         if key.startswith(LEASED):
             # A marker key belongs to the key that it attaches to a lease.
             return Growth(size)
-        if key == COMPACTED and len(record) < _LINE_END:
-            # etcd's procedure for a full quota begins with a compaction.
+        if len(record) < _EXEMPT_BYTES.get(key, 0):
             return Growth(0, Purpose.LOCK)
-        if key == MEMBERS and len(record) < _MEMBERS_BYTES:
-            # Replacing members with larger machines is a way out too.
-            return Growth(0, Purpose.LOCK)
-
         length = len(key) + len(record) - INDEX_BYTES - _bookkeeping_bytes(key, record)
         is_small = length <= SMALL_BYTES or not new[0]
         if is_small and (is_conditional or old is not None):
-            lifetime = self._before.lifetime(key, (record, ttl))
-            if old is not None and self._is_prolonged(key, old, lifetime):
-                return Growth(size, Purpose.OVERWRITE, _size_of(key, old))
-            if lifetime is not None and (size <= 0 or lifetime <= BRIEF_TTL):
-                return Growth(size, Purpose.LOCK)
-            if lifetime is not None or old is not None:
-                return Growth(size, Purpose.OVERWRITE)
+            return self._of_possible_lock(key, old, (record, ttl), size)
         return Growth(size, Purpose.OVERWRITE if size <= 0 else Purpose.INSERT)
+
+    def _of_possible_lock(
+        self, key: str, old: _Item | None, new: _Item, size: int
+    ) -> Growth:
+        """Return the effect of a change to a small key, which its lifetime decides."""
+        lifetime = self._before.lifetime(key, new)
+        if old is not None and self._is_prolonged(key, old, lifetime):
+            return Growth(size, Purpose.OVERWRITE, _size_of(key, old))
+        if lifetime is None:
+            return Growth(size, Purpose.INSERT if old is None else Purpose.OVERWRITE)
+        is_lock = size <= 0 or lifetime <= BRIEF_TTL
+        return Growth(size, Purpose.LOCK if is_lock else Purpose.OVERWRITE)
 
     def _is_prolonged(self, key: str, old: _Item, lifetime: int | None) -> bool:
         """Return whether a key that would soon have expired gets a long lifetime."""

@@ -209,8 +209,7 @@ class Laboratory:
                     self._restart(plan)
                 case _:
                     raise LabError(
-                        'invalid process state; expected "up" (running), "still" '
-                        '(paused) or "down" (killed)'
+                        'invalid process state; expected "up", "paused" or "down"'
                     )
         except (NotImplementedError, OSError) as error:
             raise LabError(f"{plan.id}: {error}") from error
@@ -229,7 +228,7 @@ class Laboratory:
         name = self.find_node(node).id
         if state not in list(WireState):
             raise LabError(
-                'invalid connection state; expected "whole" (healthy), "slow" or "cut"'
+                'invalid connection state; expected "healthy", "slow" or "cut"'
             )
         if not isinstance(others, list):
             raise LabError('"others" must be a list of node ids')

@@ -11,14 +11,14 @@ class ProcessState(StrEnum):
     """The state of a node's process."""
 
     RUNNING = "up"
-    PAUSED = "still"
+    PAUSED = "paused"
     STOPPED = "down"
 
 
 class WireState(StrEnum):
     """The state of the simulated connection ("wire") between two nodes."""
 
-    HEALTHY = "whole"
+    HEALTHY = "healthy"
     SLOW = "slow"
     CUT = "cut"
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from twisted.logger import Logger
 
 from hraftd.common.addresses import dialled_address, is_loopback
-from hraftd.common.markers import Marker
+from hraftd.common.markers import MarkerFile
 from hraftd.common.parsing import format_size
 from hraftd.common.paths import is_dir
 from hraftd.etcd_api.snapshots.restoring import RestoredState, Unsuitable
@@ -31,7 +31,7 @@ from hraftd.storage.database import Database
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from hraftd.etcd_api.snapshots.wal import Member
+    from hraftd.etcd_api.snapshots.wal import RestoredMember
     from hraftd.node.settings import Settings
     from hraftd.node.system import System
 
@@ -46,7 +46,7 @@ _RESTORE_AGAIN = (
 )
 
 
-def members_in(member_dir: Path) -> list[Member] | None:
+def members_in(member_dir: Path) -> list[RestoredMember] | None:
     """Return the members in etcd's files; ``None`` unless they were just restored."""
     files = (member_dir / "wal").iterdir() if is_dir(member_dir / "wal") else ()
     logs = [path for path in files if path.suffix == ".wal"]
@@ -62,7 +62,7 @@ class EtcdImport:
     def __init__(
         self,
         member_dir: Path,
-        members: list[Member],
+        members: list[RestoredMember],
         settings: Settings,
         system: System,
     ) -> None:
@@ -104,7 +104,7 @@ class EtcdImport:
             cluster_id = str(uuid.uuid5(uuid.NAMESPACE_OID, origin))
             database.write(HardState(term), [], cluster_id, snapshot=snapshot)
         # No older release has reported a revision, so the revision need not rise.
-        Marker(directory, "revisions").write(b"%d\n" % term)
+        MarkerFile(directory, "revisions").write(b"%d\n" % term)
         _log.info(
             "converted etcd's snapshot, with {keys} keys at revision {revision}",
             keys=state.key_count,
@@ -112,7 +112,9 @@ class EtcdImport:
         )
 
 
-def _configuration_of(members: list[Member], settings: Settings) -> Configuration:
+def _configuration_of(
+    members: list[RestoredMember], settings: Settings
+) -> Configuration:
     """Return the restored members, if they agree with this node's flags."""
     me = settings.me
     if len(members) == 1:
@@ -134,7 +136,7 @@ def _configuration_of(members: list[Member], settings: Settings) -> Configuratio
     return Configuration(tuple(Server(name, its[0]) for name, its in addresses.items()))
 
 
-def _addresses_of(member: Member) -> list[str]:
+def _addresses_of(member: RestoredMember) -> list[str]:
     """Return a member's peer addresses, the most reachable first."""
     try:
         check_server_id(member.name)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
-from hraftd.common.markers import Marker
+from hraftd.common.markers import MarkerFile
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -58,7 +58,7 @@ _WITHHOLDING = (
 def was_outvoted(data_dir: Path, cluster_id: str) -> bool:
     """Return whether a data directory is marked as outvoted in this cluster."""
     # On a full disk, the file stays empty.
-    return Marker(data_dir, "outvoted").read() in (b"", cluster_id.encode())
+    return MarkerFile(data_dir, "outvoted").read() in (b"", cluster_id.encode())
 
 
 def _name_of(snapshot: Snapshot) -> bytes:
@@ -85,7 +85,7 @@ class ReplicaMonitor:
         self._server, self._data_dir = server, data_dir
         self._replica_checks = server.replica_checks
         self._was_outvoted = self._was_disputed = False
-        self._witness = Marker(data_dir, "witness")
+        self._witness = MarkerFile(data_dir, "witness")
         #: The snapshot that the file names, if this run has had it.
         self._named = server.consensus.log.snapshot
         if self._named is not None and self._witness.read() != _name_of(self._named):
@@ -155,7 +155,7 @@ class ReplicaMonitor:
         return False
 
     def _set_mark(self, is_outvoted: bool) -> None:
-        marker = Marker(self._data_dir, "outvoted")
+        marker = MarkerFile(self._data_dir, "outvoted")
         # Even without the file, a node is compared soon after it starts.
         with suppress(OSError):
             if is_outvoted:

@@ -20,7 +20,7 @@ from hraftd.common.addresses import (
     parse_address,
 )
 from hraftd.common.log_throttle import LogThrottle
-from hraftd.common.markers import Marker
+from hraftd.common.markers import MarkerFile
 from hraftd.common.periodic import Periodic
 from hraftd.common.redaction import may_be_secret
 from hraftd.node.listening import CannotStart
@@ -83,7 +83,7 @@ def remember_security(settings: Settings) -> None:
     """
     if settings.data_dir is None:
         return
-    marker = Marker(settings.data_dir, "secure")
+    marker = MarkerFile(settings.data_dir, "secure")
     is_secure = settings.secure is not None and not settings.insecure_too
     try:
         if marker.is_present() == is_secure:

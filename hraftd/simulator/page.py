@@ -112,7 +112,7 @@ def _pauses(recording: Recording) -> Iterator[_Event]:
     for server, intervals in recording.pauses.items():
         for one in intervals:
             at = {"node": server, "kind": "process", "text": ""}
-            yield {**at, "at": _ms(one.began), "state": "still"}
+            yield {**at, "at": _ms(one.began), "state": "paused"}
             if one.ended is not None:
                 yield {**at, "at": _ms(one.ended), "state": "up"}
 
@@ -129,7 +129,7 @@ def _partitions(recording: Recording) -> Iterator[_Event]:
             if began < ended:
                 yield {**wires, "at": _ms(began), "state": "cut"}
             if began < ended < inf:
-                yield {**wires, "at": _ms(ended), "state": "whole"}
+                yield {**wires, "at": _ms(ended), "state": "healthy"}
 
 
 def _messages(recording: Recording) -> Iterator[_Event]:

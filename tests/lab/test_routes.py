@@ -164,7 +164,7 @@ def test_nodes_can_be_killed_restarted_paused_and_resumed(
     if sys.platform == "win32":
         # A process cannot be paused on Windows.
         return
-    change("node1", "still")
+    change("node1", "paused")
     # It is not an error if the browser disconnects before the node responds.
     assert laboratory.url.port is not None
     with closing(HTTPConnection("127.0.0.1", laboratory.url.port)) as browser:
@@ -250,7 +250,7 @@ def test_killing_the_parent_stops_all_nodes_even_a_paused_one() -> None:
     laboratory = Laboratory("--nodes", "2")
     pids = pids_of(laboratory.dev)
     if sys.platform != "win32":
-        wanted = {"node": "node1", "state": "still"}
+        wanted = {"node": "node1", "state": "paused"}
         assert laboratory.ask("POST", "process", wanted)[0] == 200
     kill(laboratory.dev.pid)
     until(lambda: not any(map(is_running, pids.values())), "all ended")

@@ -144,6 +144,6 @@ def test_events_are_listed_newest_first_even_if_they_arrive_late(show):
 
 
 def test_restored_links_are_described_as_intact_in_the_event_log(show):
-    wires = {"kind": "wires", "at": 1.0, "node": "node0", "state": "whole"}
+    wires = {"kind": "wires", "at": 1.0, "node": "node0", "state": "healthy"}
     page = show(wires | {"others": ["node1", "node2"]}, status())
     page.locator("#story", has_text="links to node1 and node2 are intact").wait_for()

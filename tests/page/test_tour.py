@@ -226,7 +226,7 @@ def test_tutorial_repeats_a_question_if_the_leader_steps_down(
     page.locator("#caption p", has_text="You say 2.").wait_for()
     set_all_wires(page, "cut")
     page.locator("#headline", has_text="There is no leader").wait_for()
-    set_all_wires(page, "whole")
+    set_all_wires(page, "healthy")
     question.wait_for()
 
     def is_answered() -> bool:
@@ -280,7 +280,7 @@ def test_ui_can_control_links_nodes_and_speed_and_can_save_a_recording(
     page = new_page(address, viewport={"width": 1280, "height": 720})
     page.locator("#headline", has_text="leads term").wait_for()
     wire = page.locator("#ring g g:has(.hit-area)").first
-    for state in ("cut", "slow", "whole"):
+    for state in ("cut", "slow", "healthy"):
         wire.locator(".hit-area").click(force=True)
         page.wait_for_function(
             "([one, state]) => one.getAttribute('class') === state",

@@ -46,7 +46,6 @@ NOT_TUNED = {
         kv.etcd.shortcuts.MAX_PARTS
         kv.growth.MAX_EXPANSION
         kv.growth._LINE_END
-        kv.growth._MEMBERS_BYTES
         kv.idempotency._INDEX
         kv.idempotency._RESULT
         kv.records.INDEX_BYTES

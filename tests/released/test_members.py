@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from hraftd.common.markers import Marker
+from hraftd.common.markers import MarkerFile
 from hraftd.node.replica_monitor import _name_of
 from tests.released.test_formats import node, start  # noqa: F401
 from tests.tools.disks import reload
@@ -29,7 +29,7 @@ def data(request, tmp_path):
 def test_witness_marker_still_names_the_snapshot(data):
     """Otherwise an upgraded node would take its own snapshot for a copy."""
     snapshot = reload(data / "node0").snapshot
-    assert Marker(data / "node0", "witness").read() == _name_of(snapshot)
+    assert MarkerFile(data / "node0", "witness").read() == _name_of(snapshot)
 
 
 @pytest.mark.slow

@@ -54,11 +54,11 @@ def test_page_has_start_and_end_events_for_partitions_and_pauses(
     cut.blocks = cut.blocks | {("s2", "s1"): cut.blocks["s1", "s2"]}
     events = content_of(write_page(cut, ""))["events"]
     wires = [event["state"] for event in events if event["kind"] == "wires"]
-    assert wires == ["cut", "whole"]
+    assert wires == ["cut", "healthy"]
     third = [
         one for one in events if (one["kind"], one.get("node")) == ("process", "s3")
     ]
-    assert [one["state"] for one in third] == ["up", "still", "up"]
+    assert [one["state"] for one in third] == ["up", "paused", "up"]
 
 
 def test_playback_of_a_failed_schedule_starts_shortly_before_the_violation(

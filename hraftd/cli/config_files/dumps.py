@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from hraftd.cli.config_files.tree import (
     InvalidFile,
-    Member,
     Scalar,
+    TableEntry,
     new_table,
     quoted,
 )
@@ -47,7 +47,7 @@ def is_etcdctl(root: Table) -> bool:
 
 def from_etcdctl(root: Table) -> Table:
     """Decode an etcd range response, in which etcdctl omits empty fields."""
-    kvs = root.get("kvs", Member([], root["header"].line))
+    kvs = root.get("kvs", TableEntry([], root["header"].line))
     if root.keys() - {"header", "kvs", "more", "count"}:
         raise InvalidFile("expected the output of etcdctl get", kvs.line)
     if not isinstance(kvs.value, list):
@@ -71,14 +71,14 @@ def from_etcdctl(root: Table) -> Table:
     )
 
 
-def _value(key: str, entry: Table) -> Member:
+def _value(key: str, entry: Table) -> TableEntry:
     text = ""
     if "value" in entry and entry["value"].value != _NULL:
         text = _decoded(entry["value"], f"the value of {quoted(key)}")
-    return Member(Scalar(text), entry["key"].line)
+    return TableEntry(Scalar(text), entry["key"].line)
 
 
-def _string(member: Member, what: str) -> str:
+def _string(member: TableEntry, what: str) -> str:
     match member.value:
         case Scalar(text, is_string=True):
             return text
@@ -86,7 +86,7 @@ def _string(member: Member, what: str) -> str:
             raise InvalidFile(f"{what} must be a string", member.line)
 
 
-def _decoded(member: Member, what: str) -> str:
+def _decoded(member: TableEntry, what: str) -> str:
     try:
         return b64decode(_string(member, what), validate=True).decode()
     except UnicodeDecodeError:

@@ -24,8 +24,8 @@ from hraftd.cli.config_files.tree import (
     MAX_NODES,
     TOO_MANY,
     InvalidFile,
-    Member,
     Scalar,
+    TableEntry,
     mask_escapes,
     new_table,
     quoted,
@@ -77,7 +77,7 @@ def parse(text: str) -> Table:
     return new_table(_members(text))
 
 
-def _members(text: str) -> Iterator[tuple[str, Member]]:
+def _members(text: str) -> Iterator[tuple[str, TableEntry]]:
     masked = mask_escapes(text, "'\"")
     position, line = 0, 1
     while position < len(text):
@@ -90,7 +90,7 @@ def _members(text: str) -> Iterator[tuple[str, Member]]:
                 f"the value of {quoted(name)} has {syntax}, which shells and dotenv "
                 "libraries read differently; check it with --dry-run"
             )
-            yield name, Member(Scalar(value), line, warning)
+            yield name, TableEntry(Scalar(value), line, warning)
         rest = _LINE_END.match(text, end)
         if rest is None:
             raise InvalidFile(_MALFORMED, line)

@@ -19,8 +19,8 @@ from hraftd.cli.config_files.tree import (
     TOO_DEEP,
     TOO_MANY,
     InvalidFile,
-    Member,
     Scalar,
+    TableEntry,
     mask_escapes,
     new_table,
 )
@@ -131,7 +131,7 @@ def _node(value: object, lines: Iterator[int]) -> Node:
         case tuple():
             # Consume the name's line number before those of the names inside its value.
             return new_table(
-                (name, Member(line=next(lines), value=_node(item, lines)))
+                (name, TableEntry(line=next(lines), value=_node(item, lines)))
                 for name, item in value
             )
         case _:

@@ -15,8 +15,8 @@ from hraftd.cli.config_files.tree import (
     TOO_MANY,
     Document,
     InvalidFile,
-    Member,
     Scalar,
+    TableEntry,
     mask_escapes,
     new_table,
 )
@@ -80,14 +80,14 @@ def _is_separator(lines: list[str], index: int) -> bool:
     return not previous.startswith(lines[index][0])
 
 
-def _member(entry: str, line: int) -> tuple[str, Member]:
+def _member(entry: str, line: int) -> tuple[str, TableEntry]:
     found = _NAME.match(mask_escapes(entry, f"{_SPACE}=:"))
     assert found is not None
     name, value = entry[: found.end(1)], entry[found.end() :]
     # Java would accept these as names, but nobody means them as such.
     if name.startswith("```") or "\N{NO-BREAK SPACE}" in name:
         raise InvalidFile("expected NAME=VALUE", line)
-    return _unescape(name, line), Member(Scalar(_unescape(value, line)), line)
+    return _unescape(name, line), TableEntry(Scalar(_unescape(value, line)), line)
 
 
 def _unescape(text: str, line: int) -> str:

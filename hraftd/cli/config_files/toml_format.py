@@ -19,8 +19,8 @@ from tomlkit.exceptions import ParseError, TOMLKitError
 from hraftd.cli.config_files.tree import (
     TOO_DEEP,
     InvalidFile,
-    Member,
     Scalar,
+    TableEntry,
     duplicate,
     mask_escapes,
 )
@@ -136,11 +136,11 @@ def _table(container: Container, line: int) -> Table:
     for key, item in container.body:
         # Comments and blank lines have no key.
         if key is not None:
-            _add(table, key.key, Member(_node(item, line), line))
+            _add(table, key.key, TableEntry(_node(item, line), line))
     return table
 
 
-def _add(table: Table, name: str, member: Member) -> None:
+def _add(table: Table, name: str, member: TableEntry) -> None:
     """Add a member to a table, merging tables that are defined in several parts."""
     first = table.setdefault(name, member)
     if first is member:

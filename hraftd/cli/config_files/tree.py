@@ -51,7 +51,7 @@ class Scalar:
 
 
 @frozen
-class Member:
+class TableEntry:
     """A value in a table, with the line number on which its name appears."""
 
     value: Node
@@ -60,7 +60,7 @@ class Member:
     warning: str | None = None
 
 
-Table: TypeAlias = dict[str, Member]
+Table: TypeAlias = dict[str, TableEntry]
 Node: TypeAlias = "Scalar | list[Node] | Table"
 
 
@@ -84,7 +84,7 @@ def mask_escapes(text: str, characters: str) -> str:
     return text
 
 
-def new_table(members: Iterable[tuple[str, Member]]) -> Table:
+def new_table(members: Iterable[tuple[str, TableEntry]]) -> Table:
     """
     Build a table from ``(name, member)`` pairs.
 

@@ -20,8 +20,8 @@ from hraftd.cli.config_files.tree import (
     TOO_MANY,
     Document,
     InvalidFile,
-    Member,
     Scalar,
+    TableEntry,
     new_table,
     quoted,
 )
@@ -137,8 +137,8 @@ class _Composer:
         return node
 
     def _mapping(self, depth: int) -> Table:
-        members: list[tuple[str, Member]] = []
-        merges: list[tuple[str, Member]] = []
+        members: list[tuple[str, TableEntry]] = []
+        merges: list[tuple[str, TableEntry]] = []
         for event in self._children():
             name = self._node(event, depth)
             if not isinstance(name, Scalar):
@@ -151,7 +151,7 @@ class _Composer:
                 # YAML does not treat no-break spaces as indentation.
                 reason = f"the name {quoted(name.text)} begins or ends with a space"
                 raise InvalidFile(reason, _line(event))
-            member = Member(self._node(next(self._events), depth), _line(event))
+            member = TableEntry(self._node(next(self._events), depth), _line(event))
             (merges if name == _MERGE_KEY else members).append((name.text, member))
         inherited: Table = {}
         for merge in new_table(merges).values():

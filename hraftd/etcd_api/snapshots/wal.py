@@ -8,7 +8,6 @@ database may lack committed writes, and differ from the other members'.
 
 from __future__ import annotations
 
-import re
 from itertools import islice
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -19,17 +18,20 @@ from hraftd.etcd_api.protobuf import CLASSES, PARSE_ERRORS
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-#: The types of the records: a checksum, the ids, an empty snapshot, the entries, the
-#: term and vote, and the snapshot.
-_ENTRY = 2
-_RESTORED = re.compile("4 1 5 (2 )+3 5")
+#: The types of records. The metadata holds the ids, and the state the term and vote.
+_METADATA, _ENTRY, _STATE, _CHECKSUM, _SNAPSHOT = range(1, 6)
+
+#: The records before and after the entries of a restored log. Its first snapshot is
+#: empty.
+_HEAD = [_CHECKSUM, _METADATA, _SNAPSHOT]
+_TAIL = [_STATE, _SNAPSHOT]
 
 #: A log that exceeds these limits has been used.
 _MAX_RECORDS = 1000
 _MAX_RECORD_BYTES = 64 << 10
 
 
-class Member(msgspec.Struct, frozen=True):
+class RestoredMember(msgspec.Struct, frozen=True):
     """A member of the restored cluster."""
 
     #: Derived from its URLs and the ``--initial-cluster-token``.
@@ -38,14 +40,16 @@ class Member(msgspec.Struct, frozen=True):
     peer_urls: list[str] = msgspec.field(name="peerURLs")
 
 
-def restored_members(log: BinaryIO) -> list[Member] | None:
+def restored_members(log: BinaryIO) -> list[RestoredMember] | None:
     """Return the members in a restored log; ``None`` if it is used or damaged."""
     try:
         data = islice(_records(log), _MAX_RECORDS)
         records = [*map(CLASSES["WalRecord"].FromString, data)]
-        if not _RESTORED.fullmatch(" ".join(str(it.type) for it in records)):
+        entries = [it for it in records if it.type == _ENTRY]
+        expected = [*_HEAD, *[_ENTRY] * len(entries), *_TAIL]
+        if not entries or [it.type for it in records] != expected:
             return None
-        return [_member_in(it.data) for it in records if it.type == _ENTRY]
+        return [_member_in(it.data) for it in entries]
     except (*PARSE_ERRORS, msgspec.DecodeError):
         return None
 
@@ -58,6 +62,6 @@ def _records(log: BinaryIO) -> Iterator[bytes]:
         log.read(-size % 8)
 
 
-def _member_in(entry: bytes) -> Member:
+def _member_in(entry: bytes) -> RestoredMember:
     change = CLASSES["WalEntry"].FromString(entry).change
-    return msgspec.json.decode(change.member, type=Member)
+    return msgspec.json.decode(change.member, type=RestoredMember)

@@ -54,7 +54,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.name == server.id if self.name else self.address == server.raft
 
 
-class Member(NamedTuple):
+class EtcdMember(NamedTuple):
     """A member as etcd's API lists it."""
 
     record: Record
@@ -83,17 +83,17 @@ class Roster(msgspec.Struct, frozen=True):
         record = replace(self, records=there).find(server)
         return record is not None and record.is_removed and record.name == server.id
 
-    def members(self, configuration: Configuration, scheme: str) -> list[Member]:
+    def members(self, configuration: Configuration, scheme: str) -> list[EtcdMember]:
         """Return the servers, whose peer URLs have ``scheme``, then the unstarted."""
         members = []
         for server in configuration.servers:
             known = self.find(server)
             number = numeric_id(server.id) if known is None else known.id
             record = Record(number, scheme, server.raft, server.id)
-            members.append(Member(record, server))
+            members.append(EtcdMember(record, server))
         started = {member.record.id for member in members}
         return members + [
-            Member(it, None)
+            EtcdMember(it, None)
             for it in self.records
             if not (it.name or it.is_removed or it.id in started)
         ]

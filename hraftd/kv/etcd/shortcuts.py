@@ -38,9 +38,9 @@ if TYPE_CHECKING:
     from hraftd.kv.etcd.requests import Txn
 
     _Get: TypeAlias = Callable[[str], Stored | None]
-    #: A command's result, and the new value of each name that it changes, beginning
-    #: with the etcd key.
-    _Plan: TypeAlias = tuple[Evaluated, dict[str, str | None]]
+    #: A command's result, the new value of each name that it changes, and the name of
+    #: its etcd key, if it has only one.
+    _Plan: TypeAlias = tuple[Evaluated, dict[str, str | None], str | None]
 
 #: The most comparisons and operations in a request that :func:`only_put` accepts.
 MAX_PARTS = 3
@@ -91,7 +91,7 @@ def plan_put(
         if txn.failure:
             is_large = stored is not None and len(stored[1]) > max_bytes
             return None if is_large else _plan_else(stored, name, revision)
-        return Evaluated(200, revision, "{}", ran_else=True), {}
+        return Evaluated(200, revision, "{}", ran_else=True), {}, name
     text = "{}" if txn is None else _SWAPPED % index
     result = Evaluated(200, index, text, ran_else=False)
     old, lease = before or MISSING, put.lease
@@ -105,7 +105,7 @@ def plan_put(
             return None
         changes[marker_of(lease, name)] = ""
     changes[CREATED] = TRACKS_ALL
-    return result, changes
+    return result, changes, name
 
 
 def plan_load(
@@ -125,7 +125,7 @@ def plan_load(
         changes[name] = written(put.value, 0, 1, 0)
     text = _SUCCEEDED % ",".join([_PUT % index] * len(changes))
     changes[CREATED] = TRACKS_ALL
-    return Evaluated(200, index, text, ran_else=False), changes
+    return Evaluated(200, index, text, ran_else=False), changes, None
 
 
 def _plan_else(stored: Stored | None, name: str, revision: int) -> _Plan:
@@ -135,4 +135,4 @@ def _plan_else(stored: Stored | None, name: str, revision: int) -> _Plan:
         found = {"kvs": [KeyValue.read(name, stored).shown()], "count": "1"}
     found["header"] = {"revision": str(revision)}
     text = msgspec.json.encode({"responses": [{"response_range": found}]}).decode()
-    return Evaluated(200, revision, text, ran_else=True), {}
+    return Evaluated(200, revision, text, ran_else=True), {}, name

@@ -1,3 +1,3 @@
 /** The states of a process and of a wire, as requests and events spell them; see states.py. */
-export const PROCESS = { running: "up", paused: "still", stopped: "down" };
-export const WIRE = { healthy: "whole", slow: "slow", cut: "cut" };
+export const PROCESS = { running: "up", paused: "paused", stopped: "down" };
+export const WIRE = { healthy: "healthy", slow: "slow", cut: "cut" };

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _TIMEOUT = 2.0
 
 
-class Member(msgspec.Struct, frozen=True):
+class ReportedMember(msgspec.Struct, frozen=True):
     """A member, as the leader sees it."""
 
     id: str
@@ -44,7 +44,7 @@ class SlowPart(msgspec.Struct, frozen=True):
 class _Nodes(msgspec.Struct):
     """The response to ``GET /nodes``."""
 
-    nodes: list[Member]
+    nodes: list[ReportedMember]
     leader: str | None
     failures_tolerated: int | None = None
     slow: tuple[SlowPart, ...] = ()
@@ -65,7 +65,7 @@ class LeaderReport:
         self._connect = connect
         self._connections: Connections | None = None
         self._in_flight: Deferred[None] | None = None
-        self.members: Mapping[str, Member] = {}
+        self.members: Mapping[str, ReportedMember] = {}
         self.tolerates: int | None = None
         self.slow: tuple[SlowPart, ...] = ()
 
