@@ -216,6 +216,8 @@ def offer(names):
         "names": offered.promised(Path("docs"), names),
         "options": {name: offered.options(name) for name in sorted(commands)},
         "etcd flags": offered.etcd_flags(),
+        "tools": offered.tools(Path("docs")),
+        "simulator kinds": offered.simulator_kinds(Path("docs")),
         "metrics": served(),
         "api": json.loads(ask("GET", "/openapi.json")),
     }

@@ -216,6 +216,12 @@ def describe(thing: Any, expected: Collection[str] = ()) -> dict[str, Any]:
     return members
 
 
+def _help(*command: str) -> str:
+    """Return what ``python -m COMMAND --help`` prints."""
+    line = [sys.executable, "-m", *command, "--help"]
+    return subprocess.check_output(line, text=True, timeout=60)
+
+
 def options(command: str) -> dict[str, list[str]]:
     """
     Return the options of a command, and the names of its other arguments.
@@ -225,17 +231,11 @@ def options(command: str) -> dict[str, list[str]]:
 
     :param command: an empty string for the options of a node.
     """
-    asked = subprocess.run(
-        [sys.executable, "-m", "hraftd", *filter(None, [command]), "--help"],
-        capture_output=True,
-        text=True,
-        check=True,
-        timeout=60,
-    )
+    usage = _help("hraftd", *filter(None, [command]))
     found = {}
-    if given := re.search(r"^positional arguments:\n((?:  .+\n)+)", asked.stdout, re.M):
+    if given := re.search(r"^positional arguments:\n((?:  .+\n)+)", usage, re.M):
         found["()"] = re.findall(r"^  (\w\S*)", given[1], re.M)
-    for part in re.split(r"\n(?= +(?:-\w, )?--\w)", asked.stdout.split("\n\nexit")[0]):
+    for part in re.split(r"\n(?= +(?:-\w, )?--\w)", usage.split("\n\nexit")[0]):
         if option := _OPTION.match(part):
             text = " ".join(part.split())
             found[option[1]] = re.findall(r"=|[\w:]+", option[2]) + _VALUE.findall(text)
@@ -248,3 +248,40 @@ def etcd_flags() -> dict[str, list[str]]:
     text = subprocess.check_output(line, text=True, timeout=60)
     lists = re.findall(r"^(Honoured|Ignored):\n((?:  --.+\n)+)", text, re.M)
     return {heading.lower(): flags.split() for heading, flags in lists}
+
+
+def tool_options(tool: str) -> dict[str, list[str]]:
+    """
+    Return the options of the simulator, or of a command of the course.
+
+    An option that takes a value has ``=`` and any choices.
+
+    :param tool: what follows ``python -m``, such as ``hraftd.course mark``.
+    """
+    synopsis = _help(*tool.split()).partition("\n\n")[0]
+    found = re.findall(r"(--[a-z-]+)(\s+[A-Z]|\s+\{[^}]+|)", synopsis)
+    return {
+        option: ["=", *re.findall(r"[{,](\w+)", value)] if value else []
+        for option, value in found
+    }
+
+
+def tools(docs: Path) -> dict[str, dict[str, list[str]]]:
+    """Return the options of the simulator, and of the course if there is one."""
+    names = ["hraftd.simulator"]
+    if any(docs.rglob("course.rst")):
+        [commands] = set(re.findall(r"\{([\w,]+)\}", _help("hraftd.course")))
+        names += [f"hraftd.course {command}" for command in commands.split(",")]
+    return {name: tool_options(name) for name in names}
+
+
+def simulator_kinds(docs: Path) -> dict[str, list[str]]:
+    """Return the values of ``--only`` that the manual names, by their level."""
+    page = _pages(docs)["simulator.rst"]
+    values = re.findall(r"--only ('.+?'|[a-z,]+)|only=\[(.+?)\]", page)
+    shown = re.findall(r"\w[\w ]*", ",".join(map("".join, values)))
+    # The page names themes in its prose, and uses the other kinds in examples.
+    listed = re.findall(r"^themes.*?: (.+)", _help("hraftd.simulator"), re.M)
+    prose = " ".join(page.split())
+    themes = [each for each in "".join(listed).split(", ") if f"``{each}``" in prose]
+    return {"core": sorted(set(shown)), "whole": themes if listed else []}

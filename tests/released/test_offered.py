@@ -2,8 +2,8 @@
 The public interface of each released version still works.
 
 ``VERSION/offered.json`` holds what that version offered: names that programs import,
-with their arguments, options of each command, metrics, and the description of its HTTP
-API.
+with their arguments, options of each command and of the simulator and the course,
+metrics, and the description of its HTTP API.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Any, Protocol
 
 import pytest
 
+from hraftd.simulator.__main__ import read_options
 from hraftd.web.openapi.document import DESCRIPTION
 from tests.integration.releases import BEFORE_0_8
 from tests.released.offered import (
@@ -27,6 +28,7 @@ from tests.released.offered import (
     look_up,
     options,
     promised,
+    tool_options,
 )
 from tests.web.test_metrics import served
 
@@ -210,6 +212,30 @@ def test_released_etcd_flags_are_still_accepted_and_honoured(version: str) -> No
     before, now = offered(version)["etcd flags"], etcd_flags()
     assert set(before["honoured"]) <= set(now["honoured"])
     assert set(before["ignored"]) <= {*now["honoured"], *now["ignored"]}
+
+
+@pytest.mark.slow
+def test_released_options_of_the_simulator_and_the_course_still_exist() -> None:
+    """So do their choices, and a flag still takes no value."""
+    today = cache(tool_options)
+    for version in VERSIONS:
+        assert "--seed" in offered(version)["tools"]["hraftd.simulator"]
+        for tool, before in offered(version)["tools"].items():
+            now = today(tool)
+            assert missing(before, now, f"{version}/{tool}") == []
+            assert all(now[flag] == [] for flag in before if before[flag] == [])
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_simulator_accepts_the_faults_and_themes_that_a_manual_named(
+    version: str,
+) -> None:
+    kinds = offered(version)["simulator kinds"]
+    assert "kill" in kinds["core"]
+    read_options(["--only", ",".join(kinds["core"])])
+    if sys.platform != "win32":
+        for theme in kinds["whole"]:
+            read_options(["--whole", "--only", theme])
 
 
 @pytest.mark.parametrize("version", VERSIONS)
