@@ -6,6 +6,7 @@ import os
 import platform
 import re
 import shutil
+import sysconfig
 import time
 from importlib.metadata import version
 from pathlib import Path
@@ -13,7 +14,7 @@ from statistics import median
 
 from benchmarks.processes import ROOT, run
 
-__all__ = ["checkout_version", "describe_machine", "sync_ms"]
+__all__ = ["checkout_version", "describe_machine", "has_pgo", "sync_ms"]
 
 _SYNCS = 100
 
@@ -66,6 +67,17 @@ def _file_system(folder: Path) -> str:
     return best[1]
 
 
+def has_pgo() -> str:
+    """Say whether this Python was built with profile-guided optimization."""
+    if "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or ""):
+        return "yes"
+    # Debian and Ubuntu optimize the executable, but their sysconfig describes a
+    # separate build of the shared library.
+    if "deb_system" in sysconfig.get_scheme_names():
+        return "yes (Debian's build)"
+    return "no"
+
+
 def describe_machine(folder: Path) -> dict[str, str]:
     """
     Return the facts about this machine that are printed with the figures.
@@ -83,6 +95,7 @@ def describe_machine(folder: Path) -> dict[str, str]:
         "disk": f"{_file_system(folder)}, 4 kB written and synced in "
         f"{sync_ms(folder):.2f} ms (median of {_SYNCS})",
         "Python": platform.python_version(),
+        "Python with PGO": has_pgo(),
         "Twisted": version("twisted"),
         "wrk": wrk.partition("Copyright")[0].strip(),
     }
