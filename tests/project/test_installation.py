@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ast
+import json
+import re
 import runpy
 import sys
 from pathlib import Path
@@ -12,6 +14,7 @@ from typing import Any
 import pytest
 from packaging.requirements import Requirement
 
+from tests.project.pages import text_of
 from tests.tools.oldest import constraints
 
 ROOT = Path(__file__).parents[2]
@@ -38,6 +41,16 @@ def test_old_python_is_told_which_version_it_needs(declared: dict[str, Any]) -> 
         patch.setattr(sys, "version_info", (major, minor - 1, 9))
         with pytest.raises(SystemExit, match=f"needs Python {needed} or later"):
             runpy.run_path(str(ROOT / "setup.py"))
+
+
+def test_supported_pythons_are_the_tested_ones(declared: dict[str, Any]) -> None:
+    runpy.run_path(str(ROOT / "setup.py"))
+    listed = re.findall(r"Python :: (3\.\d+)", "\n".join(declared["classifiers"]))
+    oldest, *_, newest = listed
+    assert declared["python_requires"] == f">={oldest}"
+    assert f"python: {json.dumps(listed)}" in text_of(".github/workflows/tests.yml")
+    assert f"\nversion={newest}\n" in text_of("tests/tools/newest_python.sh")
+    assert f"{oldest} to {newest}" in text_of("docs/reference/compatibility.rst")
 
 
 @pytest.mark.parametrize(
