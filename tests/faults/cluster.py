@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 from tests.integration.wall_clock import WHY_NO_WALL_CLOCK, WallClock
 from tests.tools.nodes import Processes
+from tests.tools.ports import free_port
 from tests.tools.processes import DEADLINE, until
 
 from .disks import WHY_NO_SYNC_DELAY, SmallDisk, SyncDelay, why_no_small_disk
 from .wires import Clear, Wires
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
     from random import Random
 
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
 
 #: Low enough that a run takes several snapshots, and lagging nodes need one.
 _SNAPSHOTS = ("--snapshot-threshold", "400", "--snapshot-trailing", "100")
-_NO_SNAPSHOTS = ("--snapshot-threshold", "1000000")
 
 #: What a node logs when it exits because its disk is full.
 _DISK_WAS_FULL = "could not be written"
@@ -34,6 +34,11 @@ def _merged(first: Mapping[str, str], second: Mapping[str, str]) -> dict[str, st
     """Return an environment that has the variables and preloaded libraries of both."""
     libraries = [each["LD_PRELOAD"] for each in (first, second) if "LD_PRELOAD" in each]
     return {**first, **second, "LD_PRELOAD": ":".join(libraries)}
+
+
+def gate_of(node: Node) -> str:
+    """Return the Raft address that a node advertises."""
+    return node.options[node.options.index("--radv") + 1]
 
 
 class Cluster(Processes):
@@ -52,7 +57,7 @@ class Cluster(Processes):
         disks: bool = False,
         clocks: bool = False,
         sync_delays: bool = False,
-        snapshots: bool = True,
+        options: Sequence[str] = _SNAPSHOTS,
     ) -> None:
         """
         Start without nodes.
@@ -61,7 +66,7 @@ class Cluster(Processes):
         :param clocks: give every second node a fake wall clock, if this machine can.
             This slows the node down.
         :param sync_delays: allow delaying each node's syncs, if this machine can.
-        :param snapshots: make the nodes take several snapshots during a run.
+        :param options: the options of every node.
         """
         super().__init__(directory)
         self.wires = Wires(seed)
@@ -71,13 +76,12 @@ class Cluster(Processes):
         self._has_sync_delays = sync_delays and WHY_NO_SYNC_DELAY is None
         self._has_disks = disks and why_no_small_disk() is None
         self._has_clocks = clocks and WHY_NO_WALL_CLOCK is None
-        self._snapshots = _SNAPSHOTS if snapshots else _NO_SNAPSHOTS
+        self._options = options
         self._taken: set[str] = set()
 
     def prepare(self, name: str, folder: str | None = None, **more: Any) -> Node:
         node = super().prepare(name, folder, **more)
-        gate = self.wires.gate(name, node.raft_port)
-        node.options = (*node.options, *self._snapshots, "--radv", f"127.0.0.1:{gate}")
+        node.options = (*node.options, *self._options, *self._open_gate(node))
         if self._has_disks:
             self.disks[name] = SmallDisk(node.data_dir)
             node.prefix = self.disks[name].prefix
@@ -88,6 +92,10 @@ class Cluster(Processes):
             delay = self.sync_delays[name] = SyncDelay(node.directory / "sync-delay")
             node.environment = _merged(node.environment, delay.environment)
         return node
+
+    def _open_gate(self, node: Node) -> tuple[str, str]:
+        """Open a gate to a node, and return the option that advertises it."""
+        return "--radv", f"127.0.0.1:{self.wires.gate(node.id, node.raft_port)}"
 
     def end(self) -> None:
         """Stop all processes, and release their links and disks."""
@@ -135,6 +143,14 @@ class Cluster(Processes):
             if node.id not in self._taken and node.is_running
         ]
 
+    def is_healthy(self) -> bool:
+        """Return whether all nodes are voters, and in contact with the leader."""
+        if not all(node.is_voter() for node in self.nodes):
+            return False
+        # A replacement's own view may come from a snapshot that lists its predecessor.
+        tolerated = (node.status().get("failures_tolerated") for node in self.nodes)
+        return (len(self.nodes) - 1) // 2 in tolerated
+
     def pairs(self) -> list[Direction]:
         """Return every direction between two nodes."""
         return [(one, other) for one in self.names for other in self.names]
@@ -150,6 +166,13 @@ class Cluster(Processes):
             else:
                 path.unlink()
 
+    def move(self, node: Node) -> None:
+        """Give a stopped node new addresses. The gate to its old port stays open."""
+        node.http_port, node.raft_port = free_port(), free_port()
+        at = node.options.index("--radv")
+        before, after = node.options[:at], node.options[at + 2 :]
+        node.options = (*before, *self._open_gate(node), *after)
+
     def await_answer(self, node: Node) -> None:
         """Wait until a newly launched node responds."""
         until(lambda: node.answers() or not node.is_running, f"{node.id} is up")
@@ -160,8 +183,7 @@ class Cluster(Processes):
         leader = self.leader()
         if leader is None:
             return None
-        address = node.options[list(node.options).index("--radv") + 1]
-        body = {"id": node.id, "addr": address, "http": node.http}
+        body = {"id": node.id, "addr": gate_of(node), "http": node.http}
         return leader.ask("POST", "/join", body)
 
     def try_remove(self, node: Node) -> bool:

@@ -34,10 +34,10 @@ _STALL_SECONDS = 8.0
 
 
 @contextmanager
-def killed(cluster: Cluster, rng: Random) -> Iterator[None]:
-    """Kill -9 one node, sometimes several or all at once."""
+def killed(cluster: Cluster, rng: Random, only: Node | None = None) -> Iterator[None]:
+    """Kill -9 one node, sometimes several or all at once, or ``only`` a given one."""
     most = len(cluster.nodes) if rng.random() < 0.3 else 1
-    with cluster.taking(rng, most) as nodes:
+    with cluster.taking(rng, most, only=only) as nodes:
         for node in nodes:
             node.process.kill()
         for node in nodes:
@@ -71,9 +71,16 @@ def parted(cluster: Cluster, rng: Random) -> Iterator[None]:
         side = set(names[:1])
     else:
         side = set(names[: rng.randint(1, len(names) - 1)])
-    ways = [way for way in cluster.pairs() if (way[0] in side) != (way[1] in side)]
-    with _condition(cluster, ways, rng.choice([Stalled(), Lost(), Refused()])):
+    with cut_off(cluster, side, rng.choice([Stalled(), Lost(), Refused()])):
         yield
+
+
+def cut_off(
+    cluster: Cluster, side: set[str], condition: Condition
+) -> AbstractContextManager[None]:
+    """Apply a condition to all links between the named nodes and the others."""
+    ways = [way for way in cluster.pairs() if (way[0] in side) != (way[1] in side)]
+    return _condition(cluster, ways, condition)
 
 
 @contextmanager

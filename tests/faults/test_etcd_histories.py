@@ -48,7 +48,7 @@ def test_history_is_linearizable_despite_kills_and_pauses(tmp_path: Path) -> Non
     print(f"the logs of the nodes are in {tmp_path}")
     plan = Plan(SEED, ["killed", "frozen"], seconds=5 * SECONDS)
     # After a restart from a snapshot, a watch could not begin at the first revision.
-    cluster = Cluster(tmp_path, plan.seed, snapshots=False)
+    cluster = Cluster(tmp_path, plan.seed, options=("--snapshot-threshold", "1000000"))
     with ExitStack() as ending:
         ending.callback(cluster.end)
         nodes = cluster.cluster(plan.nodes)

@@ -7,14 +7,14 @@ import signal
 import sys
 from contextlib import closing
 from importlib.util import find_spec
-from itertools import count
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.soak.monitor import Monitor, replica
+from tests.faults.cluster import Cluster
+from tests.soak.monitor import Monitor, are_replicas_equal
 from tests.soak.record import IN_DOUBT_SECONDS, Record, Write
-from tests.tools.nodes import Connection, write
+from tests.tools.nodes import Connection, until_caught_up, write
 from tests.tools.processes import Program, until
 
 if TYPE_CHECKING:
@@ -24,6 +24,14 @@ if TYPE_CHECKING:
     from tests.tools.nodes import Processes
 
 OLD, NEW, DELETE = Write("k", "old"), Write("k", "new"), Write("k", None)
+
+needs_load = pytest.mark.skipif(
+    sys.platform != "linux" or not find_spec("aetcd"),
+    reason="needs Linux, and pip install '.[bench]'",
+)
+
+#: Other tests may keep the machine busy.
+BUSY = "--election-timeout", "2s"
 
 #: Runs a node that stores "wrong" in place of "right".
 FAULTY = (
@@ -69,43 +77,40 @@ def test_write_in_doubt_may_take_effect_once_and_for_a_limited_time() -> None:
     assert record.check({}, now=IN_DOUBT_SECONDS)
 
 
-def test_monitor_counts_alarms_and_fails_when_a_node_exits(
-    processes: Processes,
-) -> None:
-    node = processes.start("node0", options=("--quota", "1MB"))
+def test_monitor_fails_when_a_node_exits(processes: Processes) -> None:
+    node = processes.start("node0")
     until(node.leads, "it leads")
-    monitor, keys = Monitor([node]), map(str, count())
+    monitor = Monitor([node])
     monitor.poll()
-    assert not monitor.alarms
-    value = "x" * 200_000
-    until(lambda: node.set(**{next(keys): value}).status != 200, "it is full")
-    monitor.poll()
-    assert any(alarm.startswith("node0: the quota") for alarm in monitor.alarms)
     node.kill()
     with pytest.raises(AssertionError, match="node0 has exited"):
         monitor.poll()
 
 
-def test_monitor_fails_when_a_replica_differs(processes: Processes) -> None:
-    first, second = processes.cluster(2)
-    faulty = processes.start("node2", join=[first.http], prefix=FAULTY)
-    until(faulty.is_voter, "it has joined")
-    write([first, second], key="right")
-    second.learns("key", "right")
-    assert [value for _, value, _ in replica(second)] == ["right"]
-    until(lambda: "differs from the majority" in faulty.log, "it is outvoted", 120)
-    with pytest.raises(AssertionError, match=r"node2: .* differs from the majority"):
-        Monitor([faulty]).poll()
-    # Otherwise the fixture would fail the test for this difference.
-    for node in processes.nodes:
-        node.kill()
-        node.log_file.unlink()
+@needs_load
+def test_replica_that_differs_fails_the_run(tmp_path: Path) -> None:
+    from tests.soak.run import Soak
+
+    cluster = Cluster(tmp_path, seed=1, options=BUSY)
+    try:
+        *correct, faulty = nodes = cluster.cluster(3)
+        faulty.stop()
+        faulty.prefix = FAULTY
+        faulty.start()
+        # The load never reads this key, so only a comparison can find the difference.
+        write(nodes, key="right")
+        until_caught_up(nodes)
+        assert are_replicas_equal(correct)
+        assert not are_replicas_equal(nodes)
+        run = Soak(cluster, seed=1, fault_seconds=0)
+        with pytest.raises(AssertionError, match=r"node2 differs from the majority"):
+            run.run(seconds=120, pause=120, operations=())
+    finally:
+        cluster.end()
 
 
 @pytest.fixture
 def soak(tmp_path: Path) -> Iterator[Program]:
-    if sys.platform != "linux" or not find_spec("aetcd"):
-        pytest.skip("needs Linux, and pip install '.[bench]'")
     program = Program(tmp_path, environment={"TMPDIR": str(tmp_path)})
     yield program
     if program.is_running:
@@ -116,12 +121,13 @@ def soak(tmp_path: Path) -> Iterator[Program]:
 
 def start(soak: Program, *options: str) -> Connection:
     """Start the soak test; return a connection to the node that it never restarts."""
-    soak.line = [sys.executable, "-m", "tests.soak", *options]
+    soak.line = [sys.executable, "-m", "tests.soak", *BUSY, *options]
     soak.launch()
     found = until(lambda: re.search(r"nodes at localhost:(\d+)", soak.log), "it starts")
     return Connection(int(found[1]))
 
 
+@needs_load
 def test_healthy_cluster_passes_and_ctrl_c_cleans_up(soak: Program) -> None:
     start(soak, "--seconds", "10", "--pause", "0")
     assert soak.ended(180) == 0
@@ -137,6 +143,22 @@ def test_healthy_cluster_passes_and_ctrl_c_cleans_up(soak: Program) -> None:
         connection.ask("GET", "/status")
 
 
+@needs_load
+def test_replaced_member_comes_back_from_its_old_disk(soak: Program) -> None:
+    operations = "replace_member", "old_disk_after_outage"
+    start(soak, "--seconds", "30", "--pause", "0", "--operations", *operations)
+    assert soak.ended(300) == 0
+    assert "old_disk_after_outage" in soak.log
+
+
+@needs_load
+def test_unexpected_alarm_fails_the_run(soak: Program) -> None:
+    start(soak, "--quota", "1MB", "--pause", "3600")
+    assert soak.ended(180) == 1
+    assert re.search(r"FAILED: alarm of node\d: the quota", soak.log)
+
+
+@needs_load
 def test_write_that_disappears_fails_the_run(soak: Program) -> None:
     path = "/key/soak/native0/000000050?forward"
     with closing(start(soak)) as connection:

@@ -20,6 +20,8 @@ from .record import Record, Write
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from tests.tools.nodes import Node
+
 #: The number of concurrent writers for each API.
 WRITERS = 24
 
@@ -37,13 +39,14 @@ _TIMEOUT, _BACKOFF = 20.0, 0.1
 class Load:
     """All writers. Other threads may read the results, and set ``stopping``."""
 
-    def __init__(self, ports: Sequence[int], seed: int) -> None:
+    def __init__(self, nodes: Sequence[Node], seed: int) -> None:
         self.stopping = Event()
+        #: The nodes that get requests. Other threads may assign another sequence.
+        self.nodes = nodes
         #: The acknowledged writes by API, and the failed requests by kind.
         self.writes: Counter[str] = Counter()
         self.errors: Counter[str] = Counter()
         self.lost: list[str] = []
-        self._ports = ports
         self._writers = [
             _Writer(self, api, f"soak/{api.name}{number}/", seed)
             for api in (Native, Grpc)
@@ -52,7 +55,12 @@ class Load:
 
     async def run(self) -> None:
         """Write until ``stopping`` is set."""
-        await asyncio.gather(*(writer.run(self._ports) for writer in self._writers))
+        await asyncio.gather(*(writer.run() for writer in self._writers))
+
+    def wait_for_more(self, writes: int) -> None:
+        """Wait until this many more writes are acknowledged, or one is lost."""
+        enough = self.writes.total() + writes
+        until(lambda: self.lost or self.writes.total() >= enough, "writes succeed")
 
     @contextmanager
     def without_native_keys(self) -> Iterator[None]:
@@ -67,8 +75,8 @@ class Load:
 
     async def check_every_node(self) -> None:
         for writer in self._writers:
-            for port in self._ports:
-                async with aclosing(writer.api(port)) as connection:
+            for node in self.nodes:
+                async with aclosing(writer.api(node.http_port)) as connection:
                     await writer.check(connection)
 
 
@@ -99,10 +107,11 @@ class _Writer:
     def resume(self) -> None:
         self._is_suspended = False
 
-    async def run(self, ports: Sequence[int]) -> None:
+    async def run(self) -> None:
         while not self._load.stopping.is_set():
+            port = self._rng.choice(self._load.nodes).http_port
             try:
-                async with aclosing(self.api(self._rng.choice(ports))) as connection:
+                async with aclosing(self.api(port)) as connection:
                     await self.check(connection)
                     self.is_idle = self._is_suspended and not self._record.live
                     if self.is_idle:

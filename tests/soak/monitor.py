@@ -16,8 +16,11 @@ if TYPE_CHECKING:
 
 _ERROR_LINE = re.compile(r"^\S+ ((?:error|critical): .*)", re.MULTILINE)
 
-#: How an alarm or a status reports that replicas differ.
-_DIVERGED = re.compile("CORRUPT|the replicas differ|differs from the majority")
+#: The alarms that a healthy cluster may raise: on a busy machine, while it still sees
+#: an old node that has just been stopped, and after a node has received a snapshot.
+_EXPECTED = re.compile(
+    r"slow: |no status: |a copy of \w+ is running|this node's data may be a copy"
+)
 
 
 class Monitor:
@@ -28,13 +31,13 @@ class Monitor:
         self._log_offsets = dict.fromkeys(nodes, 0)
 
     def poll(self) -> None:
-        """Count the alarms; fail if a node has exited or reports different data."""
+        """Count the alarms; fail if a node has exited or raises an unexpected one."""
         for node in self._nodes:
             assert node.is_running, f"{node.id} has exited with status {node.ended()}"
             for alarm in self._alarms_of(node):
-                assert not _DIVERGED.search(alarm), f"{node.id}: {alarm}"
                 masked = re.sub(r"\b\d[\d.,]*", "N", alarm)
                 self.alarms[f"{node.id}: {masked}"] += 1
+                assert _EXPECTED.match(alarm), f"alarm of {node.id}: {alarm}"
 
     def _alarms_of(self, node: Node) -> Iterator[str]:
         with node.log_file.open("rb") as log:
@@ -48,7 +51,7 @@ class Monitor:
             yield f"no status: {error}"
             return
         yield from status["weaknesses"]
-        yield from (slow["message"] for slow in status["slow"])
+        yield from (f"slow: {slow['message']}" for slow in status["slow"])
         yield from (f"etcd's alarm {each['alarm']}" for each in etcd.get("alarms", ()))
 
 
@@ -57,7 +60,12 @@ def resident_megabytes(node: Node) -> int:
     return int(pages) * mmap.PAGESIZE // 10**6
 
 
-def replica(node: Node) -> list[tuple[str, str, int]]:
+def are_replicas_equal(nodes: Sequence[Node]) -> bool:
+    first, *others = map(_replica, nodes)
+    return all(other == first for other in others)
+
+
+def _replica(node: Node) -> list[tuple[str, str, int]]:
     """Return each key in a node's own data, with its value and index."""
     items, query = [], "/key?level=none&limit=1000"
     page = node.ask("GET", query).content

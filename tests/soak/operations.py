@@ -1,56 +1,72 @@
-"""What is done to the cluster during the load. Each operation leaves three voters."""
+"""What is done to the cluster during the load. Each operation ends its own faults."""
 
 from __future__ import annotations
 
 import shutil
 import subprocess
 from collections import Counter
+from contextlib import ExitStack
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
 import grpc
 from aetcd import rpc
+from attrs import evolve
 
+from tests.faults.cluster import gate_of
+from tests.faults.kinds import cut_off, killed
+from tests.faults.run import check_log
+from tests.faults.wires import Refused
 from tests.tools.nodes import leader_among
 from tests.tools.processes import DEADLINE, command, environment, until
 
 from .apis import CHANNEL_OPTIONS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
     from random import Random
 
+    from tests.faults.cluster import Cluster
     from tests.tools.nodes import Node
 
     from .load import Load
 
+_RETURNS = "old_disk", "old_disk_after_outage", "old_disk_without_leader"
+
+#: The methods of :class:`Operator` that a run repeats.
+OPERATIONS = (
+    *("kill_leader", "raft_snapshot", "replace_member", *_RETURNS, "backup"),
+    *("kill_follower", "etcd_snapshot", "replace_etcd_member", *_RETURNS),
+)
+
 
 class Operator:
-    """Sends its requests to the first node, and disturbs only the others."""
+    """Sends its requests to the first node, and stops only the others."""
 
-    def __init__(self, nodes: Sequence[Node], load: Load, rng: Random) -> None:
-        self._nodes = nodes
-        self._first, *self._others = nodes
+    def __init__(
+        self, cluster: Cluster, load: Load, rng: Random, hold: Callable[[], None]
+    ) -> None:
+        """:param hold: waits long enough for several elections."""
+        self._cluster = cluster
+        self._first, *self._others = cluster.nodes
         self._rng = rng
         self._load = load
+        self._hold = hold
+        #: The member that was replaced last, with its old directory and addresses.
+        self._old: Node | None = None
         #: The requests that failed, by kind.
         self.errors: Counter[str] = Counter()
-        self.operations: list[Callable[[], None]] = [
-            *(self.kill_leader, self.raft_snapshot, self.replace_member, self.backup),
-            *(self.kill_follower, self.etcd_snapshot, self.replace_etcd_member),
-        ]
 
     def kill_leader(self) -> None:
         node = self._rng.choice(self._others)
         self._transfer_to(node)
-        node.kill()
-        self._start(node)
+        with killed(self._cluster, self._rng, node):
+            self._hold()
 
     def kill_follower(self) -> None:
         self._transfer_to(self._first)
-        node = self._rng.choice(self._others)
-        node.kill()
-        self._start(node)
+        with killed(self._cluster, self._rng, self._rng.choice(self._others)):
+            self._hold()
 
     def raft_snapshot(self) -> None:
         self._ask("POST", "/snapshot")
@@ -90,13 +106,16 @@ class Operator:
                 return None
 
     def replace_member(self) -> None:
-        node = self._wipe_one()
+        """Replace a member with an empty node of the same name, at new addresses."""
+        node = self._retire_one()
         self._ask("DELETE", f"/nodes/{node.id}?forward", done_before=404)
-        self._start(node)
+        self._cluster.move(node)
+        node.start()
 
     def replace_etcd_member(self) -> None:
-        node = self._wipe_one()
-        url = f"http://{node.raft}"
+        """Replace a member through etcd's API, at the same addresses."""
+        node = self._retire_one()
+        url = f"http://{gate_of(node)}"
         self._change_member("remove", {"ID": self._etcd_id(url)}, done_before=404)
         learner = {"peerURLs": [url], "isLearner": True}
         self._change_member("add", learner, done_before=412)
@@ -106,9 +125,59 @@ class Operator:
         def is_promoted() -> bool:
             # This is refused until the learner has caught up.
             self._first.ask("POST", "/v3/cluster/member/promote", promotion)
-            return self._is_voter(node)
+            return self._cluster.is_healthy()
 
         until(is_promoted, f"{node.id} is promoted")
+
+    def old_disk(self) -> None:
+        """Run a replaced member beside a majority, which may repair it."""
+        old, successor, _ = self._last_replacement()
+        self._bring_back(old, successor)
+
+    def old_disk_without_leader(self) -> None:
+        """Run a replaced member while the leader is dead."""
+        old, successor, third = self._last_replacement()
+        self._transfer_to(third)
+        with killed(self._cluster, self._rng, third):
+            self._bring_back(old, successor)
+
+    def old_disk_after_outage(self) -> None:
+        """
+        Run a replaced member with only the first node, which has missed some writes.
+
+        If these two elected a leader, those writes would be lost.
+        """
+        old, successor, third = self._last_replacement()
+        self._transfer_to(third)
+        with ExitStack() as outage:
+            with cut_off(self._cluster, {self._first.id}, Refused()):
+                self._load.nodes = self._others
+                self._load.wait_for_more(500)
+                for node in self._others:
+                    outage.enter_context(killed(self._cluster, self._rng, node))
+            self._bring_back(old, successor)
+
+    def _last_replacement(self) -> tuple[Node, Node, Node]:
+        """Return the replaced member, its successor, and the third node."""
+        old = self._old
+        assert old is not None, "an earlier operation must replace a member"
+        successor, third = sorted(self._others, key=lambda node: node.id != old.id)
+        return old, successor, third
+
+    def _bring_back(self, old: Node, successor: Node) -> None:
+        """Run a replaced member for a while, at its own or its successor's address."""
+        if self._rng.random() < 0.5:
+            old = evolve(successor, directory=old.directory)
+        with ExitStack() as stack:
+            if old.raft == successor.raft:
+                # This does nothing if the successor is already down.
+                stack.enter_context(killed(self._cluster, self._rng, successor))
+            stack.callback(old.kill)
+            self._load.nodes = [*self._cluster.nodes, old.start()]
+            self._hold()
+            self._load.nodes = self._cluster.nodes
+            assert old.is_running, f"the old {old.id} has exited: {old.log[-2000:]}"
+        check_log(old)
 
     def _etcd_id(self, url: str) -> str:
         members = self._ask("POST", "/v3/cluster/member/list", {})["members"]
@@ -119,24 +188,18 @@ class Operator:
         self._ask("POST", f"/v3/cluster/member/{change}", request, done_before)
 
     def _transfer_to(self, node: Node) -> None:
-        if leader_among(self._nodes) is not node:
+        if leader_among(self._cluster.nodes) is not node:
             self._ask("POST", "/leader?forward", {"id": node.id})
 
-    def _wipe_one(self) -> Node:
+    def _retire_one(self) -> Node:
+        """Stop a node, and move its data aside, in place of its predecessor's."""
         node = self._rng.choice(self._others)
         node.stop()
-        shutil.rmtree(node.data_dir)
+        self._old = evolve(node, directory=node.directory / "old")
+        shutil.rmtree(self._old.directory, ignore_errors=True)
+        self._old.directory.mkdir()
+        node.data_dir.rename(self._old.data_dir)
         return node
-
-    def _start(self, node: Node) -> None:
-        node.start()
-        until(lambda: self._is_voter(node), f"{node.id} is a voter")
-
-    def _is_voter(self, node: Node) -> bool:
-        # A replacement's own view may come from a snapshot that lists its predecessor.
-        listed = self._first.status().get("members", ())
-        voters = [member["id"] for member in listed if member["suffrage"] == "voter"]
-        return node.id in voters and node.is_voter()
 
     def _ask(
         self, method: str, path: str, content: object = None, done_before: int = 200
