@@ -80,6 +80,18 @@ def test_front_page_links_to_every_page_of_the_manual() -> None:
     assert manual - linked == including | included
 
 
+@pytest.mark.parametrize(
+    ("prefixes", "max_words"),
+    [(("README.rst", "docs/"), 54_000), (("docs/guide/",), 5_200)],
+    ids=["manual", "guide"],
+)
+def test_manual_stays_short(prefixes: tuple[str, ...], max_words: int) -> None:
+    """To make room, remove repetition: say a thing once, and link to it."""
+    pages = [page for page in PAGES if page.startswith(prefixes)]
+    assert pages
+    assert sum(len(text_of(page).split()) for page in pages) <= max_words
+
+
 def test_contributing_guide_lists_the_commit_of_each_tested_release() -> None:
     listed = re.findall(r"^([\d.]+) +(\w+)$", text_of("docs/contributing.rst"), re.M)
     assert dict(listed) == RELEASED
