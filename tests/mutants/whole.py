@@ -567,8 +567,9 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a list is sent again when its outcome is unknown",
-        "gateway.writes.batches",
+        "gateway.etcd.write_lists",
         'outcomes = [cast("Exception", outcomes.value)] * len(writes)',
+        "from hraftd.raft.errors import TransferInProgress; "
         "outcomes = [TransferInProgress()] * len(writes)",
         only="forwarded lists",
     ),
