@@ -10,6 +10,7 @@ from attrs import evolve
 
 from hraftd.client.errors import HraftdError, Refused
 from hraftd.node.recovery import stopped_node
+from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.recoveries import recovered_state, saved_state
 from hraftd.simulator.whole.machines import ALL_MEMBERS
 from hraftd.simulator.whole.operations.advice import AdviceFollower
@@ -19,7 +20,12 @@ from hraftd.simulator.whole.operations.inspection import (
     until_clusters_are_reported,
 )
 from hraftd.simulator.whole.operations.members_file import check_members_file
-from hraftd.simulator.whole.operations.slips import Recovery, Slips, makes_slip
+from hraftd.simulator.whole.operations.slips import (
+    Recovery,
+    Slips,
+    makes_slip,
+    server_of,
+)
 from hraftd.simulator.whole.system.volume import Volume
 
 if TYPE_CHECKING:
@@ -81,8 +87,12 @@ class Disasters:
             else:
                 await self._lose_all_members()
             survivors.sort(key=_position, reverse=True)
-            self._run_recovery(survivors)
+            former_id = self._run_recovery(survivors)
             await self._rebuild(survivors, members)
+            server = server_of(survivors[0])
+            if server is not None and server.cluster_id == former_id:
+                details = f"the recovered cluster still has the id {former_id}"
+                self._user.verdict.fail(Promise.OPERATIONS, details)
         return True
 
     async def botch_recovery(self) -> bool:
@@ -207,9 +217,9 @@ class Disasters:
             await self._rebuild([machine], members)
         return True
 
-    def _run_recovery(self, survivors: list[Machine]) -> None:
-        """Do what ``hraftd recover`` does on each machine."""
-        cluster, states = self._cluster, []
+    def _run_recovery(self, survivors: list[Machine]) -> str:
+        """Run ``hraftd recover`` everywhere; return the first's former cluster id."""
+        cluster, states, former_ids = self._cluster, [], []
         members = [machine.as_member for machine in survivors]
         check_members_file(self._user, members)
         for machine in survivors:
@@ -218,6 +228,7 @@ class Disasters:
                 now, bump = self._backups.clocks.prepare_recovery(
                     machine, node, members
                 )
+                former_ids.append(node.cluster_id)
                 node.replace_members(members, now, self._rng, bump)
             if self._rng.random() < 0.3:
                 machine.cut_power()
@@ -225,6 +236,7 @@ class Disasters:
         cluster.history.begin_timeline(states[0])
         for machine in survivors:
             machine.move_to(cluster.history.timeline)
+        return former_ids[0]
 
     async def _rebuild(self, survivors: list[Machine], former: list[Machine]) -> None:
         """Start a recovered cluster, and let the former members join it."""
