@@ -23,6 +23,7 @@ from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.client import Client, HraftdError
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.transport.connections import new_agent
+from hraftd.common.releases import PeerVersion
 from hraftd.gateway.etcd.roster import numeric_id
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.node.joining.survey import Survey
@@ -357,7 +358,7 @@ def test_node_with_another_name_than_in_the_founders_list_joins(
 def test_members_join_one_by_one_if_one_cannot_take_a_place(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("hraftd.web.site.__version__", "0.8.0")
+    monkeypatch.setattr("hraftd.web.site.CURRENT", PeerVersion(5, "0.8.0"))
     cluster.start("ab")
     cluster.write("a", "k")
     assert list(cluster.client_urls("a")) == ["a", "b"]
