@@ -1,9 +1,9 @@
-"""Each member's version, as a cluster of mixed releases reports it."""
+"""Each member's version, as a cluster of mixed releases reports and checks it."""
 
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -42,3 +42,33 @@ def test_mixed_cluster_shows_versions_and_can_be_backed_up(
     assert run("backup", str(tmp_path / "all"), endpoints).stdout.startswith("2 keys, ")
     other.kill()
     until(lambda: versions()["other"] is None, "a stopped member has no version")
+
+
+@pytest.mark.parametrize("released", ["0.6.0"], indirect=True)
+def test_etcd_member_is_added_only_once_no_member_can_be_too_old(
+    processes: Processes, released: Path
+) -> None:
+    new = processes.start("new")
+    other = processes.start("other", join=[new.http])
+    old = processes.start(
+        "old", join=[new.http], prefix=[sys.executable, str(released)]
+    )
+
+    def call(method: str, **fields: object) -> Any:
+        return new.ask("POST", f"/v3/cluster/member/{method}", fields).content
+
+    def addition_gets(error: str) -> bool:
+        response = call("add", peerURLs=["http://localhost:1"])
+        assert error == "" or "member" not in response
+        return response.get("message", "").removeprefix("etcdserver: ") == error
+
+    until(lambda: len(call("list").get("members", ())) == 3, "all have joined")
+    until(lambda: addition_gets("hraftd 0.9.0 is required; upgrade old"))
+    old.kill()
+    new.stop()
+    new.start()
+    until(lambda: addition_gets("unhealthy cluster"))
+    [number] = (it["ID"] for it in call("list")["members"] if it["name"] == "old")
+    until(lambda: "members" in call("remove", ID=number), "the old member is removed")
+    until(lambda: addition_gets(""))
+    assert other.is_running
