@@ -198,6 +198,8 @@ def test_tutorial_answers_and_headlines_match_the_running_cluster(
         page.get_by_role("button", name="Start again").click()
     # Leave before the server stops, or the browser would log an error.
     page.close()
+    # It also logs a write whose outcome one of the tour's faults has left unknown.
+    page.complaints[:] = [it for it in page.complaints if "status of 504" not in it]
 
 
 def set_all_wires(page: Any, state: str) -> None:
