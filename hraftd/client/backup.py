@@ -237,6 +237,7 @@ class BackupUpload:
         :param seconds: the timeout for each chunk, and for the response.
         """
         self._read = read
+        self._consumer: IConsumer | None = None
         self._sending: Deferred[None] | None = None
         self._is_stopped = False
         self._resumed: Deferred[None] | None = None
@@ -263,13 +264,19 @@ class BackupUpload:
         Stop reading the backup, because a response arrived or the request failed.
 
         A node may respond before the whole body has been sent, and Twisted does not
-        stop the producer in that case.
+        stop the producer in that case. If the producer is paused, Twisted does not even
+        close the connection, because it waits for the rest of the body.
         """
         if self._timer.active():
             self._timer.cancel()
         self.stopProducing()
+        # Twisted's consumer has a transport for as long as the body is unfinished.
+        transport = getattr(self._consumer, "transport", None)
+        if transport is not None:
+            transport.abortConnection()
 
     def startProducing(self, consumer: IConsumer) -> Deferred[None]:
+        self._consumer = consumer
         sending = self._sending = Deferred.fromCoroutine(self._send(consumer))
         sent: Deferred[None] = Deferred(lambda _: sending.cancel())
 

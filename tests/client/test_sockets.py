@@ -168,6 +168,21 @@ def test_error_response_is_read_while_the_request_body_is_still_being_sent(
     assert reading.result(DEADLINE) == {"a": 1}
 
 
+@not_on_windows
+def test_restore_that_is_refused_during_its_upload_closes_its_connection(
+    caller: Caller, listener: Listener
+) -> None:
+    """The backup is endless, so the response arrives while the upload is paused."""
+    restoring = caller.start("restore", bytes)
+    answer(listener.accept(), FakeResponse(200, {"role": "leader"}))
+    connection = listener.accept()
+    answer(connection, FakeResponse(400, {"error": "this is no backup"}))
+    assert isinstance(restoring.exception(DEADLINE), Refused)
+    with suppress(ConnectionResetError):
+        while connection.recv(LARGE):
+            pass
+
+
 def test_request_to_an_unresponsive_node_times_out(caller: Caller) -> None:
     error = caller.start("get", "k", timeout=0.2).exception(DEADLINE)
     assert isinstance(error, Unavailable)
