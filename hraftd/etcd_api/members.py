@@ -112,6 +112,8 @@ class MemberService:
         except Refusal as refusal:
             if refusal.code is ErrorCode.MEMBERSHIP_CONFLICT:
                 raise _refused(_NOT_IN_SYNC) from None
+            if refusal.code is ErrorCode.MEMBER_NOT_FOUND:
+                raise EtcdError(404, _NOT_FOUND) from None
             raise
         request.record_outcome(index, ran_else=False)
         await self._catch_up()
@@ -203,7 +205,14 @@ class MemberService:
         _, server = await self._target(request, fields.targetID, unfit)
         if server is None or not server.is_voter:
             raise unfit
-        await self._repeat(partial(self._gateway.changes.transfer, server.id, _FORWARD))
+        try:
+            await self._repeat(
+                partial(self._gateway.changes.transfer, server.id, _FORWARD)
+            )
+        except Refusal as refusal:
+            if refusal.code is ErrorCode.MEMBER_NOT_FOUND:
+                raise unfit from None
+            raise
         return self._backend.respond({})
 
     async def _target(

@@ -18,10 +18,24 @@ import pytest
 from attrs import define
 from twisted.internet.defer import Deferred
 
-from hraftd.interfaces import AddServer, ClientRequest, CommandList, RemoveServer
+from hraftd.interfaces import (
+    AddServer,
+    ClientRequest,
+    CommandList,
+    RemoveServer,
+    TransferLeadership,
+)
 from hraftd.raft.errors import ChangeInProgress
 from hraftd.server.raft_server import RaftServer
-from tests.etcd_api.test_members import ADD, LIST, PROMOTE, REMOVE, Members, url_of
+from tests.etcd_api.test_members import (
+    ADD,
+    LIST,
+    MOVE,
+    PROMOTE,
+    REMOVE,
+    Members,
+    url_of,
+)
 from tests.tools.seeds import SEED
 from tests.tools.servers import member
 
@@ -32,6 +46,9 @@ if TYPE_CHECKING:
     from tests.web import Answer
 
 JOIN = "join"
+
+#: Parts of the messages with which a request may be refused.
+REASONS = ("already exists", "not found", "stays out", "can only promote", "transferee")
 
 #: Seconds: the test's resolution, and the delays of a link or a disk.
 STEP = 0.01
@@ -61,17 +78,21 @@ class Request:
     ended: float = inf
     #: ``ok``, the reason for a refusal, or ``None`` if either is possible.
     outcome: str | None = None
+    #: A response that is neither an outcome nor a request to try again.
+    unexpected: bytes | None = None
 
     def record(self, answer: Answer, now: float) -> None:
         self.ended = now
         if answer.code == 200:
             self.outcome = "ok"
             self.id = answer.json.get("member", {}).get("ID", self.id)
-        for reason in ("already exists", "not found", "stays out", "can only promote"):
+        for reason in REASONS:
             if reason.encode() in answer.body:
                 self.outcome = reason
         is_busy = b"try again" in answer.body or b"catching up" in answer.body
-        assert self.outcome or (is_busy and self.method != ADD), answer.body
+        # This runs in a callback, where a failed assertion would only be logged.
+        if not self.outcome and not (is_busy and self.method != ADD):
+            self.unexpected = answer.body
 
 
 def effects(request: Request, state: State) -> Iterator[tuple[str, State]]:
@@ -131,6 +152,8 @@ class Races:
             fields = {"id": me.id, "addr": me.raft, "http": me.http}
         elif request.method == ADD:
             fields = {"peerURLs": [url_of(me.id)], "isLearner": request.is_learner}
+        elif request.method == MOVE:
+            fields = {"targetID": request.id}
         request.began = now()
         body = json.dumps(fields).encode()
         answer = self.cluster.start(node, "POST", path, body, headers)
@@ -141,6 +164,7 @@ class Races:
         while any(request.ended == inf for request in requests):
             assert self.group.clock.seconds() < deadline, "a request hangs"
             self.cluster.network.settle(STEP)
+        assert [it.unexpected for it in requests] == [None] * len(requests)
 
     def ask(self, request: Request) -> Request:
         self.send(request, self.group.leader().server_id)
@@ -273,7 +297,19 @@ def test_late_promotion_does_not_bring_a_member_back() -> None:
     assert races.cluster.ask("a", "DELETE", "/nodes/d").code == 200
     late.deliver()
     races.wait_for(promotion)
+    assert promotion.outcome == "not found"
     assert url_of("d") not in races.cluster.listed("a")
+
+
+def test_transfer_to_a_member_that_has_left_meanwhile_has_etcds_error() -> None:
+    races, number = with_learner()
+    assert races.ask(Request(PROMOTE, "d", number)).outcome == "ok"
+    move = Request(MOVE, "d", number)
+    late = held_call(races, move, lambda it: isinstance(it.request, TransferLeadership))
+    assert races.cluster.ask("a", "DELETE", "/nodes/d").code == 200
+    late.deliver()
+    races.wait_for(move)
+    assert move.outcome == "transferee"
 
 
 def test_removal_succeeds_if_the_member_has_left_meanwhile() -> None:
