@@ -10,13 +10,17 @@ from hypothesis import settings
 
 from tests.tools import seeds
 
-TESTS = Path(seeds.__file__).parent
+TESTS = Path(__file__).parents[1]
 
 
 def test_no_test_uses_an_unseeded_random_generator():
     unseeded = re.compile(r"\b(System)?Random\(\)")
     files = TESTS.rglob("test_*.py")
     assert [file for file in files if unseeded.search(file.read_text("utf-8"))] == []
+
+
+def test_seed_runner_finds_the_tests_that_import_the_seed():
+    assert str(TESTS / "etcd_api" / "test_member_races.py") in seeds.randomized_tests()
 
 
 def test_hypothesis_runs_deterministically(request):

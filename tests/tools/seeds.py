@@ -19,7 +19,7 @@ VARIABLE = "TEST_SEED"
 
 SEED = int(os.environ.get(VARIABLE, "1"))
 
-_RANDOMIZED = re.compile(r"^from (hypothesis|tests\.seeds) import", re.MULTILINE)
+_RANDOMIZED = re.compile(r"^from (hypothesis|tests\.tools\.seeds) import", re.MULTILINE)
 
 
 def randomized_tests() -> list[str]:
