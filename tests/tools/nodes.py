@@ -8,10 +8,11 @@ import signal
 import sys
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, get_args
 
 from attrs import define, field, frozen
 
+from hraftd.common.markers import MarkerName
 from tests.tools.other_processes import ctrl_c
 from tests.tools.ports import free_port
 from tests.tools.processes import DEADLINE, Program, command, until
@@ -213,7 +214,7 @@ class Node(Program):
     def database_files(self) -> list[str]:
         """Return the names in the data directory, apart from the node's own markers."""
         names = (file.name for file in self.data_dir.iterdir())
-        markers = "-floors", "-quota", "-revisions"
+        markers = tuple(f"-{name}" for name in ("floors", *get_args(MarkerName)))
         return [name for name in names if not name.endswith(markers)]
 
     def learns(self, key: str, value: str) -> None:
