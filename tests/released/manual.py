@@ -10,6 +10,7 @@ today's, because they use private names. Arguments are passed to pytest::
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -64,7 +65,19 @@ class Correction:
         print(f"corrected {self.file}: {self.reason}", flush=True)
 
 
-CORRECTIONS: tuple[Correction, ...] = ()
+CORRECTIONS: tuple[Correction, ...] = (
+    Correction(
+        "0.9.0",
+        "tests/integration/test_replacing_etcd.py",
+        """assert machines.state_at("$NEW") == before
+
+    # etcd can also rebalance the tree, and its directory now counts as used.""",
+        """before = before[0] + 1, *before[1:]
+    assert machines.state_at("$NEW") == before""",
+        "a snapshot that ends at a deletion let etcd's watches miss it, so it now ends "
+        "one revision later; the manual never named the revision",
+    ),
+)
 
 
 def assemble(tree: Path) -> None:
@@ -74,11 +87,20 @@ def assemble(tree: Path) -> None:
     # One page copies a whole checkout, but runs nothing from these folders.
     for folder in ("benchmarks", "spec"):
         (tree / folder).mkdir()
-    tests = (f"tests/{name.partition('::')[0]}" for name in EXAMPLES)
+    tests = {f"tests/{name.partition('::')[0]}" for name in EXAMPLES}
     extract(RELEASED[PREVIOUS], tree, *_MANUAL, *tests)
+    for test in tests:
+        _update_imports(tree / test)
     for correction in CORRECTIONS:
         if correction.release == PREVIOUS:
             correction.apply(tree)
+
+
+def _update_imports(test: Path) -> None:
+    """Point a test of 0.9.0 at the helpers that have moved to ``tests/tools``."""
+    tools = "|".join(file.stem for file in (ROOT / "tests" / "tools").glob("*.py"))
+    text = test.read_text("utf-8")
+    test.write_text(re.sub(rf"\btests\.({tools})\b", r"tests.tools.\1", text), "utf-8")
 
 
 def count_outcomes(report: Path) -> Counter[str]:
