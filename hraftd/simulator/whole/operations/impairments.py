@@ -191,7 +191,11 @@ class Impairment:
         began = self._user.now
         reply = await self._send(machine, _CALLS[name])
         seconds, said = self._user.now - began, reply and (reply.status, reply.body)
-        if reply is None or reply.status == 503:
+        if reply is not None and b"too many requests" in reply.body:
+            # With small limits, other users' requests can fill even a healthy node.
+            may_refuse |= self._cluster.options.limits.may_overload
+            is_right = may_refuse and seconds < _QUICK
+        elif reply is None or reply.status == 503:
             is_right = may_refuse and seconds < _QUICK
         else:
             is_right = reply.status == 200 and seconds < _TIMEOUT
