@@ -10,7 +10,7 @@ import pytest
 from tests.tools.nodes import ask_leader
 from tests.tools.processes import until
 
-from .releases import PREVIOUS, released
+from .releases import released
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 __all__ = ["released"]
 
 
-@pytest.mark.parametrize("released", ["0.6.0", PREVIOUS], indirect=True)
+@pytest.mark.parametrize("released", ["0.6.0", "0.9.0"], indirect=True)
 def test_earlier_release_does_not_vote_for_its_successor_and_is_repaired(
     processes: Processes, released: Path
 ) -> None:

@@ -110,7 +110,8 @@ def test_page_names_no_old_release(page: str) -> None:
     """A command or its output may show any version."""
     releases = "|".join(map(re.escape, RELEASED))
     old = re.compile(rf"(?<![\d.])({releases})(?!\.?\d)")
-    lines = without_blocks(text_of(page)).splitlines()
+    # A table gives the version of this other program.
+    lines = re.sub(r"aetcd +\S+", "", without_blocks(text_of(page))).splitlines()
     assert [line for line in lines if old.search(line)] == []
 
 

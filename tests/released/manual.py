@@ -10,7 +10,6 @@ today's, because they use private names. Arguments are passed to pytest::
 
 from __future__ import annotations
 
-import re
 import shutil
 import subprocess
 import sys
@@ -65,19 +64,7 @@ class Correction:
         print(f"corrected {self.file}: {self.reason}", flush=True)
 
 
-CORRECTIONS: tuple[Correction, ...] = (
-    Correction(
-        "0.9.0",
-        "tests/integration/test_replacing_etcd.py",
-        """assert machines.state_at("$NEW") == before
-
-    # etcd can also rebalance the tree, and its directory now counts as used.""",
-        """before = before[0] + 1, *before[1:]
-    assert machines.state_at("$NEW") == before""",
-        "a snapshot that ends at a deletion let etcd's watches miss it, so it now ends "
-        "one revision later; the manual never named the revision",
-    ),
-)
+CORRECTIONS: tuple[Correction, ...] = ()
 
 
 def assemble(tree: Path) -> None:
@@ -89,18 +76,9 @@ def assemble(tree: Path) -> None:
         (tree / folder).mkdir()
     tests = {f"tests/{name.partition('::')[0]}" for name in EXAMPLES}
     extract(RELEASED[PREVIOUS], tree, *_MANUAL, *tests)
-    for test in tests:
-        _update_imports(tree / test)
     for correction in CORRECTIONS:
         if correction.release == PREVIOUS:
             correction.apply(tree)
-
-
-def _update_imports(test: Path) -> None:
-    """Point a test of 0.9.0 at the helpers that have moved to ``tests/tools``."""
-    tools = "|".join(file.stem for file in (ROOT / "tests" / "tools").glob("*.py"))
-    text = test.read_text("utf-8")
-    test.write_text(re.sub(rf"\btests\.({tools})\b", r"tests.tools.\1", text), "utf-8")
 
 
 def count_outcomes(report: Path) -> Counter[str]:
