@@ -178,6 +178,12 @@ COMMANDS = {
         main="offline.recover.recover",
         is_write=False,
     ),
+    "root-token": CommandSpec(
+        "get a token of etcd's root user from a stopped node",
+        options="arguments.parsing.root_token_options",
+        main="offline.root_token.print_root_token",
+        is_write=False,
+    ),
     "completion": CommandSpec(
         "generate a shell completion script",
         options="arguments.parsing.completion_options",

@@ -173,7 +173,8 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
         case Unavailable() if lacks_tls(error):
             return FAILED, (
                 "the cluster does not use TLS; omit --secure and https://, and unset "
-                "HRAFTD_SECURE, HRAFTD_CA and HRAFTD_USER"
+                "HRAFTD_SECURE and HRAFTD_CA. Set HRAFTD_TLS=off to log in as one of "
+                "etcd's users, or else unset HRAFTD_USER"
             )
         case Unavailable(cause=Cause.NO_MAJORITY):
             # The node has diagnosed the problem, and its message includes advice.
@@ -191,7 +192,10 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
         case Refused(status=401):
             return FAILED, _unknown_user(options)
         case Refused(status=403):
-            return FAILED, f"{error}; use --secure DIR to act as the administrator"
+            advice = (
+                "use --secure DIR to act as the administrator (or etcd's root user)"
+            )
+            return FAILED, f"{error}; {advice}"
         case _:
             return FAILED, str(error)
 
@@ -211,9 +215,13 @@ def _unknown_user(options: Namespace) -> str:
             "directory from one of its nodes"
         )
     if options.user is None:
-        return f"the cluster requires authentication; {_HOW_TO_AUTHENTICATE}"
+        return (
+            f"the cluster requires authentication; {_HOW_TO_AUTHENTICATE}. One of "
+            "etcd's users needs HRAFTD_USER too, and HRAFTD_TLS=off without https"
+        )
     # The name is not shown, because it could be the password, or a part of it.
     return (
         "unknown user or wrong password in HRAFTD_USER, which must be NAME:PASSWORD; "
         "to create a new password, run hraftd user on the cluster's security directory"
+        " (or etcdctl user passwd)"
     )

@@ -106,6 +106,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         ca: str | Path | None = None,
         user: str | None = None,
         secure: str | Path | Latest | None = None,
+        tls: bool = True,
         rng: Random | None = None,
     ) -> None:
         """
@@ -130,9 +131,12 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
             are restarting. If false, the request fails immediately in that case.
         :param ca: the path of a secure cluster's ``ca.pem``, which is reloaded when it
             changes. Without it, the client trusts the system's certificate authorities.
-        :param user: the credentials for a secure cluster, as ``NAME:PASSWORD``.
+        :param user: the credentials for a secure cluster or of an etcd user, as
+            ``NAME:PASSWORD``.
         :param secure: the cluster's security directory, as an alternative to ``ca`` and
             ``user``. The client then authenticates as the administrator.
+        :param tls: false to send ``user`` unencrypted, to nodes that have etcd's users
+            but no TLS.
         :param rng: the source of jitter and idempotency keys; by default the operating
             system's. Pass one only in a simulation, and never the same seed to two
             clients, because the cluster would take their writes for repetitions.
@@ -143,7 +147,9 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
 
             reactor = cast("IReactorTime", installed)
         known = Endpoints(endpoints)
-        access = choose_access(https=known.https, ca=ca, user=user, secure=secure)
+        access = choose_access(
+            https=known.https, ca=ca, user=user, secure=secure, tls=tls
+        )
         self._session = Session(
             reactor,
             Connections(reactor, agent, access=access),

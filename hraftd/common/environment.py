@@ -21,6 +21,7 @@ CA = "HRAFTD_CA"
 USER = "HRAFTD_USER"
 CLIENT_CERT = "HRAFTD_CLIENT_CERT"
 CLIENT_KEY = "HRAFTD_CLIENT_KEY"
+TLS = "HRAFTD_TLS"
 LEVEL = "HRAFTD_LEVEL"
 
 #: What commands and ``Client.from_env`` read, and what each variable is for.
@@ -32,7 +33,8 @@ CLIENT_VARIABLES = {
         "the ca.pem file of a secure cluster, for clients that do not have its "
         "security directory"
     ),
-    USER: "the credentials for a secure cluster, as NAME:PASSWORD",
+    USER: "the credentials for a secure cluster or of an etcd user, as NAME:PASSWORD",
+    TLS: f"off, to send {USER} unencrypted to nodes of hraftd-etcd without https",
     CLIENT_CERT: "a client certificate, for nodes of hraftd-etcd that require one",
     CLIENT_KEY: "the key of that certificate, unless it is in the same file",
     LEVEL: "the read consistency level, in place of --level",

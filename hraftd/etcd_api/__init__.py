@@ -14,8 +14,9 @@ everything else:
 5. :mod:`.snapshots` writes and reads the files of etcd's backup tools. Like
    :mod:`.grpc`, it uses the messages of :mod:`.protocol` and :mod:`.protobuf`.
 
-:mod:`.members` changes the membership, :mod:`.queues` and :mod:`.waiters` implement
-locks and elections, and :mod:`.probes` serves ``/livez`` and ``/readyz``.
+:mod:`.auth` manages the users, and :mod:`.members` the membership. :mod:`.queues` and
+:mod:`.waiters` implement locks and elections, and :mod:`.probes` serves ``/livez`` and
+``/readyz``.
 :mod:`.reading` and :mod:`.response_sizes` keep large reads within the output budget.
 :mod:`.unsupported` explains what hraftd lacks, and :mod:`.fallbacks` supports older
 releases.

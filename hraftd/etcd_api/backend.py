@@ -33,7 +33,7 @@ class Backend:
         self.roster = context.gateway.roster
         self.watchers = context.watchers
         self.waiters = Waiters()
-        self.permissions = context.permissions
+        self.find_permissions = context.find_permissions
         self.requests = EtcdRequests(context.gateway, context.clock)
         self.until_fresh = self.requests.until_fresh
         self._raising: Deferred[Any] | None = None
@@ -47,6 +47,16 @@ class Backend:
     def compacted(self) -> int:
         """The revision of the latest compaction that this node has applied."""
         return compacted_revision(self.store.stored(COMPACTED))
+
+    @property
+    def has_users(self) -> bool:
+        """Whether this node identifies users, even if it does not require them."""
+        return self._context.requires_users or self._context.file_users is not None
+
+    def check_again(self, request: AnyRequest) -> None:
+        """Identify a request's user again after a wait, or raise ``Refusal``."""
+        if (permissions := self.find_permissions()) is not None:
+            permissions.check_again(request)
 
     def raise_revision(self) -> None:
         """Make the revision rise soon, without changing a key."""

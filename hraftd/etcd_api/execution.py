@@ -33,12 +33,20 @@ from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.gateway.writes.outcomes import undecodable_result
 from hraftd.kv.commands import ETCD_VERSION, RequireVersion
+from hraftd.kv.etcd.checks import parts_of
 from hraftd.kv.etcd.commands import EtcdCommand, Evaluated, evaluate
 from hraftd.kv.etcd.errors import lease_not_found
 from hraftd.kv.etcd.keys import KeyEvaluation
 from hraftd.kv.etcd.past_ranges import past_ranges, read_ahead
 from hraftd.kv.etcd.read_view import ReadView
-from hraftd.kv.etcd.requests import FULL_ETCD_VERSION, DeleteRange, Grant, Range, Txn
+from hraftd.kv.etcd.requests import (
+    FULL_ETCD_VERSION,
+    DeleteRange,
+    Grant,
+    Put,
+    Range,
+    Txn,
+)
 from hraftd.kv.etcd.view import MAX_EXAMINED_BY_READ, MAX_EXAMINED_BY_WRITE, View
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal, unavailable
@@ -98,6 +106,12 @@ def level_of(request: KeyRequest) -> ReadLevel:
     return _LOCAL if is_local else _LINEARIZABLE
 
 
+def _names_lease(request: WriteRequest) -> bool:
+    if not isinstance(request, Put | DeleteRange | Txn):
+        return True
+    return any(isinstance(part, Put) and part.lease for part in parts_of(request))
+
+
 class EtcdRequests:
     """Serves etcd clients on one node."""
 
@@ -107,14 +121,14 @@ class EtcdRequests:
         #: Long reads run one at a time, because each holds a response and a view.
         self._long_read = DeferredLock()
         self._fallback = OptimisticWrites(gateway, clock, self._submit)
-        self._freshness = {
+        self.freshness = {
             level: gateway.freshness(Consistency(level)) for level in ReadLevel
         }
 
     async def until_fresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
         """Wait until this node's state is fresh enough, retrying during an election."""
         end = self._clock.seconds() + WAIT_SECONDS
-        freshness = self._freshness[level]
+        freshness = self.freshness[level]
         while not freshness.is_fresh():
             try:
                 return await freshness.wait()
@@ -290,6 +304,9 @@ class EtcdRequests:
         """Make one attempt; return ``None`` if a member is too old for the command."""
         if not self._gateway.gate.allows(ETCD_VERSION):
             return None
+        if writable and not _names_lease(request):
+            # A user may have thousands of ranges, which only leases need in the log.
+            writable = None
         command = EtcdCommand.of(request, writable)
         return self._gateway.write_etcd(command, self._policy())
 

@@ -10,13 +10,13 @@ from hraftd.etcd_api import wire
 from hraftd.etcd_api.execution import TRY_SECONDS, level_of
 from hraftd.etcd_api.reading import Reader
 from hraftd.etcd_api.response_sizes import etcd_size
-from hraftd.etcd_api.rights import require, writable_by
+from hraftd.etcd_api.rights import allows_name, require, require_root, writable_by
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.commands import Set, Transaction
 from hraftd.kv.conditions import Absent, ChangedAt
 from hraftd.kv.etcd.checks import check_no_duplicates, check_part, parts_of
 from hraftd.kv.etcd.errors import future_revision, revision_compacted
-from hraftd.kv.etcd.layout import COMPACTED, KEYS, name_of, shared_prefix
+from hraftd.kv.etcd.layout import COMPACTED, KEYS, name_of
 from hraftd.kv.etcd.requests import DeleteRange, Put, Range, Txn
 from hraftd.kv.etcd.shortcuts import MAX_PARTS, only_put
 from hraftd.kv.results import TransactionResult
@@ -124,13 +124,12 @@ class KeyService:
         """
         limits = self._backend.limits
         check_part(part)
-        name = prefix = name_of(part.key)
+        name = name_of(part.key)
         check_key(name, limits)
         if isinstance(part, Put) and len(part.value) > limits.max_value_bytes:
             raise wire.etcd_refusal(400, "etcdserver: request is too large")
         if not isinstance(part, Put) and part.range_end:
             check_key(name_of(part.range_end)[:-1], limits)
-            prefix = shared_prefix(part.key, part.range_end)
             end = None if part.range_end == b"\0" else name_of(part.range_end)
             # The audit log names only the first few, so deletes go first.
             position = 0 if isinstance(part, DeleteRange) else len(named.ranges)
@@ -138,7 +137,10 @@ class KeyService:
         else:
             named.keys.append(name)
         is_write = isinstance(part, (Put, DeleteRange))
-        require(request.as_user, prefix, is_write=is_write)
+        keys = part.key, b"" if isinstance(part, Put) else part.range_end
+        require(request.as_user, *keys, is_write=is_write)
+        if isinstance(part, (Put, DeleteRange)) and part.prev_kv:
+            require(request.as_user, *keys, is_write=False)
         return is_write
 
     async def _compact(self, request: AnyRequest, fields: wire.Compaction) -> Answer:
@@ -146,9 +148,10 @@ class KeyService:
         Make earlier revisions unreadable. Nodes free their memory by themselves.
 
         This affects every client, so it has no effect unless the user may write all
-        keys. Other users are not refused, since releases up to 0.7.0 allowed them.
+        keys. A secure cluster refuses no user, since releases up to 0.7.0 did not.
         """
         backend, user = self._backend, request.as_user
+        require_root(user)
         while True:
             await backend.until_fresh()
             stored = backend.store.stored(COMPACTED)
@@ -180,7 +183,7 @@ class KeyService:
         return (
             # A character of a name takes at most two bytes.
             2 * len(name) <= self._backend.limits.max_key_bytes
-            and (user is None or user.may_read(name))
+            and (user is None or allows_name(user, name, is_write=False))
             and len(self._backend.store.record(name) or b"") <= SMALL_BYTES
         )
 
@@ -199,7 +202,7 @@ class KeyService:
             put.key
             and len(put.value) <= limits.max_value_bytes
             and limits.max_operations >= MAX_PARTS
-            and (user is None or user.may_write(name))
+            and (user is None or allows_name(user, name, is_write=True))
             and self.may_read_at_once(name, user)
         )
         return (

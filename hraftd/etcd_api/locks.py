@@ -10,8 +10,8 @@ from twisted.internet.task import deferLater
 
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.queues import Queue
-from hraftd.etcd_api.rights import require
-from hraftd.kv.etcd.layout import LEASES, KeyValue, name_of, omit_defaults
+from hraftd.etcd_api.rights import require, require_leases
+from hraftd.kv.etcd.layout import KeyValue, omit_defaults
 from hraftd.kv.etcd.requests import (
     Compare,
     DeleteRange,
@@ -111,8 +111,8 @@ class LockService:
     async def _lease_of(self, request: AnyRequest, fields: Lock) -> int:
         if fields.lease:
             return fields.lease
-        for prefix in (LEASES, name_of(fields.name + b"/")):
-            require(request.as_user, prefix, is_write=True)
+        require_leases(request.as_user, is_write=True)
+        require(request.as_user, fields.name + b"/", fields.name + b"0", is_write=True)
         granted = await self._grant(request, Grant(TTL=_DEFAULT_TTL))
         text, _ = cast("Answer", granted)
         return int(msgspec.json.decode(text)["ID"])

@@ -39,9 +39,6 @@ if TYPE_CHECKING:
 #: How many members may have been added without having started.
 MAX_UNSTARTED = 16
 
-#: gRPC's code for a failed precondition, which has the status 400 in etcd's JSON API.
-_PRECONDITION = 9
-
 # Programs recognise these errors by their exact code and text.
 _BAD_URLS = "given member URLs are invalid"
 _NOT_FOUND = "member not found"
@@ -87,9 +84,9 @@ class MemberService:
         def check() -> Record:
             others = [it for it in self._members(request) if it.record.id != number]
             if any(it.record.address == address for it in others):
-                raise _refused(_URL_EXISTS)
+                raise wire.failed_precondition(_URL_EXISTS)
             if sum(it.server is None for it in others) >= MAX_UNSTARTED:
-                raise _refused(_TOO_FEW_STARTED)
+                raise wire.failed_precondition(_TOO_FEW_STARTED)
             self._check_releases(others)
             return record
 
@@ -102,16 +99,18 @@ class MemberService:
     async def _promote(self, request: AnyRequest, fields: wire.MemberChange) -> Answer:
         record, server = await self._target(request, fields.ID)
         if server is None:
-            raise _refused(_NOT_IN_SYNC if record.is_learner else _NOT_LEARNER)
+            raise wire.failed_precondition(
+                _NOT_IN_SYNC if record.is_learner else _NOT_LEARNER
+            )
         if server.is_voter:
-            raise _refused(_NOT_LEARNER)
+            raise wire.failed_precondition(_NOT_LEARNER)
         try:
             index = await self._repeat(
                 partial(self._gateway.changes.promote, server, _FORWARD)
             )
         except Refusal as refusal:
             if refusal.code is ErrorCode.MEMBERSHIP_CONFLICT:
-                raise _refused(_NOT_IN_SYNC) from None
+                raise wire.failed_precondition(_NOT_IN_SYNC) from None
             if refusal.code is ErrorCode.MEMBER_NOT_FOUND:
                 raise EtcdError(404, _NOT_FOUND) from None
             raise
@@ -179,7 +178,7 @@ class MemberService:
             return self._respond(request)
         taken = {it.record.address for it in self._members(request)} - {record.address}
         if address in taken:
-            raise _refused(_URL_EXISTS)
+            raise wire.failed_precondition(_URL_EXISTS)
         spelling = self._context.server.spelling
         if scheme != self._urls(request).peer_scheme:
             advice = (
@@ -201,7 +200,7 @@ class MemberService:
     async def _move_leader(
         self, request: AnyRequest, fields: wire.MoveLeader
     ) -> Answer:
-        unfit = _refused(_BAD_TRANSFEREE)
+        unfit = wire.failed_precondition(_BAD_TRANSFEREE)
         _, server = await self._target(request, fields.targetID, unfit)
         if server is None or not server.is_voter:
             raise unfit
@@ -254,7 +253,9 @@ class MemberService:
                 # etcd says the same while a voter is down, so its clients try again.
                 raise EtcdError(503, _UNHEALTHY)
             if not version.supports(Feature.ETCD_MEMBERS):
-                raise _refused(f"hraftd 0.9.0 is required; upgrade {record.name}")
+                raise wire.failed_precondition(
+                    f"hraftd 0.9.0 is required; upgrade {record.name}"
+                )
 
     def _is_running(self, member: EtcdMember) -> bool:
         return self._context.connected_version(member.record.name) is not UNKNOWN
@@ -300,12 +301,8 @@ def _parse(urls: list[str]) -> tuple[str, str]:
     raise EtcdError(400, _BAD_URLS)
 
 
-def _refused(reason: str) -> EtcdError:
-    return EtcdError(400, reason, _PRECONDITION)
-
-
 def _lost_quorum(remaining: list[EtcdMember]) -> EtcdError:
     """Return etcd's error for a removal after which too few voters would respond."""
     if any(it.server and it.server.is_voter for it in remaining):
         return EtcdError(503, _UNHEALTHY)
-    return _refused(_TOO_FEW_STARTED)
+    return wire.failed_precondition(_TOO_FEW_STARTED)

@@ -47,7 +47,11 @@ def _fields(*groups: str) -> list[Field]:
 _KEYS = "1 key bytes, 2 range_end bytes"
 _HEADER = "1 header Header"
 
-ENUMS = {"EventType": ("PUT", "DELETE"), "AlarmType": ("NONE", "NOSPACE", "CORRUPT")}
+ENUMS = {
+    "EventType": ("PUT", "DELETE"),
+    "AlarmType": ("NONE", "NOSPACE", "CORRUPT"),
+    "AccessType": ("READ", "WRITE", "READWRITE"),
+}
 
 MESSAGES = {
     "Empty": _fields(),
@@ -149,12 +153,33 @@ MESSAGES = {
     "Alarm": _fields("1 action int64, 2 memberID uint64, 3 alarm int64"),
     "ActiveAlarm": _fields("1 memberID uint64, 2 alarm AlarmType"),
     "AlarmResponse": _fields(_HEADER, "2 alarms *ActiveAlarm"),
-    "AuthStatusResponse": _fields(_HEADER, "2 enabled bool"),
+    # Users and roles.
+    "AuthStatusResponse": _fields(_HEADER, "2 enabled bool, 3 authRevision uint64"),
     "Authenticate": _fields("1 name string, 2 password string"),
     "AuthenticateResponse": _fields(_HEADER, "2 token string"),
+    "UserOptions": _fields("1 no_password bool"),
+    "UserAdd": _fields("1 name string, 2 password string, 3 options UserOptions"),
+    "UserPassword": _fields(
+        "1 name string, 2 password string, 3 hashedPassword string"
+    ),
+    "UserGrant": _fields("1 user string, 2 role string"),
+    "UserRevoke": _fields("1 name string, 2 role string"),
+    "Name": _fields("1 name string"),
+    "Role": _fields("1 role string"),
+    "GrantedPermission": _fields("1 permType int64, 2 key bytes, 3 range_end bytes"),
+    "Permission": _fields("1 permType AccessType, 2 key bytes, 3 range_end bytes"),
+    "RoleGrant": _fields("1 name string, 2 perm GrantedPermission"),
+    "RoleRevoke": _fields("1 role string, 2 key bytes, 3 range_end bytes"),
+    "UsersResponse": _fields(_HEADER, "2 users *string"),
+    "RolesResponse": _fields(_HEADER, "2 roles *string"),
+    "RoleResponse": _fields(_HEADER, "2 perm *Permission"),
     # Snapshots, and what etcd's files hold besides keys.
     "SnapshotResponse": _fields(_HEADER, "2 remaining_bytes uint64, 3 blob bytes"),
     "StoredLease": _fields("1 ID int64, 2 TTL int64, 3 RemainingTTL int64"),
+    "StoredUser": _fields(
+        "1 name string, 2 password bytes, 3 roles *string, 4 options UserOptions"
+    ),
+    "StoredRole": _fields("1 name string, 2 perm *Permission"),
     "WalRecord": _fields("1 type int64, 3 data bytes"),
     "WalEntry": _fields("4 change WalMemberChange"),
     "WalMemberChange": _fields("4 member bytes"),
@@ -207,6 +232,27 @@ METHODS = {
     "Auth/AuthStatus": _method("auth/status", "Empty", "AuthStatusResponse"),
     "Auth/Authenticate": _method(
         "auth/authenticate", "Authenticate", "AuthenticateResponse"
+    ),
+    "Auth/AuthEnable": _method("auth/enable", "Empty", "HeaderResponse"),
+    "Auth/AuthDisable": _method("auth/disable", "Empty", "HeaderResponse"),
+    "Auth/UserAdd": _method("auth/user/add", "UserAdd", "HeaderResponse"),
+    "Auth/UserGet": _method("auth/user/get", "Name", "RolesResponse"),
+    "Auth/UserList": _method("auth/user/list", "Empty", "UsersResponse"),
+    "Auth/UserDelete": _method("auth/user/delete", "Name", "HeaderResponse"),
+    "Auth/UserChangePassword": _method(
+        "auth/user/changepw", "UserPassword", "HeaderResponse"
+    ),
+    "Auth/UserGrantRole": _method("auth/user/grant", "UserGrant", "HeaderResponse"),
+    "Auth/UserRevokeRole": _method("auth/user/revoke", "UserRevoke", "HeaderResponse"),
+    "Auth/RoleAdd": _method("auth/role/add", "Name", "HeaderResponse"),
+    "Auth/RoleGet": _method("auth/role/get", "Role", "RoleResponse"),
+    "Auth/RoleList": _method("auth/role/list", "Empty", "RolesResponse"),
+    "Auth/RoleDelete": _method("auth/role/delete", "Role", "HeaderResponse"),
+    "Auth/RoleGrantPermission": _method(
+        "auth/role/grant", "RoleGrant", "HeaderResponse"
+    ),
+    "Auth/RoleRevokePermission": _method(
+        "auth/role/revoke", "RoleRevoke", "HeaderResponse"
     ),
     f"{_LOCK}/Lock": _method("lock/lock", "Lock", "LockResponse"),
     f"{_LOCK}/Unlock": _method("lock/unlock", "Unlock", "HeaderResponse"),

@@ -17,6 +17,7 @@ is unknown, nothing tells that write from a retry's, so the key must not be dele
 from __future__ import annotations
 
 from base64 import b64decode
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
@@ -26,7 +27,7 @@ from twisted.python.failure import Failure
 from hraftd.common.keepalive import enable_keepalive
 from hraftd.common.parsing import ReadLevel
 from hraftd.etcd_api import wire
-from hraftd.etcd_api.rights import require, writable_by
+from hraftd.etcd_api.rights import allows, require, writable_by
 from hraftd.gateway.pending import Pending
 from hraftd.kv.etcd.layout import name_of, span_of
 from hraftd.kv.etcd.requests import (
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
     from hraftd.etcd_api.wire import Answer
     from hraftd.kv.etcd.layout import Response, Span
     from hraftd.kv.history import Change
+    from hraftd.security.users import User
     from hraftd.web.any_request import AnyRequest
     from hraftd.web.watching.watchers import Watchers
 
@@ -74,8 +76,10 @@ class Queue:
         self._backend = backend
         self._request = request
         self._keys = Keys(name + b"/", name + b"0")
-        self._prefix = request.watched_prefix = name_of(self._keys.key)
-        check_key(self._prefix, backend.limits)
+        check_key(name_of(self._keys.key), backend.limits)
+        #: The keys that the user must stay allowed to read, or else to write.
+        self._needs = [(self._keys, False)]
+        request.may_continue = partial(_has_rights, self._needs)
 
     def _first(self, order: str = "ASCEND", **options: Any) -> Range:
         """Return a request for the first key in order of creation."""
@@ -92,7 +96,8 @@ class Queue:
     ) -> tuple[Place, int]:
         """Join the queue, and return the place and the revision once it is first."""
         key = b"%b%x" % (self._keys.key, lease)
-        require(self._request.as_user, self._prefix, is_write=False)
+        self._require_rights()
+        self._needs.append((Keys(key), True))
         waiters = self._backend.waiters
         waiters.check_not_stopping()
         self._backend.requests.check_keeping_up()
@@ -182,14 +187,18 @@ class Queue:
 
     def _check_rights(self) -> None:
         """Check the user's current rights, which may have changed during a wait."""
-        if self._backend.permissions is not None:
-            self._backend.permissions.check_again(self._request)
-        require(self._request.as_user, self._prefix, is_write=False)
+        self._backend.check_again(self._request)
+        self._require_rights()
+
+    def _require_rights(self) -> None:
+        for keys, is_write in self._needs:
+            require(self._request.as_user, keys.key, keys.range_end, is_write=is_write)
 
     async def _read(self, *ranges: Range) -> tuple[list[Response], int]:
         self._check_rights()
         txn = Txn([], [*map(Operation, ranges)])
         outcome = await self._backend.requests.read(txn, None, ReadLevel.LINEARIZABLE)
+        self._check_rights()
         text, revision = wire.answer_of(self._request, outcome)
         return _found_by(text), revision
 
@@ -252,6 +261,13 @@ class _OneChange(Watcher):
         self.stopProducing()
         if not self.found.called:
             self.found.callback(change)
+
+
+def _has_rights(needs: list[tuple[Keys, bool]], user: User) -> bool:
+    return all(
+        allows(user, keys.key, keys.range_end, is_write=is_write)
+        for keys, is_write in needs
+    )
 
 
 def _after_write(error: CancelledError | Refusal) -> Exception:

@@ -18,12 +18,6 @@ _ALTERNATIVES = {
     ("Auth/User", "auth/user/", "Auth/Role", "auth/role/"): "use hraftd user",
 }
 
-#: A node with etcd's flags cannot have hraftd's users.
-_CERTIFICATES = (
-    "to restrict access, use https client URLs, and require client certificates with "
-    "--client-cert-auth and --trusted-ca-file"
-)
-
 
 def unsupported(name: str, context: SiteContext) -> str:
     """
@@ -35,8 +29,6 @@ def unsupported(name: str, context: SiteContext) -> str:
     advice = next(
         (text for starts, text in _ALTERNATIVES.items() if name.startswith(starts)), ""
     )
-    if context.urls is not None and name.startswith(("Auth/", "auth/")):
-        advice = _CERTIFICATES
     if name in _ENABLE and not context.requires_users:
         if context.permissions is not None:
             advice = "restart the node without --insecure-too"

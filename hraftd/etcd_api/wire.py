@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, get_args
 import msgspec
 
 from hraftd.kv.etcd.checks import NESTED_TOO_DEEPLY
+from hraftd.kv.etcd.errors import EtcdError
 from hraftd.kv.etcd.requests import Fields, Keys, name_in
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
@@ -245,6 +246,12 @@ def etcd_refusal(status: int, message: str, grpc: int = 0) -> Refusal:
     :param grpc: the gRPC code, if the status does not imply it.
     """
     return Refusal(ErrorCode.INVALID_REQUEST, message, status=status, grpc=grpc)
+
+
+def failed_precondition(reason: str) -> EtcdError:
+    """Return an error that programs recognise by its exact code and text."""
+    # gRPC's code for it has the status 400 in etcd's JSON API.
+    return EtcdError(400, reason, 9)
 
 
 def answer_of(request: AnyRequest, outcome: tuple[Evaluated, int]) -> Answer:

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeAlias, TypeVar
 import msgspec
 
 from hraftd.kv.commands import (
+    ACCOUNTS_VERSION,
     BATCH_VERSION,
     ETCD_VERSION,
     TTL_VERSION,
@@ -40,6 +41,7 @@ from hraftd.kv.commands import (
     JournalEntry,
     RequireVersion,
     Set,
+    SetAccounts,
     SetKeepingTTL,
     Timestamped,
     Transaction,
@@ -208,6 +210,8 @@ _ROWS: tuple[Declaration[Any], ...] = (
     Declaration(BackupChunk, 1, Clock.ALWAYS, WhenFull.MEASURE, letter="R"),
     Declaration(RequireVersion, 4, Clock.NEVER, WhenFull.ALLOW, letter="U"),
     Declaration(JournalEntry, 4, Clock.NEVER, WhenFull.MEASURE, letter="M"),
+    # The accounts have a limit of their own, and a revocation must always be possible.
+    Declaration(SetAccounts, ACCOUNTS_VERSION, Clock.NEVER, WhenFull.ALLOW, letter="Z"),
     # Commands with parts.
     Declaration(
         Transaction,

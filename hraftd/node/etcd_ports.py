@@ -58,7 +58,9 @@ class EtcdPorts:
         self._for_peers = _load(settings.peer_files, "peer-", _try_as_peer)
         self._for_links = self._for_peers if settings.peer_scheme == "https" else None
         access = None if self._for_links is None else self._for_links.access
-        self.urls = Urls(settings.client_scheme, settings.peer_scheme, access)
+        files = settings.client_files
+        by_name = files is not None and files.names_users
+        self.urls = Urls(settings.client_scheme, settings.peer_scheme, access, by_name)
 
     def link_context(self) -> ssl.SSLContext | None:
         return None if self._for_links is None else self._for_links.client_context()

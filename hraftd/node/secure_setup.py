@@ -40,6 +40,11 @@ if TYPE_CHECKING:
 #: In seconds.
 _DAY = 86_400.0
 
+OPENS_ETCD_USERS = (
+    "the cluster has etcd's users, which --insecure-too would bypass; start this node "
+    "with hraftd-etcd, or start all nodes with --secure alone"
+)
+
 _log = Logger()
 
 
@@ -108,7 +113,9 @@ def remember_security(settings: Settings) -> None:
         raise CannotStart(f"cannot update {marker.path}: {error.strerror}") from error
 
 
-def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
+def weaknesses(
+    settings: Settings, security: NodeSecurity | None, *, has_etcd_auth: bool = False
+) -> list[str]:
     """Return warnings about any insecure settings of a node."""
     if security is not None:
         found = [*security.weaknesses]
@@ -119,7 +126,8 @@ def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
             )
         return found
     if (etcd := settings.etcd) is not None:
-        kinds = (etcd.clients, etcd.client_files), (etcd.peers, etcd.peer_files)
+        clients = () if has_etcd_auth else etcd.clients
+        kinds = (clients, etcd.client_files), (etcd.peers, etcd.peer_files)
         return [
             f"anyone who can reach a port in --{port.flag} over the network has full "
             "access; use https and a trusted CA file to require a certificate"
@@ -134,7 +142,7 @@ def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
             ("HTTP", settings.http_endpoint),
             ("Raft", settings.raft_endpoint),
         )
-        if _is_reachable(endpoint)
+        if _is_reachable(endpoint) and not (has_etcd_auth and what == "HTTP")
     ]
     if not reachable:
         return []

@@ -20,7 +20,8 @@ Read the modules in this order:
 :mod:`~hraftd.security.errors` has the package's exception.
 :mod:`~hraftd.security.own_certificates`, :mod:`~hraftd.security.diagnosis` and
 :mod:`~hraftd.security.foreign_certificates` deal with certificates that come from
-elsewhere.
+elsewhere. :mod:`~hraftd.security.passwords` and :mod:`~hraftd.security.key_ranges`
+serve etcd's users.
 
 Nothing here depends on Raft or HTTP.
 """

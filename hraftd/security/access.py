@@ -36,7 +36,7 @@ class Access:
 
     #: Pairs of a TLS context and the server name to request, or ``None`` for the host
     #: in the URL. If the client rejects a certificate, it tries the next pair, because
-    #: a node with an ``http.pem`` has two certificates.
+    #: a node with an ``http.pem`` has two certificates. Empty if there is no TLS.
     ways: tuple[tuple[ssl.SSLContext, str | None], ...] = field(repr=False)
     #: The value of the ``Authorization`` header; ``None`` for anonymous access.
     authorization: bytes | None = field(default=None, repr=False)
@@ -117,6 +117,17 @@ def _file_stamp(path: Path) -> tuple[int, ...] | None:
     return status.st_mtime_ns, status.st_size, status.st_ino
 
 
+def authorization_of(user: str | None) -> bytes | None:
+    """Return the header for ``NAME:PASSWORD``, or raise :exc:`SecurityError`."""
+    return None if user is None else basic_authorization(clean_credentials(user))
+
+
+def without_tls(user: str | None) -> Latest:
+    """Return the settings for sending the password of an etcd user unencrypted."""
+    access = Access((), authorization_of(user))
+    return lambda: access
+
+
 def for_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
     """
     Return a function that provides a client's current TLS settings and credentials.
@@ -126,9 +137,7 @@ def for_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
     :param user: the credentials, in the form ``NAME:PASSWORD``.
     :raises SecurityError: if ``ca`` or ``user`` is invalid.
     """
-    authorization = None
-    if user is not None:
-        authorization = basic_authorization(clean_credentials(user))
+    authorization = authorization_of(user)
     if ca is None:
         of_system = Access(((for_clients(None), None),), authorization)
         return lambda: of_system

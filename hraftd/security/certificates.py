@@ -363,3 +363,13 @@ def certificate_of_node(pem: bytes, ca_pem: bytes) -> Certificate:
     raise SecurityError(
         "the certificate in node.pem was not issued by the CA in ca.pem"
     )
+
+
+def common_name(der: bytes) -> str | None:
+    """Return the last common name of a certificate's subject, as Go's library does."""
+    try:
+        subject = x509.load_der_x509_certificate(der).subject
+    except ValueError:
+        return None
+    names = subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return str(names[-1].value) if names else None

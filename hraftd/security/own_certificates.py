@@ -36,6 +36,8 @@ class CertificateFiles(NamedTuple):
     max_version: ssl.TLSVersion = ssl.TLSVersion.MAXIMUM_SUPPORTED
     #: OpenSSL's names of the cipher suites for TLS 1.2, if not the default ones.
     ciphers: tuple[str, ...] = ()
+    #: Whether the common name in a client's certificate names one of etcd's users.
+    names_users: bool = False
 
 
 class OwnCertificates:
@@ -74,9 +76,9 @@ class OwnCertificates:
     def client_context(self) -> ssl.SSLContext:
         return self._latest()[1]
 
-    def access(self) -> Access:
+    def access(self, authorization: bytes | None = None) -> Access:
         """Return the settings for an HTTP client that presents the certificate."""
-        return Access(((self.client_context(), None),))
+        return Access(((self.client_context(), None),), authorization)
 
 
 def _read(

@@ -94,5 +94,10 @@ class Tokens:
         return key
 
 
+def token_for(key: bytes, digest: str) -> bytes:
+    """Return the token for a digest, if all nodes share a single random key."""
+    return _PREFIX + _mac(key, digest)
+
+
 def _mac(key: bytes, digest: str) -> bytes:
     return hmac.new(key, digest.encode(), "sha256").hexdigest()[:_DIGITS].encode()

@@ -39,6 +39,8 @@ from hraftd.security.errors import SecurityError
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from hraftd.security.key_ranges import RoleRights
+
 #: The user whose passwords are in ``admin.password``.
 ADMIN = "admin"
 
@@ -75,11 +77,18 @@ class User:
     is_guessable: bool = False
     #: The methods of a replicated class that the user may call; an empty name for all.
     call: tuple[str, ...] = ()
+    #: Set for one of etcd's users. In etcd's API, these replace the prefixes.
+    role_rights: RoleRights | None = None
 
     @property
     def is_known(self) -> bool:
         """Whether this is an authenticated user rather than ``anyone``."""
-        return self.name != ANYONE
+        return self.name != ANYONE or self.role_rights is not None
+
+    @property
+    def label(self) -> str:
+        """The name for messages. One of etcd's users may have any text as a name."""
+        return self.name if _NAME.fullmatch(self.name) else ascii(self.name[:64])
 
     def may_read(self, key: str) -> bool:
         """

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Protocol
 from hraftd.web.responses import Reply
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from hraftd.security.users import User
     from hraftd.web.connections.backpressure import Output
@@ -38,8 +38,8 @@ class AnyRequest(Reply, Protocol):
     is_insecure: bool
     #: Whether the request changes nothing, despite its method.
     only_reads: bool
-    #: The prefix that the user of an etcd watch must remain allowed to read.
-    watched_prefix: str | None
+    #: Returns whether a user has the rights that an etcd watch or wait still needs.
+    may_continue: Callable[[User], bool] | None
     #: For the audit log: what :meth:`record_target` got, and the start of the response.
     target: object
     answer_begins: bytes

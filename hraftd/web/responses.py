@@ -137,6 +137,13 @@ class KeysAndRanges(msgspec.Struct, frozen=True):
     ranges: list[tuple[str, str | None]]
 
 
+class UserAndRole(msgspec.Struct, frozen=True):
+    """What a call that changes etcd's users names, for the audit log."""
+
+    user: str | None
+    role: str | None
+
+
 class PendingResponse(msgspec.Struct, frozen=True):
     """A response that a route will complete once its read or write has finished."""
 

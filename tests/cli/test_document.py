@@ -15,7 +15,7 @@ TEXT = (ROOT / "docs" / "reference/command-line.rst").read_text("utf-8")
 
 def test_every_command_is_documented() -> None:
     """No command is missing, and every documented command exists."""
-    written = set(re.findall(r"``(?:hraftd )?([a-z]+)(?: [^`]*)?``", TEXT))
+    written = set(re.findall(r"``(?:hraftd )?([a-z-]+)(?: [^`]*)?``", TEXT))
     typed = set(re.findall(r"hraftd ([a-z]+)", TEXT))
     assert set(COMMANDS) <= written | typed
     assert typed <= set(COMMANDS)

@@ -321,7 +321,7 @@ def test_top_level_help_lists_all_commands(
     with pytest.raises(SystemExit):
         Options().parseOptions(["--help"])
     text = capsys.readouterr().out
-    listed = re.findall(r"^  hraftd (\w+) +\w", text, re.M)
+    listed = re.findall(r"^  hraftd ([\w-]+) +\w", text, re.M)
     assert listed == [*COMMANDS]
     assert max(map(len, text.splitlines())) <= 80
     assert "as a path: ./get" in text

@@ -18,8 +18,9 @@ import pytest
 from hraftd.cli.exit_codes import DONE, FAILED
 from hraftd.cli.offline.recover import WARNING
 from hraftd.cli.process import run_command
+from hraftd.kv.accounts import Accounts
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set
+from hraftd.kv.commands import Set, SetAccounts
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState
 from hraftd.storage.database import Database
@@ -118,6 +119,34 @@ def test_recover_warns_if_the_data_will_come_from_another_node(
     assert operator.recovers("--yes") == DONE
     said = capsys.readouterr().out
     assert "first is the first voter, so its data will replace this node's" in said
+
+
+@pytest.mark.parametrize(
+    ("is_enabled", "state"), [(True, "enabled"), (False, "DISABLED")]
+)
+def test_recover_says_whether_etcds_authentication_will_be_enabled(
+    operator: _Operator,
+    capsys: pytest.CaptureFixture[str],
+    is_enabled: bool,
+    state: str,
+) -> None:
+    command = encode_command(SetAccounts(Accounts(revision=2, is_enabled=is_enabled)))
+    with closing(Database(operator.data_dir, NODE)) as database:
+        database.open()
+        database.write(HardState(1, NODE), [Entry(3, 1, command)], CLUSTER)
+    assert operator.recovers("--yes") == DONE
+    assert f"etcd's authentication will be {state}" in capsys.readouterr().out
+
+
+def test_recover_warns_that_etcd_keys_without_users_will_be_open(
+    operator: _Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
+    command = encode_command(Set((("etcd/key/a", "1"),)))
+    with closing(Database(operator.data_dir, NODE)) as database:
+        database.open()
+        database.write(HardState(1, NODE), [Entry(3, 1, command)], CLUSTER)
+    assert operator.recovers("--yes") == DONE
+    assert "anyone will have access" in capsys.readouterr().out
 
 
 def test_recover_warns_if_the_clock_is_behind_the_data(

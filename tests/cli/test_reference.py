@@ -92,7 +92,7 @@ def test_zsh_loads_the_script_and_registers_the_completion(scripts: Path) -> Non
 def test_man_page_renders_and_covers_every_command_and_option(tmp_path: Path) -> None:
     lines = list(page(all_commands(), "1.0"))
     text = "\n".join(lines).replace("\\-", "-")
-    assert set(COMMANDS) <= set(re.findall(r"^\.SS hraftd (\w+)", text, re.M))
+    assert set(COMMANDS) <= set(re.findall(r"^\.SS hraftd ([\w-]+)", text, re.M))
     for command in all_commands():
         for option in command.options:
             if option.names[-1] != "--help":

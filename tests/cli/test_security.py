@@ -269,7 +269,7 @@ def test_ca_and_user_environment_variables_grant_only_that_users_access_rights(
         ran = ask(*words, **told)
         assert (ran.status, ran.out) == (FAILED, "")
         assert "app is not allowed to" in ran.err
-        assert ran.err.endswith("use --secure DIR to act as the administrator")
+        assert "use --secure DIR to act as the administrator" in ran.err
     assert ask("list", "--secure", str(secure), **told).status == DONE
 
 

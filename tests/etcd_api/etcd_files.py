@@ -80,7 +80,9 @@ def database(seed: int = 0, page_size: int = 4096, **given: Items) -> bytes:
             return bytes(16) + _node(0, LEAF, items, 1 << 30)
         return pack("<QQ", tree(items), 0)
 
-    buckets = {"auth": {}, "key": {}, "lease": {}, "meta": {}} | given
+    buckets = {
+        it: {} for it in ["auth", "authRoles", "authUsers", "key", "lease", "meta"]
+    } | given
     roots = [(it.encode(), bucket(sorted(buckets[it].items()))) for it in buckets]
     old_root, root = append(LEAF, []), append(LEAF, sorted(roots), flags=1)
     end = 2 + len(body) // page_size

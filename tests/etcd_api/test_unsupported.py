@@ -8,9 +8,6 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.web.context import Urls
-from hraftd.web.site import HttpSite
 from tests.etcd_api.grpc import Client
 from tests.tools.grpc_codes import Code
 from tests.web import Browser, OneNode
@@ -20,17 +17,9 @@ OFF = "authentication is off"
 
 
 @pytest.mark.parametrize("is_grpc", [False, True])
-@pytest.mark.parametrize(
-    ("urls", "advice"),
-    [(None, "hraftd secure"), (Urls("http", "http", None), "--trusted-ca-file")],
-)
-def test_request_to_enable_authentication_leaves_a_warning(
-    urls: Urls | None, advice: str, is_grpc: bool
-) -> None:
-    node = OneNode(Clock())
-    node.site = HttpSite(
-        node.gateway, node.server, node.clock, load_etcd_api, urls=urls
-    )
+def test_request_to_enable_authentication_leaves_a_warning(is_grpc: bool) -> None:
+    """Only a node with etcd's flags has etcd's users."""
+    node, advice = OneNode(Clock()), "hraftd secure"
     client, browser = Client(node), Browser(node.site, node.clock)
 
     def ask(method: str, path: str) -> Any:
@@ -47,9 +36,7 @@ def test_request_to_enable_authentication_leaves_a_warning(
         assert code == Code.UNIMPLEMENTED
         return text
 
-    assert refusal("Auth/UserAdd", "auth/user/add").endswith(
-        advice if urls else "hraftd user"
-    )
+    assert refusal("Auth/UserAdd", "auth/user/add").endswith("hraftd user")
     assert ask("GET", "/status")["weaknesses"] == []
     with capturedLogs() as events:
         for _ in range(3):

@@ -45,6 +45,8 @@ class Outcome(NamedTuple):
     is_refused: bool
     #: The body of an HTTP response, or the message of a gRPC status.
     text: str
+    #: The HTTP status, or the gRPC code plus 1000; 200 if a call has a response.
+    status: int = 200
 
 
 class Node:
@@ -52,6 +54,8 @@ class Node:
 
     def __init__(self, name: str, *, has_fast_paths: bool) -> None:
         self.name, self._has_fast_paths = name, has_fast_paths
+        #: What later requests present, if anything.
+        self.token: str | None = None
         group = self._new_group()
         group.first("a")
         for each in "bc":
@@ -98,7 +102,7 @@ class Node:
         )
         self._grpc = _GrpcClient(self)
         # The first call on a connection never takes a shortcut.
-        self._grpc.call("Auth/AuthStatus")
+        self._grpc.call("Maintenance/Status")
 
     # Requests.
 
@@ -108,12 +112,14 @@ class Node:
         # A real transport does not mind being resumed while it closes.
         transport.resumeProducing = lambda: None
         head = f"{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}"
+        if self.token:
+            head += f"\r\nAuthorization: {self.token}"
         channel.dataReceived(f"{head}\r\n\r\n{body}".encode("latin-1"))
 
         def poll() -> Outcome | None:
             head, _, text = transport.value().decode("latin-1").partition("\r\n\r\n")
             status = re.match(r"HTTP/1.1 (\d+)", head)
-            return status and Outcome(status[1] in ("503", "504"), text)
+            return status and Outcome(status[1] in ("503", "504"), text, int(status[1]))
 
         return poll
 
@@ -121,19 +127,25 @@ class Node:
         """Like :meth:`send`, for the gRPC equivalent of a JSON request."""
         name, client = GRPC_NAMES[path], self._grpc
         request = messages.encode(METHODS[name].request, body)
-        call = client.begin(name)
+        call = client.begin(name, **{"token": self.token} if self.token else {})
         is_stream = name.endswith(("Watch", "KeepAlive"))
         client.h2.send_data(call.id, framed(request), end_stream=not is_stream)
 
         def poll() -> Outcome | None:
             if call.messages:
-                return Outcome(is_refused=False, text="")
+                # A watch that is denied gets a message, whose field 6 is the reason.
+                reasons = call.messages[0][6] if name.endswith("Watch") else []
+                return Outcome(is_refused=False, text=b"".join(reasons).decode())
             code, text = call.status or (None, "")
             if code is not None and name.endswith("Snapshot"):
                 # etcdctl would retry this without end.
                 assert code != Code.UNAVAILABLE
-                return Outcome("cannot hold a replicated class" not in text, text)
-            return None if code is None else Outcome(code == Code.UNAVAILABLE, text)
+                return Outcome(
+                    "cannot hold a replicated class" not in text, text, 1000 + code
+                )
+            if code is None:
+                return None
+            return Outcome(code == Code.UNAVAILABLE, text, 1000 + code)
 
         return poll
 

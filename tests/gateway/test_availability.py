@@ -72,7 +72,9 @@ REASONS = {
 }
 
 #: Each line of letters gives the answers to the requests below it, in the order of
-#: ``CONDITIONS``. A request that has a gRPC equivalent is made both ways.
+#: ``CONDITIONS``. A request that has a gRPC equivalent is made both ways. These nodes
+#: lack etcd's flags, so they answer the last few with "not supported";
+#: :mod:`tests.gateway.test_access` repeats the table with etcd's users.
 TABLE = """
 .. .. ... . .. ... .. ...
     GET /
@@ -191,6 +193,22 @@ TABLE = """
     GRPC /v3/maintenance/snapshot {}
 .. .. ..m . r. ... .. ...
     POST /v3/auth/authenticate {}
+.. .. ... . .. ... .. ...
+    POST /v3/auth/enable {}
+    POST /v3/auth/disable {}
+    POST /v3/auth/user/add {}
+    POST /v3/auth/user/get {}
+    POST /v3/auth/user/list {}
+    POST /v3/auth/user/delete {}
+    POST /v3/auth/user/changepw {}
+    POST /v3/auth/user/grant {}
+    POST /v3/auth/user/revoke {}
+    POST /v3/auth/role/add {}
+    POST /v3/auth/role/get {}
+    POST /v3/auth/role/list {}
+    POST /v3/auth/role/delete {}
+    POST /v3/auth/role/grant {}
+    POST /v3/auth/role/revoke {}
 """
 
 

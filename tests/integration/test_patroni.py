@@ -15,7 +15,7 @@ import sys
 import tempfile
 import threading
 import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPException
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -24,20 +24,25 @@ import pytest
 import yaml
 from attrs import define, field
 
+from tests.etcd_api import b64
 from tests.project.pages import text_of
 from tests.tools.etcd_json import call
 from tests.tools.nodes import Connection, ask_leader, leader_among
 from tests.tools.ports import free_port
 from tests.tools.processes import ROOT, Program, command, until
 
+from .etcd_users import Members
 from .releases import upgrade
 from .secure import run
+from .test_etcd_command import Cluster, cluster
 from .test_recovery import members_file, recovered
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from tests.tools.nodes import Node, Processes
+
+__all__ = ["cluster"]
 
 # Not importorskip, as trial imports this module too.
 try:
@@ -215,6 +220,21 @@ def members(
     nodes: list[Node], secure_directory: Path, password: str
 ) -> Iterator[list[Member]]:
     """Return the Patroni members, which have not been started yet."""
+    store = {
+        "hosts": [node.http for node in nodes],
+        "protocol": "https",
+        "username": "patroni",
+        "password": password,
+    }
+    with patroni_members(store, secure_directory / "ca.pem") as found:
+        yield found
+
+
+@contextmanager
+def patroni_members(
+    store: dict[str, Any], authority: Path | None = None
+) -> Iterator[list[Member]]:
+    """Configure two members with an ``etcd3`` section, and kill them afterwards."""
     try:
         subprocess.run([command("patroni"), "--version"], cwd="/", check=True, **_OWNER)
     except PermissionError:
@@ -223,14 +243,8 @@ def members(
     with tempfile.TemporaryDirectory(prefix="patroni") as directory:
         folder = Path(directory)
         folder.chmod(0o755)
-        authority = shutil.copy(secure_directory / "ca.pem", folder)
-        store = {
-            "hosts": [node.http for node in nodes],
-            "protocol": "https",
-            "cacert": str(authority),
-            "username": "patroni",
-            "password": password,
-        }
+        if authority is not None:
+            store = store | {"cacert": str(shutil.copy(authority, folder))}
         found = [Member(folder / name, name=name) for name in ("pg0", "pg1")]
         for member in found:
             member.configure(store)
@@ -366,3 +380,33 @@ def test_primary_survives_upgrade_and_restore_and_rows_survive_recovery(
     assert watch.looks > 100
     for node in nodes:
         assert "Traceback" not in node.log
+
+
+def test_primary_outlasts_a_new_password_hash_and_the_leader(cluster: Cluster) -> None:
+    """As with Pigsty, Patroni is one of etcd's users, with only its own prefix."""
+    nodes = Members(cluster)
+    scope = yaml.safe_load((ROOT / "conf/patroni.yml").read_text())["scope"]
+    nodes.enable("patroni", f"/service/{scope}/")
+    hosts = [f"localhost:{cluster.client[name]}" for name in nodes.programs]
+    store = {"hosts": hosts, "username": "patroni", "password": "patroni"}
+
+    def leader_key() -> dict[str, str]:
+        key = b64(f"/service/{scope}/leader")
+        [found] = nodes.call("kv/range", key=key)["kvs"]
+        return found
+
+    def until_quiet() -> None:
+        cycles = primary.quiet_cycles() + 3
+        until(lambda: primary.quiet_cycles() >= cycles, "three quiet cycles")
+
+    with patroni_members(store) as (primary, _):
+        primary.launch()
+        until_quiet()
+        before = leader_key()
+        nodes.call("auth/user/changepw", name="patroni", password="patroni")
+        until_quiet()
+        nodes.kill_leader()
+        until_quiet()
+        assert leader_key() == before
+        assert primary.role() == "primary"
+        assert "demot" not in primary.log.lower()

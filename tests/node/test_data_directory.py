@@ -128,11 +128,11 @@ def test_flags_must_agree_with_the_restored_members(members, line, words) -> Non
     ("data", "words"),
     [
         (holding(b"v")[:-1], "db is damaged (the file is truncated)"),
-        (database(auth={b"authEnabled": b"\1"}), "etcdctl auth disable"),
+        (database(authUsers={b"u": b"\x0a\1u\x12\1?"}), "is not a bcrypt hash"),
         (holding(b"v", key=b"\n" * 1024), r"the key '\n\n"),
         (holding(bytes(1_600_000)), "--max-request-bytes"),
     ],
-    ids=["damaged", "authentication", "key", "value"],
+    ids=["damaged", "password", "key", "value"],
 )
 def test_unsuitable_snapshot_is_refused(data: bytes, words: str) -> None:
     restore(DATA, data, log(ALONE))

@@ -94,6 +94,7 @@ class FakeServer:
 
     server_id: str
     cluster_id: str | None = CLUSTER
+    configuration: Configuration = field(factory=lambda: Configuration(()))
     requests: list[Request] = field(factory=list)
     hold: bool = False
     held: list[Deferred[Response]] = field(factory=list)

@@ -73,6 +73,9 @@ NOT_TUNED = {
     "a limit on input: beyond it there is only a refusal, and within it a promise": """
         gateway.backups.backup_file.MAX_CHUNK_BYTES
         gateway.backups.backup_file._MAX_HEADER_BYTES
+        kv.accounts.MAX_BYTES
+        kv.accounts.MAX_ROLES
+        kv.accounts.MAX_USERS
         kv.commands.MAX_IDEMPOTENCY_KEY_LENGTH
         kv.etcd.checks.MAX_NESTING
         kv.etcd.keys.MAX_SORTED

@@ -211,7 +211,7 @@ def keys():
 def offer(names):
     """Return what this version offers, while its node runs."""
     overview = command("--help")
-    commands = {"", *re.findall(r"^  hraftd ([a-z]+)", overview, re.MULTILINE)}
+    commands = {"", *re.findall(r"^  hraftd ([a-z-]+)", overview, re.MULTILINE)}
     return {
         "names": offered.promised(Path("docs"), names),
         "options": {name: offered.options(name) for name in sorted(commands)},

@@ -22,6 +22,9 @@ def test_every_limit_is_small_in_some_schedules_and_real_in_others() -> None:
         values = [run[name] for run in runs]
         if name == "comparison_ms":
             assert max(values) < real
+        elif name == "bcrypt_cost":
+            # This is no limit, and every simulated machine lowers it.
+            assert set(values) == {real}
         else:
             assert min(values) < max(values) == real, name
 

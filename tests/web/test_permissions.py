@@ -324,9 +324,11 @@ def test_watch_is_closed_when_its_user_loses_read_permission() -> None:
         answer = connection.send(request("GET /watch?prefix=app/", user))
         assert answer.startswith(b"HTTP/1.1 200 ")
     nodes.directory.change(app="read:app/ read:b/", web="read:b/")
+    nodes.nodes[0].clock.advance(0)
     assert web.transport.disconnecting
     assert not app.transport.disconnecting
     nodes.directory.change()
+    nodes.nodes[0].clock.advance(0)
     assert app.transport.disconnecting
     assert not admin.transport.disconnecting
 
@@ -337,8 +339,10 @@ def test_page_event_stream_is_closed_when_its_user_is_removed() -> None:
     page = nodes.connect()[0]
     assert page.send(request("GET /events", "prometheus")).startswith(b"HTTP/1.1 200 ")
     nodes.directory.change(prometheus="", app="")
+    nodes.nodes[0].clock.advance(0)
     assert not page.transport.disconnecting
     nodes.directory.change(app="")
+    nodes.nodes[0].clock.advance(0)
     assert page.transport.disconnecting
 
 
@@ -348,10 +352,15 @@ def test_rechecking_access_rights_of_many_watches_does_not_block_the_node() -> N
     watches = [nodes.connect()[0] for _ in range(600)]
     for watch in watches:
         watch.channel.dataReceived(request("GET /watch?prefix=app/", "app"))
+    clock, ended = nodes.nodes[0].clock, []
+    clock.advance(0)
     nodes.directory.change(app="")
-    ended = sum(watch.transport.disconnecting for watch in watches)
-    assert 100 < ended < 500
-    nodes.nodes[0].clock.advance(0)
+    # This runs between the first turn and the second.
+    clock.callLater(
+        0, lambda: ended.extend(it for it in watches if it.transport.disconnecting)
+    )
+    clock.advance(0)
+    assert 100 < len(ended) < 500
     assert all(watch.transport.disconnecting for watch in watches)
 
 

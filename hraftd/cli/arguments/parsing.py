@@ -397,6 +397,11 @@ def recover_options(parser: ArgumentParser) -> None:
     parser.add_argument("--version", action="version", version=version_line())
 
 
+def root_token_options(parser: ArgumentParser) -> None:
+    parser.epilog = _NO_CLUSTER_EPILOG
+    _argument(parser, "DATA_DIR", "the data directory of the node", path)
+
+
 def completion_options(parser: ArgumentParser) -> None:
     parser.epilog = _NO_CLUSTER_EPILOG
     parser.add_argument("shell", choices=SHELLS, metavar="SHELL", help="the shell")

@@ -104,7 +104,7 @@ _UNSUPPORTED_BECAUSE = {
     "a node admits every certificate from a trusted authority": """
         experimental-peer-skip-client-san-verification=true
     """,
-    "there are no users or passwords; restrict access with --trusted-ca-file": """
+    "a token lasts until its user's password is set again, and new hashes cost 10": """
         auth-token=simple auth-token-ttl=300 bcrypt-cost=10
     """,
     "hraftd has no such setting": """

@@ -55,7 +55,7 @@ def certificates_of(
         least = ssl.TLSVersion.TLSv1_3
         if least > most:
             raise FlagError("--cipher-suites has no usable suite for TLS 1.2; add one")
-    return CertificateFiles(cert, key, ca, least, most, ciphers)
+    return CertificateFiles(cert, key, ca, least, most, ciphers, auth == "true")
 
 
 def _version(given: Mapping[str, str], flag: str, default: str) -> ssl.TLSVersion:

@@ -197,6 +197,13 @@ def _plan(node: StoppedNode, members: Sequence[Server]) -> Iterator[str]:
     yield "They will be:"
     yield from _lines(members)
     yield from WARNING.splitlines()
+    if (accounts := node.store.accounts) is not None:
+        state = "enabled" if accounts.is_enabled else "DISABLED, so anyone has access"
+        yield f"- etcd's authentication will be {state}."
+        yield "  This node may have missed changes to the users: repeat any revocation."
+    elif node.store.page("etcd/", None, 1).items:
+        yield "- This data has none of etcd's users. If the cluster has any, it is from"
+        yield "  before the first, and anyone will have access."
     if len(members) > 1:
         yield from _JOINT.splitlines()
     if node.has_writes_since_recovery:

@@ -75,6 +75,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
         ca: str | Path | None = None,
         user: str | None = None,
         secure: str | Path | Latest | None = None,
+        tls: bool = True,
     ) -> None:
         """
         Create a client. Nothing is sent until the first request.
@@ -92,7 +93,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
             timeout=timeout,
             level=level,
             wait_for_nodes=wait_for_nodes,
-            secure=choose_access(https=https, ca=ca, user=user, secure=secure),
+            secure=choose_access(https=https, ca=ca, user=user, secure=secure, tls=tls),
         )
         self._backend = self._new_backend()
 

@@ -97,7 +97,7 @@ async def send(
     headers = SecretHeaders({name: [value] for name, value in request.headers.items()})
     if access is not None and access.authorization is not None:
         headers.addRawHeader(b"Authorization", access.authorization)
-    scheme = "http" if access is None else "https"
+    scheme = "https" if access is not None and access.ways else "http"
     node: Any = NodeAgent(agent, f"{scheme}://{host}")
     response: IResponse = await HTTPClient(node).request(
         request.method,
@@ -180,7 +180,7 @@ class _Endpoints:
         host = uri.host.decode("ascii")
         endpoint: IStreamClientEndpoint
         endpoint = Host(self.reactor, host, uri.port, CONNECT_SECONDS, self.peer)
-        if self.access is not None:
+        if self.access is not None and self.access().ways:
             from hraftd.security.access import SecureEndpoint
 
             endpoint = SecureEndpoint(

@@ -7,6 +7,7 @@ clients that need it.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from hraftd.common.environment import (
@@ -14,6 +15,7 @@ from hraftd.common.environment import (
     CLIENT_CERT,
     CLIENT_KEY,
     SECURE,
+    TLS,
     USER,
     client_variables,
 )
@@ -37,6 +39,7 @@ def choose_access(
     ca: str | Path | None,
     user: str | None,
     secure: str | Path | Latest | None,
+    tls: bool = True,
 ) -> Latest | None:
     """
     Return the TLS settings and credentials for a secure cluster.
@@ -45,6 +48,15 @@ def choose_access(
     :return: ``None`` for a cluster without security.
     :raises ValueError: if a file is missing or invalid, or the arguments conflict.
     """
+    if not tls:
+        if https or ca is not None or secure is not None:
+            raise ValueError(
+                f"tls=False and {TLS}=off cannot be combined with https://, a "
+                "certificate authority or a security directory"
+            )
+        from hraftd.security.access import without_tls
+
+        return without_tls(user)
     if secure is None:
         if not https and ca is None and user is None:
             return None
@@ -63,20 +75,24 @@ def choose_access(
 
 def certificate_options(environment: Mapping[str, str]) -> dict[str, Any]:
     """
-    Return a client's arguments for the certificate in the environment, if any.
+    Return a client's arguments for any certificate, or lack of TLS, in the environment.
 
     :raises ValueError: if a file is missing or invalid.
     """
     environment = client_variables(environment)
+    options: dict[str, Any] = {"tls": False} if environment.get(TLS) == "off" else {}
     if not (certificate := environment.get(CLIENT_CERT)):
-        return {}
+        return options
+    from hraftd.security.access import authorization_of
     from hraftd.security.own_certificates import CertificateFiles, OwnCertificates
 
-    if environment.get(SECURE) or environment.get(USER):
-        raise ValueError(f"{CLIENT_CERT} cannot be combined with {SECURE} or {USER}")
+    if environment.get(SECURE):
+        raise ValueError(f"{CLIENT_CERT} cannot be combined with {SECURE}")
     key, ca = environment.get(CLIENT_KEY) or certificate, environment.get(CA) or None
     files = CertificateFiles(certificate, key, ca)
-    return {"secure": OwnCertificates(files).access, "ca": None}
+    authorization = authorization_of(environment.get(USER))
+    access = partial(OwnCertificates(files).access, authorization)
+    return options | {"secure": access, "ca": None, "user": None}
 
 
 def is_disconnect(error: ssl.SSLError) -> bool:
@@ -107,7 +123,7 @@ def advice(error: ssl.SSLError) -> str:
     if isinstance(error, NotEncrypted):
         return (
             "the server does not speak TLS; use http:// if the cluster runs without "
-            "--secure"
+            "--secure, and tls=False to log in as one of etcd's users"
         )
     if has_unknown_authority(error):
         return (
@@ -122,8 +138,5 @@ def advice(error: ssl.SSLError) -> str:
         )
     failure = f"TLS failed: {reason_of(error)}"
     if getattr(error, "reason", None) == "TLSV13_ALERT_CERTIFICATE_REQUIRED":
-        return (
-            f"{failure}; set HRAFTD_CLIENT_CERT and HRAFTD_CLIENT_KEY instead of "
-            "HRAFTD_USER"
-        )
+        return f"{failure}; set HRAFTD_CLIENT_CERT and HRAFTD_CLIENT_KEY"
     return failure

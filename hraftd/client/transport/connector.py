@@ -60,7 +60,7 @@ class Connector:
         """
         node = ascii_address(address)
         endpoint = Host(self._reactor, node.host, node.port, CONNECT_SECONDS, peer)
-        if self._access is None:
+        if self._access is None or not self._access().ways:
             host = str(node).removesuffix(":80")
             return Connection(await open_socket(endpoint), host, self._seconds)
         *others, last = self._access().ways

@@ -33,7 +33,7 @@ class HealthWatch(GrpcStream, kw_only=True):
     _reported: bytes | None = None
 
     def message_received(self, message: bytes) -> None:
-        if self.site.root.etcd.backend.permissions is None:
+        if not self.site.root.etcd.backend.has_users:
             # Otherwise the connection times out, unless a user makes calls on it.
             self.connection.trust()
         if message in _WHOLE_SERVER:

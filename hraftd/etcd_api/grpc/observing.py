@@ -11,7 +11,7 @@ class ObserveCall(Call, kw_only=True):
     """A call that has one request, and any number of responses."""
 
     async def answer(self, request: GrpcRequest) -> None:
-        self.admit(request)
+        await self.admit(request)
         if self.leader is not None:
             self.leader.add(self)
         fields = convert(await self.decode_in_steps(request), Named)

@@ -137,12 +137,13 @@ class RenewalCall(Call, kw_only=True):
 
     async def answer(self, request: GrpcRequest) -> None:
         """Renew the leases that have waited longest, and send the responses."""
-        self.admit(request)
         api = self.api
         count = min(max(int(len(self._waiting) * _SHARE), _MIN_LEASES), _MAX_LEASES)
         oldest = [*islice(self._waiting, count)]
         renewals = [*map(self._waiting.pop, oldest)]
         request.complete_at = renewals[0].arrived_at
+        # A renewal that arrives during this wait needs a later check of its user.
+        await self.admit(request)
         leases = [messages.lease_in(it[PREFIX_BYTES:]) for it in oldest]
         outcomes = await api.leases.renew(request, leases)
         self._count(-sum(map(len, oldest)))

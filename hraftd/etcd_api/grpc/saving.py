@@ -10,13 +10,13 @@ from hraftd.common.steps import pause, run_in_steps
 from hraftd.etcd_api.grpc import messages
 from hraftd.etcd_api.grpc.calls import Call, GrpcRequest
 from hraftd.etcd_api.protobuf import CLASSES
-from hraftd.etcd_api.rights import require
+from hraftd.etcd_api.rights import require_everything
 from hraftd.etcd_api.snapshots.saving import SnapshotFile, cannot_hold, revision_to_save
 from hraftd.etcd_api.wire import etcd_refusal
 from hraftd.gateway import availability
 from hraftd.gateway.availability import Need
 from hraftd.server.requests.refusals import Refusal
-from hraftd.web.routes.backups import STALLED_SECONDS
+from hraftd.web.routes.backups import NO_BACKUP_ALONE, STALLED_SECONDS
 
 if TYPE_CHECKING:
     from hraftd.web.context import SiteContext
@@ -37,10 +37,14 @@ class SnapshotCall(Call, kw_only=True):
     _drained: Deferred[None] | None = None
 
     async def answer(self, request: GrpcRequest) -> None:
-        # As for a backup, the user must be able to read all keys.
         request.only_reads = True
-        self.admit(request)
-        require(request.as_user, "", is_write=False)
+        try:
+            await self.admit(request)
+        except Refusal as refusal:
+            if refusal.status != 503:
+                raise
+            raise etcd_refusal(412, refusal.message + NO_BACKUP_ALONE) from refusal
+        require_everything(request.as_user)
         await self.turn.acquire()
         try:
             await self._save()
@@ -64,7 +68,8 @@ class SnapshotCall(Call, kw_only=True):
         revision = revision_to_save(backend.revision, backend.store.history.deletions)
         state = backend.store.etcd_state.freeze()
         try:
-            await self._send_file(SnapshotFile(state, revision), revision)
+            file = SnapshotFile(state, revision, backend.store.accounts)
+            await self._send_file(file, revision)
         finally:
             state.records.release()
             state.deadlines.release()

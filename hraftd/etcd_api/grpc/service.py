@@ -77,7 +77,7 @@ class GrpcService:
             return HealthWatch(
                 connection, site, stream_id, headers, site.seconds(), watches=watches
             )
-        if method is None or not _is_grpc(headers):
+        if method is None or self._api.withholds(method.name) or not _is_grpc(headers):
             return _Unsupported(
                 connection, site, stream_id, headers, None, api=self._api
             )

@@ -3,7 +3,8 @@ Serves the most common calls without a stream, a request or a coroutine for each
 
 They are a ``Range`` that reads one small, current key (a *lookup*), and the writes that
 :meth:`~hraftd.etcd_api.keys.KeyService.write_at_once` accepts. The lookups that arrive
-together share one wait for a fresh state.
+together share one wait for a fresh state. If the cluster has etcd's users, so do the
+writes, and a call starts again if those users have changed by then.
 
 Anything unusual, and any call that would be refused, is left untouched for
 :mod:`.calls`. That also takes over a call that fails, or whose response cannot be sent
@@ -35,7 +36,7 @@ from hraftd.kv.etcd.requests import Put, Txn
 from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from twisted.internet.interfaces import IDelayedCall
     from twisted.python.failure import Failure
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from hraftd.etcd_api.grpc.connection import GrpcConnection, Part
     from hraftd.etcd_api.grpc.leaders import LeaderRequirement
     from hraftd.etcd_api.protocol import Method
+    from hraftd.kv.accounts import Accounts
     from hraftd.security.users import User
 
     _Headers: TypeAlias = dict[bytes, bytes]
@@ -70,6 +72,8 @@ class _Call(msgspec.Struct):
     method: Method
     message: bytes
     began: float
+    #: The user, and the accounts of etcd's users at the time when it was identified.
+    accounts: Accounts | None
     user: User | None = None
     #: The stored name that a lookup reads, or the outcome that a write awaits.
     name: str = ""
@@ -89,6 +93,7 @@ class Shortcuts:
         self._api = api
         self._backend = self._api.backend
         self._leader = leader
+        self._has_lease = self._backend.requests.freshness[ReadLevel.LEASE].is_fresh
         self._tally = cache(partial(site.traffic.tally, b"POST"))
         #: The calls that await their responses.
         self.waiting: dict[int, _Call] = {}
@@ -107,6 +112,11 @@ class Shortcuts:
         now = self._connection.channel.used_at = site.seconds()
         opened: dict[int, _Headers] = {}
         lookups: dict[ReadLevel, list[_Call]] = {}
+        writes: list[_Call] = []
+        # Any earlier change to the users must be known before a call is served.
+        permissions = self._backend.find_permissions()
+        needs_lease = permissions is not None and permissions.etcd_users is not None
+        must_wait = needs_lease and not self._has_lease()
         for stream_id, part, is_last in parts:
             if isinstance(part, dict):
                 if part.get(b":path") in _METHODS and not is_last:
@@ -115,19 +125,44 @@ class Shortcuts:
             elif (headers := opened.pop(stream_id, None)) is not None:
                 call = self._admit(stream_id, headers, part, now) if is_last else None
                 if call is not None and call.method is not _RANGE:
-                    if self._begin_write(call):
+                    if must_wait:
+                        self._add(call)
+                        writes.append(call)
+                    if must_wait or self._begin_write(call):
                         continue
                 elif call is not None and (level := self._begin_lookup(call)):
+                    if needs_lease and level is ReadLevel.LOCAL:
+                        level = ReadLevel.LEASE
                     lookups.setdefault(level, []).append(call)
                     continue
                 yield stream_id, headers, False
             yield stream_id, part, is_last
         for level, calls in lookups.items():
-            wait = Pending.run(self._backend.until_fresh(level))
-            self._waits.add(wait)
-            wait.listen(partial(self._answer_lookups, wait, calls))
+            self._when_fresh(level, calls, self._answer_lookups)
+        if writes:
+            self._when_fresh(ReadLevel.LEASE, writes, self._begin_writes)
         for stream_id, headers in opened.items():
             yield stream_id, headers, False
+
+    def _when_fresh(
+        self, level: ReadLevel, calls: list[_Call], serve: Callable[[list[_Call]], None]
+    ) -> None:
+        """Wait for a fresh state, and then serve the calls that are still valid."""
+
+        def proceed(failure: Failure | None) -> None:
+            self._waits.discard(wait)
+            accounts, valid = self._backend.store.accounts, []
+            for call in calls:
+                if failure is None and call.accounts is accounts:
+                    valid.append(call)
+                elif self._remove(call.stream_id):
+                    rest = None if failure is None else partial(_known, failure)
+                    self._hand_over(call, rest)
+            serve(valid)
+
+        wait = Pending.run(self._backend.until_fresh(level))
+        self._waits.add(wait)
+        wait.listen(proceed)
 
     def _admit(
         self, stream_id: int, headers: _Headers, data: bytes, now: float
@@ -141,8 +176,9 @@ class Shortcuts:
         ):
             return None
         method = _METHODS[headers[b":path"]]
-        call = _Call(stream_id, headers, method, data[PREFIX_BYTES:], now)
-        if (permissions := self._backend.permissions) is None:
+        accounts = self._backend.store.accounts
+        call = _Call(stream_id, headers, method, data[PREFIX_BYTES:], now, accounts)
+        if (permissions := self._backend.find_permissions()) is None:
             return call
         token = headers.get(b"token", headers.get(b"authorization"))
         certificate = self._connection.channel.certificate
@@ -163,18 +199,13 @@ class Shortcuts:
         self._add(call)
         return level
 
-    def _answer_lookups(
-        self, wait: Pending[None], calls: list[_Call], failure: Failure | None
-    ) -> None:
+    def _answer_lookups(self, calls: list[_Call]) -> None:
         """Respond to the calls that have shared a wait, except for abandoned ones."""
-        self._waits.discard(wait)
         header = messages.encode_header(self._backend.header(self._backend.revision))
         for call in calls:
             if not self._remove(call.stream_id):
                 continue
-            if failure is not None:
-                self._hand_over(call, partial(_known, failure))
-            elif (found := self._read(call.name)) is None:
+            if (found := self._read(call.name)) is None:
                 # A read can simply start again.
                 self._hand_over(call, None)
             else:
@@ -193,6 +224,11 @@ class Shortcuts:
             return None
 
     # Writes.
+
+    def _begin_writes(self, calls: list[_Call]) -> None:
+        for call in calls:
+            if self._remove(call.stream_id) and not self._begin_write(call):
+                self._hand_over(call, None)
 
     def _begin_write(self, call: _Call) -> bool:
         """Submit a write if it is simple and allowed, and return whether it was."""

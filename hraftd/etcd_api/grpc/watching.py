@@ -126,7 +126,7 @@ class WatchCall(Call, kw_only=True):
             if "create_request" in fields:
                 await self._create(request, fields["create_request"])
                 return
-            self.admit(request)
+            await self.admit(request)
             if "cancel_request" in fields:
                 watch_id = fields["cancel_request"].get("watch_id", 0)
                 if self.forget(watch_id):
@@ -138,7 +138,7 @@ class WatchCall(Call, kw_only=True):
         """Start a watch, or tell the client why not."""
         watch_id = fields.pop("watch_id", 0)
         try:
-            self.admit(request)
+            await self.admit(request)
             creation = convert(fields, WatchCreation)
             self._check_room(watch_id)
             if not await self.api.watches.admit(request, creation, is_shared=True):

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from hraftd.common.parsing import format_size
 from hraftd.etcd_api.protobuf import CLASSES, PARSE_ERRORS
+from hraftd.etcd_api.snapshots.accounts import accounts_in
 from hraftd.etcd_api.snapshots.bbolt import Reader
 from hraftd.etcd_api.snapshots.schema import COMPACTIONS, DELETION, POSITION, Damaged
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.writes.quota import MARGIN
-from hraftd.kv.commands import ETCD_VERSION
+from hraftd.kv.commands import ACCOUNTS_VERSION, ETCD_VERSION
 from hraftd.kv.etcd import layout
 from hraftd.kv.etcd.layout import KeyValue
 from hraftd.kv.etcd.requests import FULL_ETCD_VERSION
@@ -23,10 +24,13 @@ from hraftd.kv.records import record_of
 from hraftd.kv.snapshot import ITEM_HEADER_BYTES, encode_chunks
 from hraftd.kv.snapshot_header import Header
 from hraftd.kv.state import ITEM_BYTES
+from hraftd.security.passwords import MAX_COST, is_usable
 from hraftd.web.parsing.target import quote_briefly
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+    from hraftd.kv.accounts import Accounts
 
 #: etcd's limit for a lease, and the highest revision that JSON clients read exactly.
 _MAX_LEASE_SECONDS = 9_000_000_000
@@ -59,12 +63,9 @@ class RestoredState:
         self._data_bytes, self._room = 0, quota * (1 + MARGIN)
 
         database = Reader(file)
-        if (b"authEnabled", b"\1") in database.descending(b"auth"):
-            raise Unsuitable(
-                "it is protected by etcd's authentication, which hraftd would not "
-                "enforce; to do without, "
-                + _IN_ETCD.format("run etcdctl auth disable --user root")
-            )
+        self._accounts = accounts_in(database)
+        if self._accounts is not None:
+            _check_accounts(self._accounts)
         self._add_compaction(dict(database.descending(b"meta")))
         for _, value in database.descending(b"lease"):
             self._add_lease(_parse("StoredLease", value))
@@ -82,13 +83,16 @@ class RestoredState:
         """Return the snapshot, which belongs at the log index :attr:`revision`."""
         records, deadlines = self._records, self._deadlines
         version = FULL_ETCD_VERSION if self._least_lease < 0 else ETCD_VERSION
+        if self._accounts is not None:
+            version = ACCOUNTS_VERSION
         # The clock starts at 0. The time until the first leader's timestamp counts as
         # an outage, so no lease expires while the members wait for each other.
         header = Header(len(records), deadlines=len(deadlines), version=version)
         # See hraftd.kv.etcd.extras.
         extras = [("done", Revisions(self.revision).encode()), ("done", b"")]
         in_order = ((name, records[name]) for name in sorted(records))
-        return encode_chunks(header, in_order, (), sorted(deadlines.items()), extras)
+        due = sorted(deadlines.items())
+        return encode_chunks(header, in_order, (), due, extras, accounts=self._accounts)
 
     def _put(self, name: str, index: int, value: str) -> None:
         record = record_of(index, value)
@@ -155,6 +159,18 @@ def _parse(message: str, data: bytes) -> Any:
         return CLASSES[message].FromString(data)
     except PARSE_ERRORS:
         raise Damaged("an item is not a valid protocol buffer") from None
+
+
+def _check_accounts(accounts: Accounts) -> None:
+    if limit := accounts.exceeded_limit:
+        raise Unsuitable(f"{limit}; " + _IN_ETCD.format("delete some of them"))
+    for name, account in accounts.users.items():
+        if account.password_hash and not is_usable(account.password_hash):
+            raise Unsuitable(
+                f"the password of {quote_briefly(name)} is not a bcrypt hash with a "
+                f"cost of at most {MAX_COST}; "
+                + _IN_ETCD.format("without --bcrypt-cost, set that password again")
+            )
 
 
 def _check_limits(found: KeyValue, limits: Limits) -> None:

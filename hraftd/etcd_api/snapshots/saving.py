@@ -14,6 +14,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING
 
 from hraftd.etcd_api.protobuf import CLASSES
+from hraftd.etcd_api.snapshots.accounts import buckets_of
 from hraftd.etcd_api.snapshots.bbolt import Writer
 from hraftd.etcd_api.snapshots.schema import COMPACTIONS, DELETION, POSITION
 from hraftd.etcd_api.wire import etcd_refusal
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from hraftd.etcd_api.snapshots.bbolt import Item
+    from hraftd.kv.accounts import Accounts
     from hraftd.kv.etcd.deletions import Deletions
     from hraftd.kv.etcd.state import EtcdState
     from hraftd.kv.etcd.view import Steps
@@ -40,7 +42,7 @@ _KEY = re.compile(f"{KEYS}[\0-\xff]+")
 _LEASE = re.compile(f"{LEASES}-?[1-9][0-9]{{0,18}}")
 _BOOKKEEPING = layout.PAUSED, layout.CREATED, layout.COMPACTED, layout.MEMBERS
 
-_EMPTY_BUCKETS = b"alarm auth authRoles authUsers cluster members members_removed"
+_EMPTY_BUCKETS = b"alarm cluster members members_removed"
 
 
 def cannot_hold(what: str, or_else: str = "") -> Refusal:
@@ -67,9 +69,12 @@ def revision_to_save(revision: int, deletions: Deletions) -> int:
 class SnapshotFile:
     """The snapshot of one state. Run :meth:`prepare`, and then read :meth:`pieces`."""
 
-    def __init__(self, state: EtcdState, revision: int) -> None:
+    def __init__(
+        self, state: EtcdState, revision: int, accounts: Accounts | None = None
+    ) -> None:
         """:param state: must not change while this object is in use."""
         self._state, self._revision = state, revision
+        self._auth_buckets = buckets_of(accounts)
         #: Runs of stored names, each in the order of its bucket.
         self._keys: list[list[str]] = []
         self._leases: list[list[str]] = []
@@ -122,6 +127,7 @@ class SnapshotFile:
         compacted = POSITION.pack(self._revision, b"_", 0)
         return {
             **dict.fromkeys(_EMPTY_BUCKETS.split(), ()),
+            **self._auth_buckets,
             b"key": self._key_items(),
             b"lease": self._lease_items(),
             b"meta": [(name, compacted) for name in COMPACTIONS],

@@ -37,6 +37,7 @@ from twisted.logger import Logger
 
 from hraftd.common.parsing import format_size
 from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.encoding.entries import CodecError
 from hraftd.gateway import availability
 from hraftd.gateway.availability import Need
 from hraftd.gateway.backups.backup_file import BackupHeader, frame
@@ -54,12 +55,15 @@ from hraftd.kv.indexes import (
     seconds_ahead,
 )
 from hraftd.kv.results import BackupRejected
+from hraftd.kv.snapshot import accounts_in
 from hraftd.kv.snapshot_header import snapshot_version
 from hraftd.kv.staged_backup import CANCEL, encode_restore_name
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal, invalid, unavailable, unknown
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.gateway.client_requests import Gateway
@@ -117,6 +121,8 @@ class Backups:
     gateway: Gateway
     server: RaftServer
     clock: IReactorTime
+    #: Returns whether this node identifies the user of every request.
+    requires_users: Callable[[], bool] = lambda: False
 
     async def begin_backup(
         self, consistency: Consistency, *, is_default: bool
@@ -167,7 +173,7 @@ class RestoreUpload:
     """
     Uploads one backup to the cluster in chunks.
 
-    :ivar warnings: what the client must be told about the indexes after the restore.
+    :ivar warnings: what the client must be told about the indexes and the users.
     """
 
     #: Set by :meth:`check_fits`.
@@ -271,6 +277,7 @@ class RestoreUpload:
         """
         gateway = self._backups.gateway
         if self._number == 0:
+            self._check_accounts(chunk)
             await self._require(snapshot_version(chunk))
         self._has_leases |= LEASES.encode() in chunk
         involves_leases = self._has_leases or has_leases(gateway.store.etcd_state)
@@ -290,6 +297,30 @@ class RestoreUpload:
         # The header of an older backup does not give the size.
         self._quota.check_size(gateway.store.staged_bytes)
         return applied
+
+    def _check_accounts(self, first_chunk: bytes) -> None:
+        """Refuse to put protected data into an open cluster; warn about its users."""
+        try:
+            theirs = accounts_in(first_chunk)
+        except CodecError:
+            # The store rejects this chunk, and says why.
+            return
+        if theirs is None:
+            return
+        if theirs.is_enabled and not self._backups.requires_users():
+            raise Refusal(
+                ErrorCode.RESTORE_CONFLICT,
+                "the backup is protected by etcd's authentication, but this cluster is "
+                "open; nothing was changed, so add the user root, run etcdctl auth "
+                "enable, and restore as root",
+            )
+        is_replaced = theirs.is_enabled and self._backups.gateway.accounts.is_enabled
+        self.warnings.append(
+            "etcd's users, roles and passwords are now those of the backup, so repeat "
+            "any later revocation"
+            if is_replaced
+            else "etcd's users and roles in the backup were not restored"
+        )
 
     async def cancel(self) -> None:
         """Try to make the cluster drop the chunks of a restore that has failed."""

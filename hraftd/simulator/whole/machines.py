@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from attrs import define, evolve, field, frozen
 
+from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.cli.node.options import Options
 from hraftd.kv.codec import kind_of
 from hraftd.kv.commands import BackupChunk
@@ -65,6 +66,8 @@ ALL_MEMBERS = "all.test"
 
 #: The time of day at which every simulation begins: January 2027.
 _EPOCH = 1_800_000_000.0
+
+_LOWEST_BCRYPT_COST = 4
 
 
 class Moment(Enum):
@@ -122,6 +125,8 @@ class NodeOptions:
     limits: SmallLimits
     #: The name of the replicated class, if the nodes are members with one.
     application: str | None
+    #: Whether nodes start as ``hraftd-etcd``, and without :attr:`words`.
+    has_etcd_flags: bool = False
 
     @property
     def is_in_memory(self) -> bool:
@@ -324,7 +329,8 @@ class Machine:
 
     def tuning(self) -> Tuning:
         """Choose the internal limits for one run of a program on this machine."""
-        return self.cluster.options.limits.tuning(self.cluster.rng)
+        tuning = self.cluster.options.limits.tuning(self.cluster.rng)
+        return evolve(tuning, bcrypt_cost=_LOWEST_BCRYPT_COST)
 
     def move_to(self, timeline: Timeline) -> None:
         """Record that the node's data was erased or recovered."""
@@ -340,7 +346,24 @@ class Machine:
             details = f"at entry {index}, {self.id} has {difference}"
             self.cluster.verdict.fail(Promise.REPLICAS, details)
 
-    def settings(self) -> Settings:
+    def _etcd_options(self) -> Options:
+        member = self.as_member
+        peers = (each.as_member for each in (self, *self.cluster.members))
+        urls = dict.fromkeys(f"{each.id}=http://{each.raft}" for each in peers)
+        options = EtcdOptions(
+            {
+                "name": self.id,
+                "data-dir": str(self.data_dir),
+                "listen-client-urls": f"http://{member.http}",
+                "listen-peer-urls": f"http://{member.raft}",
+                "initial-cluster": ",".join(urls),
+                "initial-cluster-state": "existing" if self.joins else "new",
+            }
+        )
+        options.parseOptions()
+        return options
+
+    def _own_options(self) -> Options:
         member, shared = self.as_member, self.cluster.options
         words = ["--id", self.id, "--haddr", member.http, "--raddr", member.raft]
         if self.joins:
@@ -356,6 +379,11 @@ class Machine:
             words.append(str(self.data_dir))
         options = Options()
         options.parseOptions(words)
+        return options
+
+    def settings(self) -> Settings:
+        shared = self.cluster.options
+        options = self._etcd_options() if shared.has_etcd_flags else self._own_options()
         assert options.settings is not None
         timing = shared.limits.timing(options.settings.timing, self.cluster.rng)
         snapshots = shared.limits.policy(options.settings.snapshots, self.cluster.rng)

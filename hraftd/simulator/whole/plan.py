@@ -66,6 +66,8 @@ class Plan:
     has_users: bool = True
     #: Whether two more users share a lock, and reach the nodes through a load balancer.
     has_balancer: bool = False
+    #: Whether the nodes have etcd's flags, and the operator only manages etcd's users.
+    has_etcd_users: bool = False
 
     @property
     def fills_quota(self) -> bool:
@@ -474,7 +476,29 @@ def _wrong_starts(plan: Plan, _: Random) -> Plan:
     return evolve(plan, faults=faults, actions=("start wrongly",), operator_pause=1.5)
 
 
-#: Each theme's function, and its relative frequency.
+def _etcd_users(plan: Plan, rng: Random) -> Plan:
+    """Enable authentication and revoke rights, while nodes miss those changes."""
+    kinds = "kill", "power cut", "pause", "partition", "partition", "slow disk"
+    faults = FaultPlan(
+        (*kinds, *_some(rng, ("blackout", "slow link", "reset", "deaf leader"), 0.3)),
+        rate=rng.choice((0.3, 0.7)),
+        triggers=_some(rng, (Moment.START, Moment.ELECTION, Moment.MEMBERSHIP), 0.2),
+        durations=(0.1, 0.5, 2.0, 4.0),
+        not_before=rng.choice((1.0, 3.0)),
+        outage_chance=0.1,
+    )
+    return evolve(
+        plan,
+        size=3,
+        faults=faults,
+        actions=(),
+        class_chance=0,
+        has_users=False,
+        has_etcd_users=True,
+    )
+
+
+#: Each theme's function, and its relative frequency. One with 0 has to be asked for.
 THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "anything": (_anything, 6),
     "full quota": (_full_quota, 1),
@@ -501,4 +525,5 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "damaged replicas": (_damaged_replicas, 2),
     "in memory": (_in_memory, 1),
     "wrong starts": (_wrong_starts, 1),
+    "etcd users": (_etcd_users, 0),
 }

@@ -22,7 +22,7 @@ from twisted.web import server
 from hraftd.kv.commands import DeletePrefix, Set, Transaction
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.web.connections.request import Request
-from hraftd.web.responses import KeysAndRanges
+from hraftd.web.responses import KeysAndRanges, UserAndRole
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -38,6 +38,9 @@ KEYS_LENGTH = 6_200
 
 #: The maximum number of key ranges in one line.
 MAX_RANGES = 4
+
+#: How many characters are kept of the name of an etcd user or role that was changed.
+_NAME_LENGTH = 200
 
 _READS = (b"GET", b"HEAD", b"OPTIONS")
 
@@ -87,6 +90,12 @@ def _target_fields(target: object) -> str:
         case KeysAndRanges(names, ranges):
             distinct = dict.fromkeys(names)
             return _key_fields(distinct, len(distinct)) + _ranges(ranges)
+        case UserAndRole(user, role):
+            account = {
+                "user": user and user[:_NAME_LENGTH],
+                "role": role and role[:_NAME_LENGTH],
+            }
+            return f'"keys": null, "account": {json.dumps(account)}'
         case _:
             return '"keys": null'
 

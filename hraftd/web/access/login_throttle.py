@@ -54,6 +54,11 @@ class LoginThrottle:
         self._forgotten_at[key] = until
         self._over_at = max(self._over_at, until - (FIRST - 1) * PAUSE_SECONDS)
 
+    def forgive(self, address: str) -> None:
+        """Undo one :meth:`add`, because the password has turned out to be right."""
+        if (key := self._key(address)) in self._forgotten_at:
+            self._forgotten_at[key] -= PAUSE_SECONDS
+
     def _key(self, address: str) -> str:
         """Return the key used to count an address's failed logins."""
         known = self._forgotten_at

@@ -1,5 +1,10 @@
 """
-Authentication and authorisation of HTTP requests on a secure cluster.
+Authentication and authorisation of requests, on a node that has users.
+
+The users come from a secure cluster's file (:mod:`.file_users`), or else from etcd's
+API (:mod:`.etcd_users`). Both kinds go through the same checks. etcd's users are
+replicated state with slow password hashes, so a request has to wait for
+:meth:`Permissions.prepare` before it is checked.
 
 :class:`Permissions` identifies the user from the ``Authorization`` header, or else from
 the connection's client certificate. For most requests, the method, path and query are
@@ -15,18 +20,22 @@ already been checked by that node.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 from urllib.parse import unquote
 
 from prometheus_client.metrics_core import CounterMetricFamily
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from hraftd.common.log_throttle import LogThrottle
+from hraftd.common.parsing import ReadLevel
 from hraftd.kv.commands import DeletePrefix
 from hraftd.kv.declarations import keys_of
 from hraftd.kv.etcd.layout import KEYS, LEASES, MEMBERS
-from hraftd.security.tokens import Tokens, is_token
+from hraftd.security.tokens import is_token
 from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.web.access.etcd_users import EtcdUsers, Login
+from hraftd.web.access.file_users import FileUsers
 from hraftd.web.access.login_throttle import LoginThrottle
 from hraftd.web.access.origin_checks import is_browser, is_from_page
 from hraftd.web.monitoring.probe_paths import RAW_PROBE_PATHS
@@ -41,17 +50,15 @@ from hraftd.web.parsing.target import (
 from hraftd.web.responses import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 
     from prometheus_client.metrics_core import Metric
     from twisted.internet.interfaces import IReactorTime
+    from twisted.python.failure import Failure
 
     from hraftd.gateway.limits import Limits
     from hraftd.kv.commands import Write
-    from hraftd.security.access import Latest
-    from hraftd.security.credentials import NodeSecurity
     from hraftd.security.users import User
-    from hraftd.server.raft_server import RaftServer
     from hraftd.web.any_request import AnyRequest
 
 #: The first segment of the paths that need no authentication: health probes, and paths
@@ -61,6 +68,17 @@ _PUBLIC_PATHS = frozenset(
 )
 
 _LOGIN_PATH = b"/v3/auth/authenticate"
+
+#: The requests that reveal no key. They are checked against the etcd users that the
+#: node has, so that a node without a leader can still be inspected.
+_STATUS_REQUESTS = frozenset(
+    {
+        *(b"GET /status", b"GET /nodes", b"GET /leader", b"GET /events"),
+        b"POST /v3/maintenance/status",
+        b"POST /v3/maintenance/alarm",
+        b"POST /v3/cluster/member/list",
+    }
+)
 
 _WRONG_PASSWORD = "wrong user name or password"
 
@@ -74,41 +92,59 @@ _TO_BROWSERS = b'Bearer realm="hraftd"'
 _TO_PROGRAMS = b'Basic realm="hraftd", ' + _TO_BROWSERS
 
 
+class UserSource(Protocol):
+    """Where a node's users come from."""
+
+    @property
+    def is_enforced(self) -> bool:
+        """Whether requests need a user now."""
+
+    def find(self, authorization: bytes | None) -> User | None:
+        """Return a header's user, ``anyone`` without a header, or else ``None``."""
+
+    def find_by_certificate(self, certificate: bytes) -> User | None:
+        """Return the user of a client's certificate, given in DER."""
+
+    def describe(self, authorization: bytes) -> str:
+        """Describe credentials that match no user, in a form that is safe to log."""
+
+
 class Permissions:
     """
     Identifies the user of each request, and rejects what that user may not do.
 
     :ivar insecure_requests: how many unencrypted or anonymous requests were served.
-    :ivar tokens: issues and verifies the tokens of etcd's clients.
+    :ivar file_users: the source of the users, if it is a secure cluster's file.
+    :ivar etcd_users: the source otherwise.
     """
 
     _log = Logger()
 
     def __init__(
         self,
-        security: NodeSecurity,
+        source: FileUsers | EtcdUsers,
         limits: Limits,
         clock: IReactorTime,
         has_route: Callable[[bytes, Sequence[bytes | str]], bool],
-        server: RaftServer,
     ) -> None:
         """:param has_route: whether a route serves a method and a path's segments."""
-        # A recovery keeps the original part of the cluster's id.
-        self.tokens = Tokens(
-            lambda: security.current.users,
-            lambda: (server.cluster_id or "").partition(".")[0],
-        )
+        self._source: UserSource = source
+        self.file_users = source if isinstance(source, FileUsers) else None
+        self.etcd_users = source if isinstance(source, EtcdUsers) else None
         self._has_route = has_route
-        self._security = security
         self._limits = limits
         self._clock = clock
         self._log_throttle = LogThrottle(clock)
         self._daily = LogThrottle(clock, pause=86_400.0)
         self._login_throttle = LoginThrottle(clock)
+        #: For each address, the passwords that are being hashed, and their waiters.
+        self._verifying: dict[str, dict[Login, list[Deferred[None]]]] = {}
         #: Called when the fast path must discard its cached authentication results.
         self.forget_users: Callable[[], object] = lambda: None
         #: Whether requests without TLS or without a user may do everything.
-        self.insecure_too = security.insecure_too
+        self.insecure_too = (
+            isinstance(source, FileUsers) and source.security.insecure_too
+        )
         self.insecure_requests = 0
 
     def find(self, authorization: bytes | None) -> User | None:
@@ -121,16 +157,15 @@ class Permissions:
         """
         if authorization is None and self.insecure_too:
             return None
-        user = self._identify(authorization)
+        user = self._source.find(authorization)
         if user is None:
             raise LookupError
         return user
 
-    def _identify(self, authorization: bytes | None) -> User | None:
-        """Return the user of a token or a password; ``None`` if it is not valid."""
-        if authorization is not None and is_token(authorization):
-            return self.tokens.find(authorization)
-        return self._security.current.users.find(authorization)
+    @property
+    def requires_users(self) -> bool:
+        """Whether the node identifies the user of every request."""
+        return self._source.is_enforced and not self.insecure_too
 
     def find_for_any_address(self, authorization: bytes | None) -> User | None:
         """
@@ -154,10 +189,10 @@ class Permissions:
         self, authorization: bytes | None, certificate: bytes | None
     ) -> User | None:
         """Return a request's user, or ``None`` if :meth:`check` has more to do."""
-        if self.insecure_too:
+        if not self.requires_users:
             return None
         if authorization is None and certificate is not None:
-            return self._security.current.users.by_certificate.get(certificate)
+            return self._source.find_by_certificate(certificate)
         try:
             return self.find_for_any_address(authorization)
         except LookupError:
@@ -185,15 +220,94 @@ class Permissions:
         if self._login_throttle.is_throttling and not was_throttling:
             self.forget_users()
 
-    @property
-    def users_version(self) -> str:
-        """A short hash of the ``users`` file, used to compare it across nodes."""
-        return self._security.current.users.version
+    async def prepare(
+        self, request: AnyRequest, until_fresh: Callable[[ReadLevel], Awaitable[None]]
+    ) -> None:
+        """
+        Wait until :meth:`check` can judge a request. Only etcd's users need this.
 
-    @property
-    def access(self) -> Latest:
-        """The administrator's credentials, for requests to other nodes."""
-        return self._security.access
+        This node then has every change to the users that was acknowledged before the
+        request arrived, and has verified the request's password.
+
+        :raises Refusal: if the node has no leader, or too many passwords are waiting.
+        """
+        if self.etcd_users is None or self._is_exempt(request):
+            return
+        method = b"GET" if request.method == b"HEAD" else request.method
+        if b"%b %b" % (method, request.path) not in _STATUS_REQUESTS:
+            await until_fresh(ReadLevel.LEASE)
+        if login := self._unverified_login(request):
+            await self._verify(request, login)
+
+    def _unverified_login(self, request: AnyRequest) -> Login | None:
+        """Return a request's name and password, if they have to be hashed."""
+        users = self.etcd_users
+        if users is None or not users.is_enforced:
+            return None
+        login = Login.of(_authorization(request))
+        return None if login is None or users.find_verified(login) else login
+
+    def _verify(self, request: AnyRequest, login: Login) -> Deferred[None]:
+        """
+        Verify a password, unless its address is throttled.
+
+        That a password has to be hashed already shows that it is not the remembered
+        one. So it counts as wrong from now on, even if its client does not wait, until
+        it turns out to be right. Equal attempts that overlap count once.
+        """
+        address, verified = request.address, Deferred[None]()
+        attempts = self._verifying.get(address, {})
+        if login in attempts:
+            attempts[login].append(verified)
+            return verified
+        # A throttled address may still try one long password at a time.
+        if attempts or login.is_guessable:
+            self._check_throttle(request)
+        is_counted = not self._login_throttle.wait(address)
+        if is_counted:
+            self._record_failed_login(address)
+        self._verifying.setdefault(address, {})[login] = [verified]
+
+        def ended(outcome: bool | Failure) -> None:
+            if is_counted and outcome is True:
+                self._login_throttle.forgive(address)
+            waiting = self._verifying[address].pop(login)
+            if not self._verifying[address]:
+                del self._verifying[address]
+            for each in waiting:
+                # A Deferred that was cancelled ignores this.
+                each.callback(None if isinstance(outcome, bool) else outcome)
+
+        assert self.etcd_users is not None
+        Deferred.fromCoroutine(self.etcd_users.verify(login)).addBoth(ended)
+        return verified
+
+    def check_early(self, request: AnyRequest) -> bool:
+        """
+        Like :meth:`check`, before a long body has arrived and been prepared.
+
+        :return: false if the verdict has to wait, because the password is unverified.
+        """
+        if (login := self._unverified_login(request)) is not None:
+            verified = self._verify(request, login)
+            verified.addErrback(lambda failure: failure.trap(Refusal))
+            if not verified.called:
+                return False
+        self.check(request)
+        return True
+
+    def _is_exempt(self, request: AnyRequest) -> bool:
+        """Return whether a request needs no user."""
+        is_read = request.method in (b"GET", b"HEAD")
+        if request.method == b"OPTIONS" or (is_read and _is_public(request.path)):
+            return True
+        if self.etcd_users is None:
+            return False
+        # As in etcd, these rely on the network or on certificates: the metrics, and the
+        # few routes of the ports for peers and for probes.
+        channel = getattr(request, "channel", None)
+        is_restricted = channel is not None and channel.restriction is not None
+        return is_restricted or (is_read and request.path == b"/metrics")
 
     def check(self, request: AnyRequest) -> None:
         """
@@ -206,8 +320,8 @@ class Permissions:
             if request.requestHeaders.hasHeader(b"Authorization"):
                 self.record_plain_password(request.address)
             return
-        is_read = request.method in (b"GET", b"HEAD")
-        if request.method == b"OPTIONS" or (is_read and _is_public(request.path)):
+        if self._is_exempt(request) or not self._source.is_enforced:
+            request.as_user = None
             return
         if (owner := self._certificate_owner(request)) is not None:
             request.as_user = owner
@@ -216,8 +330,14 @@ class Permissions:
         try:
             user = self.find(_authorization(request))
         except LookupError:
-            self._check_throttle(request)
-            self._record_failed_login(request.address)
+            # For etcd's users, _verify counts the passwords. Counting outdated tokens
+            # too would keep their clients from logging in again.
+            if self.etcd_users is None:
+                self._check_throttle(request)
+                self._record_failed_login(request.address)
+            elif request.path == _LOGIN_PATH and not Login.of(_authorization(request)):
+                # Go's client sends along the token that it got from etcd.
+                return
             raise _unauthorized(request, _WRONG_PASSWORD) from None
         if user is None:
             request.is_insecure = True
@@ -232,7 +352,7 @@ class Permissions:
         certificate = _certificate(request)
         if certificate is None:
             return None
-        return self._security.current.users.by_certificate.get(certificate)
+        return self._source.find_by_certificate(certificate)
 
     def check_found(self, request: AnyRequest, parts: Sequence[bytes | str]) -> None:
         """
@@ -260,22 +380,27 @@ class Permissions:
 
     def check_again(self, request: AnyRequest) -> None:
         """Authorise a request again, in case access rights have changed."""
-        if request.as_user is not None:
+        if not self._stays_allowed(request):
             self.check(request)
+
+    def _stays_allowed(self, request: AnyRequest) -> bool:
+        """Return whether an earlier request is not subject to any user's rights."""
+        # etcd's authentication may have been enabled since the request began.
+        return request.as_user is None and self.etcd_users is None
 
     def still_allows(self, request: AnyRequest) -> bool:
         """Return whether the current access rights still allow an earlier request."""
-        if request.as_user is None:
+        if self._stays_allowed(request) or not self._source.is_enforced:
             return True
         authorization = _authorization(request)
-        user = self._certificate_owner(request) or self._identify(authorization)
+        user = self._certificate_owner(request) or self._source.find(authorization)
         try:
             if user is not None:
                 self._check_rights(request, user, segments(request.path))
         except Refusal:
             return False
-        prefix = request.watched_prefix
-        return user is not None and (prefix is None or user.may_read(prefix))
+        may_continue = request.may_continue
+        return user is not None and (may_continue is None or may_continue(user))
 
     def _check_rights(
         self, request: AnyRequest, user: User, parts: Sequence[bytes | str]
@@ -331,8 +456,11 @@ class Permissions:
                     )
             case b"POST", bytes(path) if path.startswith(b"v3%2F"):
                 # hraftd.etcd_api checks the keys in the body.
-                if not user.read and request.path != _LOGIN_PATH:
-                    raise _refusal(request, user, "is not allowed to read any keys")
+                if user.read or user.role_rights or request.path == _LOGIN_PATH:
+                    return
+                if self.etcd_users is not None:
+                    raise _no_user_name(request)
+                raise _refusal(request, user, "is not allowed to read any keys")
             case b"GET", b"status" | b"nodes" | b"leader" | b"metrics" | b"events":
                 if not user.is_known:
                     raise _needs_user(request)
@@ -373,7 +501,7 @@ class Permissions:
         user, authorization = request.as_user, _authorization(request)
         has_token = is_token(authorization)
         if user is not None and user.is_known:
-            kind = f"permission denied for {user.name}"
+            kind = f"permission denied for {user.label}"
         elif _certificate(request) is not None:
             kind = "unknown or removed client certificate"
         elif authorization is None:
@@ -386,7 +514,7 @@ class Permissions:
         def write(left_out: str) -> None:
             reason = kind
             if user is None and authorization is not None and not has_token:
-                reason = self._security.current.users.describe(authorization)
+                reason = self._source.describe(authorization)
             line = b"%b %b" % (request.method, request.path)
             self._log.info(
                 "refused {request} from {address}: {reason}{left_out}",
@@ -432,7 +560,7 @@ def _refusal(request: AnyRequest, user: User, what: str) -> Refusal:
     """Return a 403 for a known user, or a 401 for an anonymous request."""
     if not user.is_known:
         return _needs_user(request)
-    return Refusal(ErrorCode.NOT_ALLOWED, f"{user.name} {what}")
+    return Refusal(ErrorCode.NOT_ALLOWED, f"{user.label} {what}")
 
 
 def _needs_user(request: AnyRequest) -> Refusal:
@@ -440,6 +568,15 @@ def _needs_user(request: AnyRequest) -> Refusal:
     if _certificate(request) is not None:
         message += " (the client certificate has been removed, or is not a user's)"
     return _unauthorized(request, message)
+
+
+def _no_user_name(request: AnyRequest) -> Refusal:
+    """Return etcd's error for a request without a user, after which clients log in."""
+    # The audit log would skip this status for a read.
+    request.only_reads = False
+    return Refusal(
+        ErrorCode.NOT_AUTHENTICATED, "etcdserver: user name is empty", status=400
+    )
 
 
 def _unauthorized(request: AnyRequest, message: str) -> Refusal:

@@ -76,7 +76,7 @@ class Request(PlainRequest):
     #: Set by the route if the request changes nothing, despite its method.
     only_reads = False
     #: See :class:`~hraftd.web.any_request.AnyRequest`.
-    watched_prefix: str | None = None
+    may_continue: Callable[[User], bool] | None = None
     target: object = None
     answer_begins = b""
     #: Receives a body that should not be held in memory in full; see
@@ -206,6 +206,12 @@ class Request(PlainRequest):
             self.path = target.partition(b"?")[0]
             self.channel.site.log(self)
         server.Request.connectionLost(self, reason)
+
+    @property
+    def is_arriving(self) -> bool:
+        """Whether the body is incomplete, and was neither refused nor abandoned."""
+        is_open = self.channel is not None and not self._body_refused
+        return is_open and self.complete_at is None
 
     @property
     def body(self) -> bytes:

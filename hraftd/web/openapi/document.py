@@ -358,6 +358,21 @@ _ETCD_PATHS = (
     "maintenance/transfer-leadership",
     "auth/authenticate",
     "auth/status",
+    "auth/enable",
+    "auth/disable",
+    "auth/user/add",
+    "auth/user/get",
+    "auth/user/list",
+    "auth/user/delete",
+    "auth/user/changepw",
+    "auth/user/grant",
+    "auth/user/revoke",
+    "auth/role/add",
+    "auth/role/get",
+    "auth/role/list",
+    "auth/role/delete",
+    "auth/role/grant",
+    "auth/role/revoke",
 )
 
 

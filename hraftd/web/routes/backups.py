@@ -38,6 +38,9 @@ from hraftd.web.parsing.target import (
 from hraftd.web.responses import answer, as_stream, attach, failed
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from typing import TypeAlias
+
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
     from twisted.python.failure import Failure
     from twisted.web import http
@@ -45,6 +48,15 @@ if TYPE_CHECKING:
     from hraftd.gateway.backups.streaming import Backup, Backups
     from hraftd.gateway.reads import ReadLevel
     from hraftd.web.connections.request import Request
+
+    #: Raises ``Refusal`` unless a request's user may restore a backup now.
+    Admit: TypeAlias = Callable[[Request], Awaitable[None]]
+
+#: Follows the reason why a node with etcd's users cannot check a backup's user.
+NO_BACKUP_ALONE = (
+    ". With etcd's users, a node needs a leader at every read level; if the majority "
+    "is lost, copy its data directory, and see hraftd recover --help"
+)
 
 _log = Logger()
 
@@ -64,8 +76,9 @@ class BackupAPI:
 
     app = new_app()
 
-    def __init__(self, backups: Backups, read_level: ReadLevel) -> None:
+    def __init__(self, backups: Backups, read_level: ReadLevel, admit: Admit) -> None:
         """Set up the routes; ``read_level`` is a backup's default consistency."""
+        self._admit = admit
         self._backups = backups
         self._read_level = read_level
 
@@ -96,13 +109,13 @@ class BackupAPI:
         upload: Upload | None = request.upload
         if upload is None:
             # HttpSite.upload() did not recognise the path, as in "http://x/restore".
-            upload = Upload(request, self._backups)
+            upload = self.upload(request)
             upload.received(request.content.read())
         return upload.ended()
 
     def upload(self, request: Request) -> Upload:
         """Return the object that consumes the body of a restore as it arrives."""
-        return Upload(request, self._backups)
+        return Upload(request, self._backups, self._admit)
 
 
 @implementer(IPushProducer)
@@ -162,8 +175,9 @@ class _Download:
 class Upload:
     """Streams the body of a restore request to the cluster as the body arrives."""
 
-    def __init__(self, request: Request, backups: Backups) -> None:
+    def __init__(self, request: Request, backups: Backups, admit: Admit) -> None:
         """Start a restore."""
+        self._admit = admit
         no_preconditions(request)
         self._request = request
         parameters = query(request, RESTORE)
@@ -218,6 +232,7 @@ class Upload:
             more.callback(None)
 
     async def _run(self) -> bytes:
+        await self._admit(self._request)
         is_begun = False
         while not (self._has_ended or self._damage) or self._chunks:
             if self._damage is None and self._chunks:
@@ -240,6 +255,8 @@ class Upload:
             self._reader.end()
         except BackupDamaged as error:
             raise self._damaged(error) from None
+        # The user may have lost the right during the upload.
+        await self._admit(self._request)
         applied = await self._restoring.put(b"")
         assert isinstance(applied.result, ChunkStaged)
         content = {

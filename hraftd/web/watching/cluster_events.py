@@ -85,7 +85,7 @@ class ClusterEvents:
         #: Whether to query the leader. If pages are served over TLS but this node has
         #: no TLS settings for contacting other nodes, they would reject the request.
         self._reaches_leader = True
-        self._has_access = context.permissions is not None or self._asks_peer_port
+        self._has_access = context.file_users is not None or self._asks_peer_port
         self._streams: dict[EventStream, None] = {}
         self._timer: IDelayedCall | None = None
         self._rates: dict[str, float | None] = {}

@@ -36,6 +36,9 @@ if TYPE_CHECKING:
 #: What a program's monotonic clock shows when the simulation begins.
 _UPTIME = 1000.0
 
+#: How long the work in a thread takes.
+_THREAD_SECONDS = 0.05
+
 #: The private names that these classes need, which a later Twisted may change.
 _PRIVATE = (
     (PosixReactorBase, "_disconnectSelectable"),
@@ -99,6 +102,19 @@ class SimulatedReactor(PosixReactorBase):
             receiver.resolutionComplete()
 
         self.callFromThread(resolve)
+
+    def getThreadPool(self) -> Any:
+        """Return this object, which is a pool for :meth:`callInThreadWithCallback`."""
+        return self
+
+    def callInThreadWithCallback(
+        self,
+        on_result: Callable[[bool, object], object],
+        function: Callable[..., object],
+        *arguments: object,
+    ) -> None:
+        """Call a function after as long as hashing a password takes."""
+        self.callLater(_THREAD_SECONDS, lambda: on_result(True, function(*arguments)))
 
     # Polling.
 

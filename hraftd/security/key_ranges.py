@@ -1,0 +1,51 @@
+"""The ranges of keys that etcd's roles grant, in terms of the keys' stored names."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from operator import itemgetter
+from typing import TYPE_CHECKING, NamedTuple
+
+from attrs import frozen
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+
+class KeyRange(NamedTuple):
+    """The names from ``first`` up to, but not including, ``end``."""
+
+    first: str
+    end: str
+
+
+@frozen(cache_hash=True)
+class KeyRanges:
+    """A set of names, as sorted ranges that neither overlap nor touch."""
+
+    ranges: tuple[KeyRange, ...]
+
+    @classmethod
+    def union(cls, ranges: Iterable[KeyRange]) -> KeyRanges:
+        merged: list[KeyRange] = []
+        for each in sorted(ranges):
+            if merged and each.first <= merged[-1].end:
+                merged[-1] = KeyRange(merged[-1].first, max(merged[-1].end, each.end))
+            else:
+                merged.append(each)
+        return cls(tuple(merged))
+
+    def covers(self, first: str, end: str) -> bool:
+        """Return whether the set has ``first``, and every later name before ``end``."""
+        position = bisect_right(self.ranges, first, key=itemgetter(0))
+        if not position:
+            return False
+        limit = self.ranges[position - 1].end
+        return first < limit and end <= limit
+
+
+class RoleRights(NamedTuple):
+    """What a user's roles allow. As in etcd, writing does not include reading."""
+
+    readable: KeyRanges
+    writable: KeyRanges

@@ -1,0 +1,167 @@
+"""
+An operator who runs ``hraftd-etcd``, and keeps changing its users and its members.
+
+Removed nodes keep running. Each change is repeated at random nodes until one of them
+acknowledges it, and :mod:`hraftd.simulator.whole.checks.rights` is told when it began
+and ended.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hraftd.simulator.whole.checks.rights import RightsHistory
+from hraftd.simulator.whole.operations.upkeep import Upkeep
+from hraftd.simulator.whole.users.intruders import (
+    KEYS,
+    NAMES,
+    Intruder,
+    ask,
+    base64,
+    basic,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from hraftd.simulator.whole.users.user import User
+
+#: Root keeps its password, which is long enough never to be throttled.
+_ROOT_PASSWORD = "the password of root"
+
+#: What a repeated change is told if an earlier attempt has succeeded.
+_ALREADY_DONE = b"already exists", b"not granted to", b"name not found"
+
+#: What a role may be granted: a key and the end of its range.
+_RANGES = ("r/a", ""), ("r/", "r0"), ("r/b", "s/b"), ("s/a", "\0")
+
+
+class EtcdOperator:
+    """Runs such a cluster from the machine of a user."""
+
+    def __init__(self, user: User) -> None:
+        self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._upkeep = Upkeep(user, expects=False)
+        self._rights = RightsHistory(user.cluster.world, user.verdict)
+        #: The access of each user's role to each range that it was granted.
+        self._permissions: dict[tuple[str, tuple[str, str]], str] = {}
+
+    async def run(self, clients: Sequence[User]) -> None:
+        """Create the cluster, and change it until the user is done."""
+        cluster, user = self._cluster, self._user
+        cluster.set_members(cluster.new_machine() for _ in range(cluster.size))
+        for machine in cluster.members:
+            machine.joins = False
+        await self._upkeep.start(cluster.members)
+        await self._upkeep.until_whole()
+        for client in clients:
+            client.start(client.name, Intruder(client, self._rights).run())
+        await user.sleep(self._rng.choice((0.0, 1.0, 3.0)))
+        await self._set_up()
+        changes = self._set_permission, self._set_password, self._switch, self._resize
+        while not user.is_done:
+            await user.sleep(self._rng.uniform(0, 0.6))
+            [change] = self._rng.choices(changes, (8, 1, 1, 1))
+            await change()
+        await self._upkeep.until_whole()
+
+    async def _until_done(self, line: str, fields: object = None) -> None:
+        user = self._user
+        while True:
+            host = self._rng.choice(self._cluster.members).host
+            response = await ask(
+                user, host, line, basic("root", _ROOT_PASSWORD), fields
+            )
+            user.say(
+                "ops", f"{line} {fields} at {host}: {response and response.body!r}"
+            )
+            if response is not None and (
+                response.status in (200, 404)
+                or any(text in response.body for text in _ALREADY_DONE)
+            ):
+                return
+            await user.sleep(0.1)
+
+    async def _call(self, method: str, **fields: object) -> None:
+        await self._until_done(f"POST /v3/auth/{method}", fields)
+
+    async def _change(self, method: str, fields: object, **rights: object) -> None:
+        """Make a call, which leads to the given fields of the rights."""
+        self._rights.begin_change(**rights)
+        await self._until_done(f"POST /v3/auth/{method}", fields)
+        self._rights.end_change()
+        self._cluster.transcript.seen[f"auth {method}: done"] += 1
+
+    async def _set_up(self) -> None:
+        for name in ("root", *NAMES):
+            password = _ROOT_PASSWORD if name == "root" else name
+            passwords = {**self._rights.newest.passwords, name: password}
+            fields = {"name": name, "password": password}
+            await self._change("user/add", fields, passwords=passwords)
+            await self._call("role/add", name=name)
+            await self._call("user/grant", user=name, role=name)
+        for _ in range(3):
+            await self._set_permission()
+        await self._switch()
+
+    async def _switch(self) -> None:
+        rights = self._rights.newest
+        if rights.is_enabled:
+            await self._change(
+                "disable", {}, is_enabled=False, period=rights.period + 1
+            )
+            await self._user.sleep(self._rng.uniform(0, 1))
+        await self._change("enable", {}, is_enabled=True)
+
+    async def _set_password(self) -> None:
+        """Add a user again. Repeating ``passwd`` would end the new tokens too."""
+        name, password = self._rng.choice(NAMES), f"since {self._user.now}"
+        others = {**self._rights.newest.passwords}
+        del others[name]
+        await self._change("user/delete", {"name": name}, passwords=others)
+        granted = self._rights.newest.granted
+        await self._change(
+            "user/add",
+            {"name": name, "password": password},
+            passwords=others | {name: password},
+            granted=frozenset(it for it in granted if it[0] != name),
+        )
+        await self._change("user/grant", {"user": name, "role": name}, granted=granted)
+
+    async def _set_permission(self) -> None:
+        name, (key, end) = chosen = self._rng.choice(NAMES), self._rng.choice(_RANGES)
+        keys = {"key": base64(key), "range_end": base64(end)}
+        fields: dict[str, object]
+        if self._permissions.pop(chosen, None):
+            method, fields = "role/revoke", {"role": name, **keys}
+        else:
+            access = self._rng.choice(("READ", "WRITE", "READWRITE", "READWRITE"))
+            self._permissions[chosen] = access
+            method = "role/grant"
+            fields = {"name": name, "perm": {"permType": access, **keys}}
+        await self._change(method, fields, granted=self._granted())
+
+    def _granted(self) -> frozenset[tuple[str, str, str]]:
+        return frozenset(
+            (name, access, key)
+            for (name, (first, end)), kind in self._permissions.items()
+            for access in ("read", "write")
+            for key in KEYS
+            if access.upper() in kind
+            and (key == first or (end and first < key and (end == "\0" or key < end)))
+        )
+
+    async def _resize(self) -> None:
+        """Start a node without data, or remove a member and leave it running."""
+        cluster = self._cluster
+        await self._upkeep.until_whole()
+        if len(cluster.members) <= 3:
+            machine = cluster.new_machine()
+            cluster.set_members([*cluster.members, machine])
+            machine.start()
+            cluster.transcript.seen["add: done"] += 1
+        else:
+            machine = self._rng.choice(cluster.members)
+            cluster.set_members(it for it in cluster.members if it is not machine)
+            await self._until_done(f"DELETE /nodes/{machine.id}?forward=true")
+            cluster.transcript.seen["remove: done"] += 1

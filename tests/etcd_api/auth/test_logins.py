@@ -1,0 +1,254 @@
+"""Passwords, tokens and certificates."""
+
+from __future__ import annotations
+
+import json
+from datetime import UTC, datetime
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ed25519
+from cryptography.hazmat.primitives.serialization import Encoding
+from twisted.logger import capturedLogs, formatEvent
+
+from hraftd.kv.accounts import MAX_BYTES
+from hraftd.kv.snapshot import accounts_in
+from hraftd.security.passwords import MAX_COST, hash_password
+from hraftd.security.users import basic_authorization
+from hraftd.web.access.audit import AuditLog
+from hraftd.web.access.etcd_users import UserDirectory
+from hraftd.web.access.login_throttle import FIRST, PAUSE_SECONDS
+from tests.etcd_api import b64
+from tests.etcd_api.auth import SUFFIX, EtcdNode
+from tests.etcd_api.grpc import Client, message
+from tests.tools.grpc_codes import Code
+from tests.web import received
+from tests.web.secure import Connection, request
+
+
+@pytest.fixture
+def node() -> EtcdNode:
+    node = EtcdNode()
+    node.add_user("app", ("READ", "k", ""))
+    node.enable()
+    return node
+
+
+def read(node: EtcdNode, token: str | None) -> int:
+    return node.call(token, "kv/range", key=b64("k")).code
+
+
+def log_in(node: EtcdNode, name: str, password: str) -> int:
+    return node.call(None, "auth/authenticate", name=name, password=password).code
+
+
+def test_token_lasts_until_the_password_is_set_again(node: EtcdNode) -> None:
+    token = node.login("app")
+    node.add_user("other")
+    node.manage("user/changepw", name="other", password="new")
+    assert read(node, token) == 200
+    node.manage("user/changepw", name="app", password="app" + SUFFIX)
+    assert read(node, token) == 401
+    assert read(node, node.login("app")) == 200
+
+
+def test_token_does_not_survive_disabling_or_its_user(node: EtcdNode) -> None:
+    token = node.login("app")
+    node.manage("disable")
+    assert read(node, None) == read(node, "nonsense") == 200
+    node.manage("enable")
+    assert read(node, token) == 401
+    node.root, token = node.login("root"), node.login("app")
+    node.manage("user/delete", name="app")
+    node.manage("user/add", name="app", password="app" + SUFFIX)
+    assert read(node, token) == 401
+
+
+@pytest.mark.parametrize(
+    ("method", "fields"),
+    [
+        ("user/delete", {"name": "ops"}),
+        ("user/revoke", {"name": "ops", "role": "root"}),
+        ("user/changepw", {"name": "ops", "password": "new"}),
+    ],
+)
+def test_backup_of_a_former_root_cannot_forge_tokens(
+    node: EtcdNode, method: str, fields: dict
+) -> None:
+    node.add_user("ops")
+    node.manage("user/grant", user="ops", role="root")
+    first_chunk, *_ = node.store.snapshot()
+    leaked = accounts_in(first_chunk)
+    forged = UserDirectory(leaked).token_of("root").decode()
+    assert read(node, forged) == 200
+    node.manage(method, **fields)
+    assert read(node, node.login("app")) == 200
+    assert read(node, forged) == 401
+
+
+@pytest.mark.parametrize("headers", [(), ("Expect: 100-continue", "Content-Length: 1")])
+def test_guess_counts_even_if_its_client_hangs_up(
+    node: EtcdNode, headers: tuple[str, ...]
+) -> None:
+    """A remembered password is recognised at once, which is an answer in itself."""
+    for number in range(FIRST):
+        connection = Connection(node)
+        connection.channel.dataReceived(
+            request("GET /status", f"root:{number}", "", *headers)
+        )
+        node.clock.advance(0.001)
+        connection.lose()
+    node.clock.pump([0.025] * FIRST)
+    assert log_in(node, "root", "root" + SUFFIX) == 429
+
+
+def test_throttled_address_can_use_a_long_password(node: EtcdNode) -> None:
+    node.manage("user/changepw", name="app", password="a long enough password")
+    assert {log_in(node, "root", str(it)) for it in range(2 * FIRST)} == {400, 429}
+    assert log_in(node, "app", "a long enough password") == 200
+
+
+@pytest.mark.parametrize("user", ["nobody:x", "root:wrong"])
+def test_wrong_password_ends_a_large_request_before_its_body(
+    node: EtcdNode, user: str
+) -> None:
+    connection = node.open("POST /v3/kv/put", "", "Content-Length: 999999", user=user)
+    assert [it.code for it in received(connection.transport.value())] == [401]
+    client, header = Client(node), basic_authorization(user).decode()
+    call = client.send(client.begin("KV/Put", authorization=header), b"\0\0\x10\0\0")
+    assert call.status[0] == Code.UNAUTHENTICATED
+
+
+def test_former_password_is_not_remembered(node: EtcdNode) -> None:
+    assert node.ask("GET /status", user="app:app" + SUFFIX).code == 200
+    node.manage("user/changepw", name="app", password="new")
+    assert node.ask("GET /status", user="app:app" + SUFFIX).code == 401
+    assert node.ask("GET /status", user="app:new").code == 200
+
+
+def test_user_without_a_usable_hash_cannot_log_in(node: EtcdNode) -> None:
+    node.manage("user/add", name="machine", password="x", options={"no_password": True})
+    node.manage("user/changepw", name="machine", password="x")
+    node.manage("user/changepw", name="app", password="")
+    for name, password in (("machine", "x"), ("machine", ""), ("app", ""), ("", "")):
+        assert log_in(node, name, password) == 400
+
+
+def test_client_may_give_a_hash_that_is_cheap_enough(node: EtcdNode) -> None:
+    given = hash_password(b"given", bytes(16), 4)
+    node.manage("user/changepw", name="app", hashedPassword=b64(given))
+    assert log_in(node, "app", "given") == 200
+    for bad in (b64(given.replace("$04$", f"${MAX_COST + 1}$")), b64("text"), "%"):
+        fields = {"name": "app", "hashedPassword": bad}
+        assert node.call(node.root, "auth/user/changepw", **fields).code == 400
+
+
+def test_correct_password_is_hashed_only_once(node: EtcdNode) -> None:
+    before = node.clock.thread_calls
+    connections = [Connection(node) for _ in range(300)]
+    for connection in connections:
+        connection.channel.dataReceived(request("GET /leader", "app:app" + SUFFIX))
+    node.clock.pump([0.025] * 4)
+    assert node.clock.thread_calls == before + 1
+    assert {next(received(it.transport.value())).code for it in connections} == {200}
+
+
+def test_simultaneous_guesses_are_throttled_before_they_are_hashed(
+    node: EtcdNode,
+) -> None:
+    token, before = node.login("app"), node.clock.thread_calls
+    connections = [Connection(node) for _ in range(3 * FIRST)]
+    for number, connection in enumerate(connections):
+        connection.channel.dataReceived(request("GET /leader", f"root:{number}"))
+    node.clock.pump([0.025] * len(connections))
+    codes = [next(received(it.transport.value())).code for it in connections]
+    assert codes == [401] * FIRST + [429] * 2 * FIRST
+    assert node.clock.thread_calls == before + FIRST
+    # The answer must not reveal that a guess was right.
+    assert log_in(node, "app", "app" + SUFFIX) == 429
+    assert read(node, token) == 200
+    node.clock.pump([0.1] * int(10 * PAUSE_SECONDS))
+    assert log_in(node, "app", "app" + SUFFIX) == 200
+
+
+def test_outdated_tokens_do_not_lock_their_clients_out(node: EtcdNode) -> None:
+    for token in ("hraftd1.0", "aToKenOfEtcd.12") * FIRST:
+        assert read(node, token) == 401
+    fields = {"name": "app", "password": "app" + SUFFIX}
+    assert node.call("aToKenOfEtcd.12", "auth/authenticate", **fields).code == 200
+
+
+def certificate_of(name: str) -> bytes:
+    key, subject = (
+        ed25519.Ed25519PrivateKey.generate(),
+        x509.Name.from_rfc4514_string(name),
+    )
+    time = datetime(2027, 1, 1, tzinfo=UTC)
+    builder = x509.CertificateBuilder(subject, subject, key.public_key(), 1, time, time)
+    return builder.sign(key, None).public_bytes(Encoding.DER)
+
+
+@pytest.mark.parametrize(
+    ("uses_common_names", "subject", "expected"),
+    [
+        (True, "CN=app", Code.OK),
+        (True, "CN=stranger", Code.PERMISSION_DENIED),
+        (True, "O=app", Code.INVALID_ARGUMENT),
+        (False, "CN=app", Code.INVALID_ARGUMENT),
+    ],
+)
+def test_common_name_is_a_user_only_with_client_cert_auth(
+    uses_common_names: bool, subject: str, expected: Code
+) -> None:
+    node = EtcdNode(uses_common_names=uses_common_names)
+    node.add_user("app", ("READ", "k", ""))
+    node.enable()
+    client = Client(node)
+    client.connection.transport.peer_certificate = certificate_of(subject)
+    # The second call may take a shortcut.
+    for _ in range(2):
+        assert client.call("KV/Range", message((1, b"k"))).status[0] == expected
+    # A token takes precedence.
+    assert client.put(b"k", token=node.root).status[0] == Code.OK
+
+
+def test_secrets_appear_in_no_log_error_status_or_metric() -> None:
+    audited: list[str] = []
+    node = EtcdNode(audit=AuditLog(audited.append, lambda: 0))
+    with capturedLogs() as events:
+        node.add_user("app")
+        node.enable()
+        token = node.login("app")
+        answers = [
+            node.call(token, "auth/user/add", name="x", password="x" + SUFFIX),
+            node.call(None, "auth/authenticate", name="app" + SUFFIX, password="app"),
+            node.call(None, "auth/authenticate", name="app", password="root" + SUFFIX),
+            node.call(node.root, "auth/user/add", name=7, password="x" + SUFFIX),
+            node.call(node.root, "auth/user/get", name="app"),
+            node.ask("GET /key", user="app:root" + SUFFIX),
+            node.ask("GET /key", "", f"Authorization: {token}0"),
+            *(
+                node.ask(f"GET {path}", "", f"Authorization: {node.root}")
+                for path in ("/status", "/metrics", "/key")
+            ),
+        ]
+    shown = [*audited, *map(formatEvent, events), *(str(it.body) for it in answers)]
+    for secret in (SUFFIX, "$2a$", token, node.root):
+        assert not [text for text in shown if secret in text]
+    changes = [json.loads(line) for line in audited if "user/grant" in line]
+    assert changes[0]["account"] == {"user": "app", "role": "app"}
+    assert changes[0]["outcome"] == "done"
+    assert '"user": "app"' in next(it for it in audited if '"status": 403' in it)
+
+
+def test_accounts_have_a_size_limit_that_does_not_prevent_a_revocation(
+    node: EtcdNode,
+) -> None:
+    def grant(key: bytes) -> int:
+        fields = {"name": "app", "perm": {"key": b64(key)}}
+        return node.call(node.root, "auth/role/grant", **fields).code
+
+    third = MAX_BYTES // 3
+    assert [grant(letter * third) for letter in (b"a", b"b", b"c")] == [200, 200, 400]
+    node.manage("role/revoke", role="app", key=b64(b"a" * third))
+    assert grant(b"c" * third) == 200

@@ -1,0 +1,156 @@
+"""
+Who may use each route and etcd method once etcd's authentication is enabled.
+
+The requests are those of :mod:`tests.gateway.test_availability`, which lists every
+route. So a new route fails these tests until it has a line in :data:`LEAST_USER`.
+"""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from hraftd.kv.accounts import Account, Accounts, Permission
+from hraftd.kv.commands import SetAccounts
+from hraftd.web.access.etcd_users import UserDirectory
+from tests.gateway.conditions import Node, Outcome
+from tests.gateway.test_availability import CONDITIONS, ask, rows
+
+pytestmark = pytest.mark.medium
+
+#: Each may do all that those before it may. ``known`` has no role, and ``writer`` may
+#: read and write all of etcd's keys.
+USERS = "anyone", "known", "writer", "root"
+
+#: For each request, the first user who may make it.
+LEAST_USER = {
+    "anyone": """
+        GET / /page/page.css /openapi.json /version /metrics /healthz /health /livez
+        GET /livez/serializable_read /readyz /readyz/non_learner
+        GET /readyz/serializable_read /readyz/linearizable_read /readyz/data_corruption
+        GRPC /grpc.health.v1.Health/Check /grpc.health.v1.Health/Watch
+        POST /v3/auth/authenticate
+    """,
+    "known": """
+        GET /status /nodes /leader /events
+        POST /v3/cluster/member/list /v3/maintenance/status /v3/maintenance/alarm
+        POST /v3/lease/grant /v3/lease/revoke /v3/lease/keepalive /v3/lease/timetolive
+        POST /v3/lease/leases /v3/kv/lease/grant /v3/kv/lease/revoke
+        POST /v3/kv/lease/keepalive /v3/kv/lease/timetolive /v3/kv/lease/leases
+    """,
+    "writer": """
+        POST /v3/kv/range /v3/kv/put /v3/kv/deleterange /v3/kv/txn /v3/watch
+        POST /v3/lock/lock /v3/lock/unlock /v3/election/campaign /v3/election/proclaim
+        POST /v3/election/resign /v3/election/leader /v3/election/observe
+    """,
+    "root": """
+        GET /key /key/a /watch /backup
+        POST /key /txn /call/add /query/counts /restore /snapshot /join /leader
+        PUT /key/a
+        PATCH /key/a
+        DELETE /key /key/b /nodes/z
+        GRPC /v3/maintenance/snapshot
+        POST /v3/kv/compaction /v3/maintenance/defragment
+        POST /v3/maintenance/transfer-leadership /v3/cluster/member/add
+        POST /v3/cluster/member/promote /v3/cluster/member/remove
+        POST /v3/cluster/member/update /v3/auth/status /v3/auth/enable /v3/auth/disable
+        POST /v3/auth/user/add /v3/auth/user/get /v3/auth/user/list /v3/auth/user/delete
+        POST /v3/auth/user/changepw /v3/auth/user/grant /v3/auth/user/revoke
+        POST /v3/auth/role/add /v3/auth/role/get /v3/auth/role/list /v3/auth/role/delete
+        POST /v3/auth/role/grant /v3/auth/role/revoke
+    """,
+}
+
+ACCOUNTS = Accounts(
+    revision=3,
+    is_enabled=True,
+    is_announced=True,
+    token_key=b"key",
+    users={
+        "known": Account(None),
+        "writer": Account(None, ["all"]),
+        "root": Account(None, ["root"]),
+    },
+    roles={"all": [Permission(b"\0", b"\0", "READWRITE")]},
+)
+
+#: These come last, since they would disturb the other requests.
+_LAST = "POST /restore", "POST /v3/auth/disable"
+
+
+def least_user(request: str) -> str:
+    if request == "POST /v3/kv/txn {}":
+        # It names no key.
+        return "known"
+    method, path = request.split("?")[0].split()[:2]
+    [user] = (
+        user
+        for user, lines in LEAST_USER.items()
+        for words in map(str.split, lines.strip().splitlines())
+        if words[0] == method and path in words
+    )
+    return user
+
+
+def is_denied(outcome: Outcome | None) -> bool:
+    if outcome is None:
+        return False
+    is_named = re.search("user name is empty|permission denied", outcome.text)
+    return outcome.status in (401, 403, 1007, 1016) or bool(is_named)
+
+
+def store(node: Node, accounts: Accounts) -> None:
+    [leader] = (it for it in node.group.servers.values() if it.leads)
+    gateway = node.group.machines[leader.server_id].running.gateway
+    assert node.group.settled(gateway.write(SetAccounts(accounts))).result.result
+    node.group.ticks(8)
+
+
+def test_every_request_has_a_least_user() -> None:
+    assert {least_user(request) for request, _ in rows()} == set(USERS)
+
+
+@pytest.mark.parametrize("has_fast_paths", [True, False], ids=["fast", "plain"])
+@pytest.mark.parametrize("name", ["a", "b"])
+@pytest.mark.parametrize("user", USERS)
+def test_user_may_make_exactly_the_listed_requests(
+    user: str, name: str, has_fast_paths: bool
+) -> None:
+    node = Node(name, has_fast_paths=has_fast_paths)
+    # Whatever the fast paths remember must not outlast the open cluster.
+    ask(node, "/key|/kv/(range|put|txn)")
+    store(node, Accounts(revision=2))
+    store(node, ACCOUNTS)
+    if user != "anyone":
+        node.token = UserDirectory(ACCOUNTS).token_of(user).decode()
+    outcomes = ask(node, f"^(?!{'|'.join(_LAST)})")
+    for request in _LAST:
+        outcomes |= ask(node, request)
+    surprises = [
+        f"{request} by {protocol}: {outcome}"
+        for (request, protocol), outcome in outcomes.items()
+        if is_denied(outcome) != (USERS.index(user) < USERS.index(least_user(request)))
+    ]
+    assert not surprises, "\n".join(surprises)
+
+
+@pytest.mark.parametrize("condition", sorted(CONDITIONS.keys() - {"new", "founding"}))
+def test_node_in_any_condition_serves_no_key_to_a_stranger(condition: str) -> None:
+    """If the others can go on without the node, it misses the enabling."""
+    name, cause, _ = CONDITIONS[condition]
+    node = Node(name, has_fast_paths=True)
+    ask(node, "/key|/kv/(range|put|txn)")
+    store(node, Accounts(revision=2))
+    if name == "a":
+        store(node, ACCOUNTS)
+    cause(node)
+    if name != "a":
+        store(node, ACCOUNTS)
+    served = [
+        f"{request} by {protocol}: {outcome}"
+        for (request, protocol), outcome in ask(node, "").items()
+        if least_user(request) in ("writer", "root")
+        and not (outcome is None or outcome.is_refused or is_denied(outcome))
+    ]
+    assert not served, "\n".join(served)
