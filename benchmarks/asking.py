@@ -20,6 +20,7 @@ __all__ = [
     "USER",
     "TlsPort",
     "Unanswered",
+    "UserPort",
     "ask",
     "ask_bytes",
     "ask_raw",
@@ -34,11 +35,16 @@ USER, PASSWORD = "benchmark", "hraftd_only-for-benchmarks-0123456789"
 _FILLERS = 8
 
 
-class TlsPort(int):
-    """A port number that carries the TLS settings that its clients need."""
+class UserPort(int):
+    """A port number that carries the ``Authorization`` that its clients need."""
+
+    authorization = ""
+
+
+class TlsPort(UserPort):
+    """A port number that also carries the TLS settings that its clients need."""
 
     context: ssl.SSLContext
-    authorization: str
 
     def __new__(
         cls, port: int, context: ssl.SSLContext, authorization: str = ""
@@ -59,7 +65,7 @@ def _connection(port: int, timeout: float) -> http.client.HTTPConnection:
         return http.client.HTTPSConnection(
             "127.0.0.1", int(port), timeout=timeout, context=port.context
         )
-    return http.client.HTTPConnection("127.0.0.1", port, timeout=timeout)
+    return http.client.HTTPConnection("127.0.0.1", int(port), timeout=timeout)
 
 
 class Unanswered(Exception):
@@ -90,7 +96,7 @@ def ask_bytes(
     :raises Unanswered: if there is no response, or its status is 400 or above.
     """
     headers = {}
-    if isinstance(port, TlsPort) and port.authorization:
+    if isinstance(port, UserPort) and port.authorization:
         headers["Authorization"] = port.authorization
     try:
         connection = _connection(port, timeout)

@@ -362,7 +362,7 @@ func (user *login) GetRequestMetadata(context.Context, ...string) (map[string]st
 	return user.metadata, nil
 }
 
-func (*login) RequireTransportSecurity() bool { return true }
+func (*login) RequireTransportSecurity() bool { return false }
 
 // connect opens the connections to a node, and authenticates if there is a user.
 func connect(given *settings, port, count int) []*grpc.ClientConn {

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from attrs import asdict
 
-from benchmarks.asking import PASSWORD, USER, TlsPort
+from benchmarks.asking import PASSWORD, USER, TlsPort, UserPort
 from benchmarks.processes import ROOT, run_clients
 from benchmarks.requests import PAGE_KEYS, TTL_SECONDS, Kind
 from benchmarks.wrk import TIMEOUT, Result, read_output
@@ -75,7 +75,7 @@ def run_grpc(port: int, workload: Workload) -> Result:
     """
     Run a workload against a node of etcd or hraftd.
 
-    On a port with TLS, the clients authenticate as :data:`~benchmarks.asking.USER`.
+    On a port with users, the clients authenticate as :data:`~benchmarks.asking.USER`.
 
     :raises ValueError: with the generator's output, if it fails.
     """
@@ -100,11 +100,9 @@ def run_grpc(port: int, workload: Workload) -> Result:
         }
     if isinstance(port, TlsPort):
         [authority] = port.context.get_ca_certs(binary_form=True)
-        settings |= {
-            "authority": ssl.DER_cert_to_PEM_cert(authority),
-            "user": USER,
-            "password": PASSWORD,
-        }
+        settings["authority"] = ssl.DER_cert_to_PEM_cert(authority)
+    if isinstance(port, UserPort):
+        settings |= {"user": USER, "password": PASSWORD}
     command = [str(_program())]
     output = run_clients(command, workload.seconds + 60, json.dumps(settings))
     return read_output(output)

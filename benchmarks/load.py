@@ -91,7 +91,9 @@ class Load(Measurement):
         if isinstance(system, Hraftd):
             system = evolve(system, features=self.features)
         elif isinstance(system, Etcd):
-            system = evolve(system, is_secure=self.features.user)
+            system = evolve(
+                system, has_tls=self.features.tls, has_user=self.features.user
+            )
         setting = self.setting
         if self.kind is Kind.DELETE:
             setting = evolve(setting, keys=_DELETABLE_KEYS * trial.seconds)

@@ -78,6 +78,23 @@ def _grpc(
     )
 
 
+def _with_etcd_user(load: Load, title: str) -> Load:
+    """Return a gRPC load whose nodes have etcd's users, but no TLS."""
+    return evolve(
+        load,
+        name=f"{load.name}-user",
+        title=title,
+        features=Features(grpc=True, user=True),
+        baseline=load,
+        target=0.85,
+        etcd_target=None,
+    )
+
+
+_GRPC_PUT = _grpc("grpc-put", "Put", Kind.PUT, etcd_target=0.95)
+_GRPC_GET = _grpc("grpc-get", "Range, linearizable", Kind.LINEARIZABLE_READ)
+
+
 def _idempotent(
     name: str, title: str, kind: Kind, target: float, **fields: Any
 ) -> Load:
@@ -162,7 +179,7 @@ LOADS: dict[str, tuple[Load, ...]] = {
         Load("gateway-txn", "/v3/kv/txn", _DURABLE, kind=Kind.GATEWAY_TRANSACTION),
     ),
     "grpc": (
-        _grpc("grpc-put", "Put", Kind.PUT, etcd_target=0.95),
+        _GRPC_PUT,
         _grpc(
             "grpc-put-follower",
             "Put at a follower",
@@ -179,11 +196,13 @@ LOADS: dict[str, tuple[Load, ...]] = {
         ),
         _grpc("grpc-put-lease", "Put with a lease", Kind.PUT_WITH_TTL),
         _grpc("grpc-put-secure", "Put with TLS and a user", Kind.PUT, is_secure=True),
+        _with_etcd_user(_GRPC_PUT, "Put with one of etcd's users"),
         _grpc("grpc-txn", "Txn", Kind.TRANSACTION),
         _grpc(
             "grpc-update", "Txn as Kubernetes sends it", Kind.UPDATE, etcd_target=0.9
         ),
-        _grpc("grpc-get", "Range, linearizable", Kind.LINEARIZABLE_READ),
+        _GRPC_GET,
+        _with_etcd_user(_GRPC_GET, "Range with one of etcd's users"),
         _grpc(
             "grpc-get-secure",
             "Range with TLS and a user",

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import evolve, frozen
 
-from benchmarks.asking import TlsPort, fill
+from benchmarks.asking import UserPort, fill
 from benchmarks.requests import value_of
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ class Setting:
         """Write the first ``keys`` keys, and wait until the cluster is idle again."""
         request = system.body_of_many(value_of(self.value_bytes))
         port = cluster.until_led().http
-        if isinstance(port, TlsPort):
+        if isinstance(port, UserPort):
             request = request.with_headers(f"Authorization: {port.authorization}")
         fill(port, request.pattern(min(keys, _FILL_KEYS)), keys)
         cluster.until_at_rest()

@@ -170,6 +170,14 @@ def _beside_post(results: Results) -> Table:
     return Table("Requests, compared with a plain POST /key", rows, is_for_users=False)
 
 
+def _with_etcd_users(results: Results) -> Table:
+    rows = [["Request", "Requests/s", "Share without users", _TARGET]]
+    for load, ratio in _compared(results, LOADS["grpc"], BASELINE):
+        rate = _medians(results, load.name, "hraftd", "rate")
+        rows.append([load.title, *rate, _range(ratio), _at_least(load.target, ratio)])
+    return Table("The cost of etcd's users", rows)
+
+
 def _variants(results: Results) -> Table:
     rows = [["Cluster", "Requests/s", "p99, ms", "Memory, MB", "Share of default"]]
     for load, ratio in _compared(results, LOADS["variants"], BASELINE):
@@ -269,6 +277,7 @@ def tables(results: Results) -> list[Table]:
             results, "gateway", "etcd's JSON API, compared with its own gateway"
         ),
         _beside_etcd(results, "grpc", "etcd's gRPC API, with both systems"),
+        _with_etcd_users(results),
         _beside_post(results),
         _variants(results),
         _clients(results),

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define
 
-from benchmarks.asking import PASSWORD, USER, TlsPort, ask, fill
+from benchmarks.asking import PASSWORD, USER, TlsPort, UserPort, ask, fill
 from benchmarks.grpc import run_grpc, why_no_grpc
 from benchmarks.processes import free_port, run
 from benchmarks.requests import KEY, Kind, Request, gateway_request, key_name
@@ -25,6 +25,7 @@ from benchmarks.wrk import run_wrk
 from hraftd.security.certificates import new_authority, new_certificate
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from pathlib import Path
 
     from benchmarks.requests import Workload
@@ -48,8 +49,9 @@ _SNAPSHOT_COUNT = 500
 class EtcdCluster(Cluster):
     """An etcd cluster with a static list of initial members."""
 
-    #: Whether clients and peers use TLS, and clients have to authenticate.
-    is_secure: bool = False
+    #: Whether clients and peers use TLS, and whether clients have to authenticate.
+    has_tls: bool = False
+    has_user: bool = False
 
     def start(self, size: int) -> None:
         """Start all members at once, and wait for a leader."""
@@ -57,9 +59,9 @@ class EtcdCluster(Cluster):
         members = ",".join(
             f"{name}={self._url(route.advertised)}" for name, route in routes.items()
         )
-        context = self._set_up_tls() if self.is_secure else None
+        context = self._set_up_tls() if self.has_tls else None
         for name, route in routes.items():
-            http = free_port()
+            http = UserPort(free_port()) if self.has_user else free_port()
             client = self._url(http)
             self.add(
                 name,
@@ -73,11 +75,8 @@ class EtcdCluster(Cluster):
                 *self.options,
             ).child.start()
         leader = self.until_led()
-        if self.is_secure:
-            token = _enable_authentication(leader.http)
-            for node in self.nodes:
-                assert isinstance(node.http, TlsPort)
-                node.http.authorization = token
+        if self.has_user:
+            enable_authentication(leader, self.nodes)
 
     def _set_up_tls(self) -> ssl.SSLContext:
         """Give the members a certificate like hraftd's; return a client's context."""
@@ -94,7 +93,7 @@ class EtcdCluster(Cluster):
         return ssl.create_default_context(cafile=authority)
 
     def _url(self, port: int) -> str:
-        return f"{'https' if self.is_secure else 'http'}://127.0.0.1:{port}"
+        return f"{'https' if self.has_tls else 'http'}://127.0.0.1:{port}"
 
     def _statuses(self) -> list[tuple[Node, dict[str, Any]]]:
         return [
@@ -136,8 +135,9 @@ class Etcd(System):
     LARGE_WRITE_OPTIONS = ("--max-txn-ops", "10000")
 
     name: str = "etcd"
-    #: See :attr:`EtcdCluster.is_secure`.
-    is_secure: bool = False
+    #: See :class:`EtcdCluster`.
+    has_tls: bool = False
+    has_user: bool = False
 
     def why_missing(self) -> str | None:
         """Return installation instructions if etcd, Go or gRPC is missing."""
@@ -154,7 +154,7 @@ class Etcd(System):
 
     def cluster(self, folder: Path) -> EtcdCluster:
         """Return an unstarted cluster."""
-        return EtcdCluster(folder, is_secure=self.is_secure)
+        return EtcdCluster(folder, has_tls=self.has_tls, has_user=self.has_user)
 
     def request(self, kind: Kind, value: str) -> Request:
         """Return a ``put`` for a write, or a ``range`` for a read."""
@@ -198,11 +198,11 @@ def count_keys(port: int) -> int:
     return int(ask(port, "POST", "/v3/kv/range", query, timeout=60).get("count", 0))
 
 
-def _enable_authentication(port: int) -> str:
-    """Add the user of the benchmarks, and return a token of etcd's administrator."""
+def enable_authentication(leader: Node, nodes: Iterable[Node]) -> None:
+    """Add the user of the benchmarks, and give the nodes' ports a token of root."""
 
     def call(path: str, **content: object) -> Any:
-        return ask(port, "POST", f"/v3/auth/{path}", content)
+        return ask(leader.http, "POST", f"/v3/auth/{path}", content)
 
     for name in ("root", USER):
         call("user/add", name=name, password=PASSWORD)
@@ -212,7 +212,9 @@ def _enable_authentication(port: int) -> str:
     call("role/grant", name=USER, perm={"permType": "READWRITE", **keys})
     call("enable")
     token: str = call("authenticate", name="root", password=PASSWORD)["token"]
-    return token
+    for node in nodes:
+        assert isinstance(node.http, UserPort)
+        node.http.authorization = token
 
 
 def _encoded(value: str) -> str:

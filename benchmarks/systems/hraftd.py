@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, assert_never
 
 from attrs import define, field, frozen
 
-from benchmarks.asking import PASSWORD, USER, TlsPort, ask, until
+from benchmarks.asking import PASSWORD, USER, TlsPort, UserPort, ask, until
 from benchmarks.grpc import run_grpc
 from benchmarks.machine import checkout_version
 from benchmarks.processes import ROOT, free_port
@@ -25,7 +25,7 @@ from benchmarks.requests import (
     key_name,
 )
 from benchmarks.systems.cluster import Cluster, Node, System
-from benchmarks.systems.etcd import Etcd
+from benchmarks.systems.etcd import Etcd, enable_authentication
 from benchmarks.wrk import run_wrk
 from hraftd.security.directory import make_directory
 from hraftd.security.users import user_line
@@ -43,6 +43,8 @@ OTHER_CHECKOUT = "other checkout"
 
 _AUTHORIZATION = f"Bearer {PASSWORD}"
 
+_AS_ETCD = "from hraftd.cli.etcd.command import main; main()"
+
 
 @frozen
 class Features:
@@ -50,7 +52,7 @@ class Features:
 
     #: Whether both clients and peers use TLS.
     tls: bool = False
-    #: Whether clients send a password, which requires TLS.
+    #: Whether clients send a password. Without TLS, the nodes have etcd's users.
     user: bool = False
     audit_log: bool = False
     #: Whether the nodes replicate a class, whose command takes the place of a ``PUT``.
@@ -108,16 +110,39 @@ class HraftdCluster(Cluster):
         return directory
 
     def start(self, size: int) -> None:
-        """Start the first node, then join the others and wait until all are voters."""
+        """Start the nodes, and wait until all are voters."""
+        has_etcd_user = self.features.user and not self.features.tls
+        if has_etcd_user:
+            self._start_with_etcd_flags(size)
+        else:
+            self._start_and_join(size)
+        for node in self.nodes:
+            until(
+                lambda node=node: self._voters(node) == size, f"{node.name} is a member"
+            )
+        if has_etcd_user:
+            enable_authentication(self.until_led(), self.nodes)
+
+    def _start_and_join(self, size: int) -> None:
         first = self.prepare()
         first.child.start()
         self.until_led()
         for _ in range(size - 1):
             self.prepare("--join", f"localhost:{first.http}").child.start()
-        for node in self.nodes:
-            until(
-                lambda node=node: self._voters(node) == size, f"{node.name} is a member"
-            )
+
+    def _start_with_etcd_flags(self, size: int) -> None:
+        peers = {f"node{it}": f"http://localhost:{free_port()}" for it in range(size)}
+        members = ",".join(map("=".join, peers.items()))
+        for name, peer in peers.items():
+            http = UserPort(free_port())
+            self.add(
+                name,
+                http,
+                *("env", f"PYTHONPATH={self.root}", sys.executable, "-c", _AS_ETCD),
+                *("--name", name, "--initial-cluster", members),
+                *("--listen-client-urls", f"http://localhost:{http}"),
+                *("--listen-peer-urls", peer),
+            ).child.start()
 
     @staticmethod
     def _voters(node: Node) -> int:
