@@ -76,7 +76,8 @@ def random_call(rng: Random) -> tuple[str, dict[str, Any]]:
         (4, "auth/user/grant", {"user": user, "role": role}),
         (1, "auth/user/revoke", {"name": user, "role": role}),
         (0.3, "auth/user/revoke", {"name": "root", "role": "root"}),
-        (1, "auth/user/get", {"name": user}),
+        # etcd takes an anonymous client that asks for "" to be asking for itself.
+        (1, "auth/user/get", {"name": user or "root"}),
         (1, "auth/user/list", {}),
         (3, "auth/role/add", {"name": role}),
         (0.5, "auth/role/delete", {"role": rng.choice((role, "root"))}),
