@@ -108,6 +108,7 @@ class LoginService:
                 raise
             # Clients expect a 400, which the audit log would skip for a read.
             request.only_reads = False
+            permissions.record_refusal(request)
             why = "invalid user ID or password"
             raise wire.etcd_refusal(
                 400, f"etcdserver: authentication failed, {why}"

@@ -26,7 +26,7 @@ from hraftd.kv.etcd.layout import KEYS, LAST_CHARACTER, bounds_of
 from hraftd.security import passwords
 from hraftd.security.key_ranges import KeyRange, KeyRanges, RoleRights
 from hraftd.security.tokens import token_for
-from hraftd.security.users import ANYONE, SHORTEST_PASSWORD, User
+from hraftd.security.users import ANYONE, User
 
 if TYPE_CHECKING:
     from hraftd.kv.accounts import Permission
@@ -62,10 +62,6 @@ class Login(NamedTuple):
                 name, _, password = value.partition(b":")
                 return cls(b64decode(name).decode(), b64decode(password))
         return None
-
-    @property
-    def is_guessable(self) -> bool:
-        return len(self.password) < SHORTEST_PASSWORD
 
     @property
     def header(self) -> bytes:
@@ -129,6 +125,8 @@ class EtcdUsers:
         self._directory = UserDirectory(_NO_ACCOUNTS)
         #: For each user, a quick digest of the last correct password and its hash.
         self._verified: dict[str, bytes] = {}
+        #: Likewise for the last wrong one, which an outdated client keeps sending.
+        self._rejected: dict[str, bytes] = {}
         self._digest_key = token_bytes()
 
     @property
@@ -136,8 +134,9 @@ class EtcdUsers:
         accounts = self._store.accounts or _NO_ACCOUNTS
         if accounts is not self._directory.accounts:
             self._directory = UserDirectory(accounts)
-            for name in self._verified.keys() - accounts.users.keys():
-                del self._verified[name]
+            for digests in self._verified, self._rejected:
+                for name in digests.keys() - accounts.users.keys():
+                    del digests[name]
         return self._directory
 
     @property
@@ -169,22 +168,34 @@ class EtcdUsers:
         digest = self._digest(login, self._hash_of(login.name))
         if not hmac.compare_digest(digest, self._verified.get(login.name, b"")):
             return None
-        return evolve(self.directory.user(login.name), is_guessable=login.is_guessable)
+        return evolve(self.directory.user(login.name), is_guessable=True)
+
+    def has_judged(self, login: Login) -> bool:
+        """Return whether a password is remembered as correct, or as wrong."""
+        digest = self._digest(login, self._hash_of(login.name))
+        return any(
+            hmac.compare_digest(digest, digests.get(login.name, b""))
+            for digests in (self._verified, self._rejected)
+        )
 
     async def verify(self, login: Login) -> bool:
         """
-        Return whether a password is correct, and remember it if so.
+        Return whether a password is correct, and remember the result.
 
         :raises Refusal: if too many passwords are waiting.
         """
         # The password may be set again meanwhile, possibly to the same text.
         while self.find_verified(login) is None:
             password_hash = self._hash_of(login.name)
-            if not password_hash or not await self._hashing.run(
+            if not password_hash:
+                return False
+            digest = self._digest(login, password_hash)
+            if not await self._hashing.run(
                 passwords.matches, login.password, password_hash
             ):
+                self._rejected[login.name] = digest
                 return False
-            self._verified[login.name] = self._digest(login, password_hash)
+            self._verified[login.name] = digest
         return True
 
     def _hash_of(self, name: str) -> str:

@@ -6,6 +6,8 @@ password every few seconds. While an address is throttled, a correct password th
 short enough to be guessed gets the same response as a wrong password, so further
 guesses reveal nothing. Correct passwords that are too long to guess are always
 accepted, so an attacker cannot lock out users who have long passwords.
+
+For etcd's users, an "address" is a client's address together with a user's name.
 """
 
 from __future__ import annotations

@@ -137,7 +137,8 @@ class Permissions:
         self._log_throttle = LogThrottle(clock)
         self._daily = LogThrottle(clock, pause=86_400.0)
         self._login_throttle = LoginThrottle(clock)
-        #: For each address, the passwords that are being hashed, and their waiters.
+        #: For each throttle key, the passwords that are being hashed, and their
+        #: waiters.
         self._verifying: dict[str, dict[Login, list[Deferred[None]]]] = {}
         #: Called when the fast path must discard its cached authentication results.
         self.forget_users: Callable[[], object] = lambda: None
@@ -198,13 +199,26 @@ class Permissions:
         except LookupError:
             return None
 
+    def _throttle_key(self, request: AnyRequest) -> str:
+        """
+        Return what a request's wrong passwords are counted by.
+
+        People choose the passwords of etcd's users, so all of them are guessable. One
+        count for an address would let any client there lock out every user.
+        """
+        if self.etcd_users is not None:
+            login = Login.of(_authorization(request))
+            if login and login.name in self.etcd_users.directory.accounts.users:
+                return f"{request.address} {login.name}"
+        return request.address
+
     def _check_throttle(self, request: AnyRequest) -> None:
         """
         Raise a refusal if a request's address has sent too many wrong passwords.
 
         This applies even if the current request has the right password.
         """
-        if seconds := self._login_throttle.wait(request.address):
+        if seconds := self._login_throttle.wait(self._throttle_key(request)):
             if is_token(_authorization(request)):
                 # Only this makes a client with an outdated token log in again.
                 raise _unauthorized(request, _WRONG_PASSWORD)
@@ -214,9 +228,9 @@ class Permissions:
                 retry_after=seconds,
             )
 
-    def _record_failed_login(self, address: str) -> None:
+    def _record_failed_login(self, key: str) -> None:
         was_throttling = self._login_throttle.is_throttling
-        self._login_throttle.add(address)
+        self._login_throttle.add(key)
         if self._login_throttle.is_throttling and not was_throttling:
             self.forget_users()
 
@@ -245,7 +259,7 @@ class Permissions:
         if users is None or not users.is_enforced:
             return None
         login = Login.of(_authorization(request))
-        return None if login is None or users.find_verified(login) else login
+        return None if login is None or users.has_judged(login) else login
 
     def _verify(self, request: AnyRequest, login: Login) -> Deferred[None]:
         """
@@ -255,25 +269,21 @@ class Permissions:
         one. So it counts as wrong from now on, even if its client does not wait, until
         it turns out to be right. Equal attempts that overlap count once.
         """
-        address, verified = request.address, Deferred[None]()
-        attempts = self._verifying.get(address, {})
+        key, verified = self._throttle_key(request), Deferred[None]()
+        attempts = self._verifying.get(key, {})
         if login in attempts:
             attempts[login].append(verified)
             return verified
-        # A throttled address may still try one long password at a time.
-        if attempts or login.is_guessable:
-            self._check_throttle(request)
-        is_counted = not self._login_throttle.wait(address)
-        if is_counted:
-            self._record_failed_login(address)
-        self._verifying.setdefault(address, {})[login] = [verified]
+        self._check_throttle(request)
+        self._record_failed_login(key)
+        self._verifying.setdefault(key, {})[login] = [verified]
 
         def ended(outcome: bool | Failure) -> None:
-            if is_counted and outcome is True:
-                self._login_throttle.forgive(address)
-            waiting = self._verifying[address].pop(login)
-            if not self._verifying[address]:
-                del self._verifying[address]
+            if outcome is True:
+                self._login_throttle.forgive(key)
+            waiting = self._verifying[key].pop(login)
+            if not self._verifying[key]:
+                del self._verifying[key]
             for each in waiting:
                 # A Deferred that was cancelled ignores this.
                 each.callback(None if isinstance(outcome, bool) else outcome)

@@ -102,10 +102,33 @@ def test_guess_counts_even_if_its_client_hangs_up(
     assert log_in(node, "root", "root" + SUFFIX) == 429
 
 
-def test_throttled_address_can_use_a_long_password(node: EtcdNode) -> None:
-    node.manage("user/changepw", name="app", password="a long enough password")
-    assert {log_in(node, "root", str(it)) for it in range(2 * FIRST)} == {400, 429}
-    assert log_in(node, "app", "a long enough password") == 200
+@pytest.mark.parametrize("prefix", ["", "a long password, number "])
+def test_guesses_lock_out_only_the_user_that_they_are_for(
+    node: EtcdNode, prefix: str
+) -> None:
+    node.manage("user/changepw", name="root", password=f"{prefix}right")
+    assert log_in(node, "root", f"{prefix}right") == 200
+    for name in ("nobody", "root"):
+        codes = [log_in(node, name, f"{prefix}{it}") for it in range(FIRST + 2)]
+        assert codes == [400] * FIRST + [429, 429]
+    assert log_in(node, "root", f"{prefix}right") == 429
+    assert log_in(node, "app", "app" + SUFFIX) == 200
+
+
+def test_client_with_an_outdated_password_locks_nobody_out(node: EtcdNode) -> None:
+    before = node.clock.thread_calls
+    assert {log_in(node, "app", "other") for _ in range(2 * FIRST)} == {400}
+    assert node.clock.thread_calls == before + 1
+    assert log_in(node, "app", "app" + SUFFIX) == 200
+    node.manage("user/changepw", name="app", password="other")
+    assert log_in(node, "app", "other") == 200
+
+
+def test_wrong_login_is_logged_without_its_password(node: EtcdNode) -> None:
+    with capturedLogs() as events:
+        assert log_in(node, "app", "a guess") == 400
+    [line] = map(formatEvent, events)
+    assert line.endswith("wrong password for app")
 
 
 @pytest.mark.parametrize("user", ["nobody:x", "root:wrong"])
@@ -165,10 +188,10 @@ def test_simultaneous_guesses_are_throttled_before_they_are_hashed(
     assert codes == [401] * FIRST + [429] * 2 * FIRST
     assert node.clock.thread_calls == before + FIRST
     # The answer must not reveal that a guess was right.
-    assert log_in(node, "app", "app" + SUFFIX) == 429
+    assert log_in(node, "root", "root" + SUFFIX) == 429
     assert read(node, token) == 200
     node.clock.pump([0.1] * int(10 * PAUSE_SECONDS))
-    assert log_in(node, "app", "app" + SUFFIX) == 200
+    assert log_in(node, "root", "root" + SUFFIX) == 200
 
 
 def test_outdated_tokens_do_not_lock_their_clients_out(node: EtcdNode) -> None:
