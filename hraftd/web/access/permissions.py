@@ -296,14 +296,20 @@ class Permissions:
         """
         Like :meth:`check`, before a long body has arrived and been prepared.
 
-        :return: false if the verdict has to wait, because the password is unverified.
+        :return: false if the verdict has to wait, because the password is unverified,
+            or because this node may lack the change that allows the request.
         """
         if (login := self._unverified_login(request)) is not None:
             verified = self._verify(request, login)
             verified.addErrback(lambda failure: failure.trap(Refusal))
             if not verified.called:
                 return False
-        self.check(request)
+        try:
+            self.check(request)
+        except Refusal:
+            if self.etcd_users is None:
+                raise
+            return False
         return True
 
     def _is_exempt(self, request: AnyRequest) -> bool:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from hraftd.simulator.whole.users.user import User
 
-#: Root keeps its password, which is long enough never to be throttled.
+#: Root keeps its password, so no client ever sends a wrong one.
 _ROOT_PASSWORD = "the password of root"
 
 #: What a repeated change is told if an earlier attempt has succeeded.
