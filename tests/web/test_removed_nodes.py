@@ -8,6 +8,7 @@ or be listed here with the reason why it may respond.
 from __future__ import annotations
 
 import json
+import re
 from typing import TYPE_CHECKING
 
 import pytest
@@ -121,6 +122,9 @@ def test_every_route_refuses_unless_it_may_be_stale(
         asked[route] = cluster.start("c", method, path + query, body, headers)
     statuses = {route: cluster.wait(answer).code for route, answer in asked.items()}
     expected = {route: 200 if route in MAY_RESPOND else 503 for route in asked}
+    # Only a node that runs as hraftd-etcd manages users.
+    managing = re.compile("POST /v3/auth/(user|role|enable|disable)")
+    expected |= dict.fromkeys(filter(managing.match, asked), 501)
     # Serializable reads need a token, so a node that still serves them hands it out.
     assert statuses.pop("POST /v3/auth/authenticate") in (412, 503)
     del expected["POST /v3/auth/authenticate"]

@@ -100,7 +100,13 @@ class RightsHistory:
     ) -> None:
         """Fail the schedule unless some rights explain what a request has just got."""
         possible = self.possible_since(began)
-        if not any(it.allow(credentials, need) is is_served for it in possible):
+        candidates = [credentials]
+        if credentials and credentials.periods:
+            # A token is from just one of its periods.
+            periods = [frozenset({period}) for period in credentials.periods]
+            candidates = [credentials._replace(periods=it) for it in periods]
+        outcomes = {rights.allow(it, need) for rights in possible for it in candidates}
+        if is_served not in outcomes:
             outcome = "served" if is_served else "denied"
             details = f"{what} from {began:.4f} with {credentials} was {outcome}"
             self._verdict.fail(Promise.RIGHTS, f"{details}, despite {possible}")

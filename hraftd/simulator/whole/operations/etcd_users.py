@@ -8,6 +8,7 @@ and ended.
 
 from __future__ import annotations
 
+from itertools import permutations
 from typing import TYPE_CHECKING
 
 from hraftd.simulator.whole.checks.rights import RightsHistory
@@ -35,6 +36,10 @@ _ALREADY_DONE = b"already exists", b"not granted to", b"name not found"
 #: What a role may be granted: a key and the end of its range.
 _RANGES = ("r/a", ""), ("r/", "r0"), ("r/b", "s/b"), ("s/a", "\0")
 
+#: The chance that a member is isolated, and for how many seconds: before the first
+#: user, which is slow to add in that case, and before a later change.
+_FIRST_ISOLATION, _LATER_ISOLATION = (0.25, 9.0), (0.1, 3.0)
+
 
 class EtcdOperator:
     """Runs such a cluster from the machine of a user."""
@@ -45,6 +50,8 @@ class EtcdOperator:
         self._rights = RightsHistory(user.cluster.world, user.verdict)
         #: The access of each user's role to each range that it was granted.
         self._permissions: dict[tuple[str, tuple[str, str]], str] = {}
+        #: The host of a member that clients can reach, but its peers cannot.
+        self._isolated: str | None = None
 
     async def run(self, clients: Sequence[User]) -> None:
         """Create the cluster, and change it until the user is done."""
@@ -53,22 +60,59 @@ class EtcdOperator:
         for machine in cluster.members:
             machine.joins = False
         await self._upkeep.start(cluster.members)
-        await self._upkeep.until_whole()
+        await self._until_whole()
         for client in clients:
             client.start(client.name, Intruder(client, self._rights).run())
         await user.sleep(self._rng.choice((0.0, 1.0, 3.0)))
+        self._maybe_isolate(*_FIRST_ISOLATION)
         await self._set_up()
         changes = self._set_permission, self._set_password, self._switch, self._resize
         while not user.is_done:
             await user.sleep(self._rng.uniform(0, 0.6))
+            self._maybe_isolate(*_LATER_ISOLATION)
             [change] = self._rng.choices(changes, (8, 1, 1, 1))
             await change()
+        await self._until_whole()
+
+    async def _until_whole(self) -> None:
+        """Wait for all members. A node that was removed while it started may rejoin."""
+        cluster = self._cluster
+        while not self._upkeep.is_whole():
+            nodes = [it.node for it in cluster.members if it.node is not None]
+            voters = {
+                it.id for node in nodes for it in node.server.configuration.voters
+            }
+            for name in sorted(voters - {it.id for it in cluster.members}):
+                await self._until_done(f"DELETE /nodes/{name}?forward=true")
+            await self._user.sleep(0.1)
         await self._upkeep.until_whole()
+
+    def _maybe_isolate(self, chance: float, seconds: float) -> None:
+        """Let a member miss the changes of the next few seconds."""
+        if self._isolated or self._rng.random() >= chance:
+            return
+        network, hosts = (
+            self._cluster.network,
+            [it.host for it in self._cluster.machines],
+        )
+        host = self._isolated = self._rng.choice(self._cluster.members).host
+        links = [it for it in permutations(hosts, 2) if host in it]
+        self._user.say("ops", f"isolates {host}")
+        for link in links:
+            network.block(link)
+
+        def reconnect() -> None:
+            self._isolated = None
+            for link in links:
+                network.unblock(link)
+
+        self._cluster.world.after(seconds, None, reconnect)
 
     async def _until_done(self, line: str, fields: object = None) -> None:
         user = self._user
         while True:
-            host = self._rng.choice(self._cluster.members).host
+            hosts = [it.host for it in self._cluster.members]
+            host = self._rng.choice([it for it in hosts if it != self._isolated])
             response = await ask(
                 user, host, line, basic("root", _ROOT_PASSWORD), fields
             )
@@ -93,6 +137,8 @@ class EtcdOperator:
         self._cluster.transcript.seen[f"auth {method}: done"] += 1
 
     async def _set_up(self) -> None:
+        """Add the users, and enable authentication after one of them."""
+        first_or_last = "root" if self._isolated else NAMES[-1]
         for name in ("root", *NAMES):
             password = _ROOT_PASSWORD if name == "root" else name
             passwords = {**self._rights.newest.passwords, name: password}
@@ -100,9 +146,10 @@ class EtcdOperator:
             await self._change("user/add", fields, passwords=passwords)
             await self._call("role/add", name=name)
             await self._call("user/grant", user=name, role=name)
+            if name == first_or_last:
+                await self._switch()
         for _ in range(3):
             await self._set_permission()
-        await self._switch()
 
     async def _switch(self) -> None:
         rights = self._rights.newest
@@ -154,7 +201,7 @@ class EtcdOperator:
     async def _resize(self) -> None:
         """Start a node without data, or remove a member and leave it running."""
         cluster = self._cluster
-        await self._upkeep.until_whole()
+        await self._until_whole()
         if len(cluster.members) <= 3:
             machine = cluster.new_machine()
             cluster.set_members([*cluster.members, machine])

@@ -31,6 +31,9 @@ NAMES = "ann", "bob"
 #: The gRPC codes for a missing user, a missing right and an invalid token.
 _DENIALS = 3, 7, 16
 
+#: A connection lasts long enough for its node to be cut off and to miss a revocation.
+_GRPC_CALLS = 12
+
 
 def base64(text: str) -> str:
     return b64encode(text.encode()).decode()
@@ -143,22 +146,24 @@ class Intruder:
         return base64(repr(self._user.now))
 
     async def _use_grpc(self, host: str) -> None:
-        """Make several calls on one connection, since the first takes no shortcut."""
+        """Repeat a call on one connection, since the first one takes no shortcut."""
         user, (credentials, header) = self._user, self._choose()
         round_ = Round(user, user.name, self._rng, 0)
         with round_.resources, suppress(Inconclusive, ImportError):
             client = GrpcClient(round_, host)
             client.metadata = {} if header is None else {"token": header}
             await client.connect()
-            for _ in range(4):
+            kind = self._rng.choice(("range", "serializable", "serializable", "put"))
+            for _ in range(_GRPC_CALLS):
                 key, began = self._rng.choice(KEYS), user.now
-                method, access, more = self._rng.choice(
-                    (
-                        ("range", "read", {}),
-                        ("range", "read", {"serializable": True}),
-                        ("put", "write", {"value": repr(began).encode()}),
+                more: dict[str, object] = {"serializable": kind == "serializable"}
+                method, access = "range", "read"
+                if kind == "put":
+                    method, access, more = (
+                        "put",
+                        "write",
+                        {"value": repr(began).encode()},
                     )
-                )
                 stream = await client.complete(method, {"key": key.encode(), **more})
                 if stream.status is not None and stream.status[0] in (0, *_DENIALS):
                     what, need = f"gRPC {method} {key} at {host}", (access, key)
