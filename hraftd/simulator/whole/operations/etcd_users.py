@@ -69,8 +69,9 @@ class EtcdOperator:
         changes = self._set_permission, self._set_password, self._switch, self._resize
         while not user.is_done:
             await user.sleep(self._rng.uniform(0, 0.6))
-            self._maybe_isolate(*_LATER_ISOLATION)
             [change] = self._rng.choices(changes, (8, 1, 1, 1))
+            if self._maybe_isolate(*_LATER_ISOLATION):
+                change = self._set_password  # It ends all of a user's rights.
             await change()
         await self._until_whole()
 
@@ -87,10 +88,10 @@ class EtcdOperator:
             await self._user.sleep(0.1)
         await self._upkeep.until_whole()
 
-    def _maybe_isolate(self, chance: float, seconds: float) -> None:
-        """Let a member miss the changes of the next few seconds."""
+    def _maybe_isolate(self, chance: float, seconds: float) -> bool:
+        """Let a member miss the next changes, and return whether one will."""
         if self._isolated or self._rng.random() >= chance:
-            return
+            return False
         network, hosts = (
             self._cluster.network,
             [it.host for it in self._cluster.machines],
@@ -107,6 +108,7 @@ class EtcdOperator:
                 network.unblock(link)
 
         self._cluster.world.after(seconds, None, reconnect)
+        return True
 
     async def _until_done(self, line: str, fields: object = None) -> None:
         user = self._user
