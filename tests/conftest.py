@@ -60,11 +60,11 @@ _SLOW = {
 #: In a slow folder, but always run: three real nodes whose leader is killed.
 _ALWAYS = {"integration/test_walkthrough.py"}
 
-#: The slow tests in these folders run only before a release, with ``.ci/run --all``. So
+#: The slow tests in these folders and files run only with ``.ci/run --all``. So
 #: do those that run a release older than the previous one.
 _EXHAUSTIVE = {
     *("benchmarks", "faults", "integration", "mutants", "page", "simulator"),
-    "specification",
+    *("specification", "course/test_later_steps.py"),
 }
 
 #: In one of those folders, but run for every change: crashes, upgrades and rollbacks.
@@ -94,7 +94,7 @@ _LONGEST = (
     *("crashes/test_power_cuts.py", "crashes/test_failing_disk.py"),
     *("replicated/edits/test_edits.py", "replicated/test_simulate.py"),
     *("simulator/test_schedules.py", "replicated/test_examples.py"),
-    "course/test_marker.py",
+    *("course/test_marker.py", "course/test_later_steps.py"),
 )
 
 #: Seconds of processor time that a test may take in CI without being marked as slow. On
@@ -189,7 +189,7 @@ def _is_slow(file: str) -> bool:
 def _is_exhaustive(item: pytest.Item) -> bool:
     """Return whether a slow test runs only before a release."""
     file = _place(item.path)
-    if file.partition("/")[0] in _EXHAUSTIVE and file not in _EVERY_CHANGE:
+    if _EXHAUSTIVE & {file.partition("/")[0], file} and file not in _EVERY_CHANGE:
         return True
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
     return parameters.get("released", PREVIOUS) != PREVIOUS

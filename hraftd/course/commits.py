@@ -4,12 +4,29 @@ Checks that commits and reads follow from what a server has been told (Raft 5.4,
 A guess is usually right, so waiting for it to do harm would take too many histories.
 """
 
+import sys
+from itertools import pairwise
+
 from attrs import Factory, define, frozen
 
-from hraftd.course.host import Saved
+from hraftd.course.host import InstallSnapshot, Snapshot
 from hraftd.course.rules import COMMIT_RULE_STEP, Broken
-from hraftd.course.turns import COMMAND_PREFIX, Message, Turn, has_entry, label, log_end
+from hraftd.course.turns import (
+    COMMAND_PREFIX,
+    LEADER_REQUESTS,
+    Disk,
+    Message,
+    Roster,
+    Turn,
+    has_entry,
+    label,
+    last_index,
+    log_end,
+)
 from hraftd.raft.messages import Entry
+
+#: Stands for the leader's own progress, which is never what a majority lacks.
+_EVERYTHING = sys.maxsize
 
 
 @define
@@ -29,20 +46,22 @@ class _Read:
     server: str
     #: The index of the last write that had been applied, which the read must see.
     last_write: int
-    peer_disks: list[Saved]
+    peer_disks: list[Disk]
+    #: The server's latest configuration.
+    roster: Roster
 
 
 class Commits:
     """What has been committed in one history, and what each server knows about it."""
 
-    def __init__(self, disks: dict[str, Saved], step: int, is_strict: bool) -> None:
+    def __init__(self, disks: dict[str, Disk], step: int, is_strict: bool) -> None:
         """:param is_strict: whether a guess fails even where it does no harm."""
         self._disks, self._step, self._is_strict = disks, step, is_strict
         #: The entries that any server has applied.
         self.log: list[Entry] = []
         self.last_applied = dict.fromkeys(disks, 0)
         #: For each server, the highest index that it can know to be committed.
-        self._proven = dict.fromkeys(disks, 0)
+        self.proven = dict.fromkeys(disks, 0)
         #: By leader, and then by term.
         self._responses: dict[str, dict[int, _Responses]] = {name: {} for name in disks}
         #: The reads that wait for an answer, by the number of their event.
@@ -57,10 +76,16 @@ class Commits:
     def check(self, turn: Turn) -> None:
         """Check what a server applies, announces as committed, and answers."""
         me = turn.event.server
-        self._record_event(me, turn)
-        applied_before = self.last_applied[me]
-        for entry in turn.applied:
-            self._check_apply(me, entry, is_follower=turn.event.kind == "AppendEntries")
+        if len(turn.disk.rosters) > 1:
+            # A new configuration may commit entries without any further response.
+            self._prove(me, turn.disk.current_term)
+        progress = [self.last_applied[me], *map(last_index, turn.applied)]
+        for applied in turn.applied:
+            if isinstance(applied, Snapshot):
+                self.last_applied[me] = applied.last_index
+            else:
+                is_follower = turn.event.kind in LEADER_REQUESTS
+                self._check_apply(me, applied, is_follower)
         for sent in turn.sent:
             if sent.kind == "AppendEntries":
                 # A leader may announce a commit before it applies the entry.
@@ -69,47 +94,66 @@ class Commits:
                     self._check_commit(me, entry, is_follower=False)
         for read_event, applied_in_turn in turn.answered.items():
             if read_event in self.reads:
-                self._check_read(read_event, applied_before + applied_in_turn)
+                self._check_read(read_event, progress[applied_in_turn])
 
-    def _record_event(self, me: str, turn: Turn) -> None:
-        """Record what an event tells its server, or makes it forget."""
-        kind, message = turn.event.kind, turn.message
+    def record_event(self, turn: Turn) -> None:
+        """Record what an event tells its server, or makes it forget, before a check."""
+        me, kind, message = turn.event.server, turn.event.kind, turn.message
         if kind == "crash":
             self.last_applied[me] = 0
         elif kind == "read":
             writes = [entry.index for entry in self.log if _is_write(entry)]
             disks = [disk for name, disk in self._disks.items() if name != me]
-            self.reads[turn.event.number] = _Read(me, max(writes, default=0), disks)
+            read = _Read(me, max(writes, default=0), disks, turn.disk.rosters[-1])
+            self.reads[turn.event.number] = read
         elif message and kind == "AppendEntries":
-            self._proven[me] = max(self._proven[me], message.request.leader_commit)
-        elif message and kind == "AppendEntriesResponse":
+            self.proven[me] = max(self.proven[me], message.request.leader_commit)
+        elif message and kind == "InstallSnapshot":
+            self.proven[me] = max(self.proven[me], message.request.snapshot.last_index)
+        elif message and kind in ("AppendEntriesResponse", "InstallSnapshotResponse"):
             self._record_response(me, message)
 
     def _record_response(self, me: str, message: Message) -> None:
-        """Work out what a leader may now commit (figure 2, Leaders, last rule)."""
+        """Record what a leader learns from a response."""
         request, peer = message.request, message.sender
         if message.response.term != request.term:
             return
         responses = self._responses[me].setdefault(request.term, _Responses())
         asked_in, match_index = responses.asked_in, responses.match_index
         asked_in[peer] = max(asked_in.get(peer, 0), message.asked_in)
-        if not message.response.success:
+        if not message.is_yes:
             return
-        last_sent = request.prev_log_index + len(request.entries)
+        if isinstance(request, InstallSnapshot):
+            last_sent = request.snapshot.last_index
+        else:
+            last_sent = request.prev_log_index + len(request.entries)
         match_index[peer] = max(match_index.get(peer, 0), last_sent)
-        proven = self._reached_by_majority(match_index)
-        older = [entry for entry in self._disks[me].log if entry.term < request.term]
+        self._prove(me, request.term)
+
+    def _prove(self, me: str, term: int) -> None:
+        """Work out what a leader may now commit (figure 2, Leaders, last rule)."""
+        if term not in self._responses[me]:
+            return
+        match_index = self._responses[me][term].match_index
+        proven = self._replicated(me, match_index)
+        older = [entry for entry in self._disks[me].log if entry.term < term]
         if proven <= len(older) and self._step >= COMMIT_RULE_STEP:
             # An entry of an older term counts only if every server has it (5.4.2).
             proven = min(match_index.get(name, 0) for name in self._disks if name != me)
-        self._proven[me] = max(self._proven[me], proven)
+        self.proven[me] = max(self.proven[me], proven)
 
-    def _reached_by_majority(self, by_peer: dict[str, int]) -> int:
-        """Return the highest number that a majority has reached, with the leader."""
-        peers_needed = len(self._disks) // 2
-        if len(by_peer) < peers_needed:
-            return 0
-        return sorted(by_peer.values())[-peers_needed]
+    def _replicated(self, me: str, match_index: dict[str, int]) -> int:
+        """
+        Return the highest index that a majority of the members has.
+
+        An earlier configuration still counts for the entries before its successor's.
+        """
+        reached, rosters = match_index | {me: _EVERYTHING}, self._disks[me].rosters
+        replicated = rosters[-1].reached_by_majority(reached)
+        for roster, successor in pairwise(rosters):
+            index = min(roster.reached_by_majority(reached), successor.index - 1)
+            replicated = max(replicated, index)
+        return replicated
 
     def _check_apply(self, me: str, entry: Entry, is_follower: bool) -> None:
         """Check that an entry is next, and is committed (figure 2, All Servers)."""
@@ -126,7 +170,7 @@ class Commits:
         """Check that a commit is safe and proven (5.4), or blame the likeliest rule."""
         harm = self._harm_of_commit(entry)
         if not harm:
-            if entry.index <= self._proven[me] or not self._is_strict:
+            if entry.index <= self.proven[me] or not self._is_strict:
                 return
             harm = "nothing that it has been told proves that this entry is committed"
         reason = f"{me} commits {label(entry)}, but {harm}."
@@ -136,7 +180,7 @@ class Commits:
         if not has_entry(disk, entry):
             raise Broken("save", reason, "on_command")
         responses = self._responses[me].get(disk.current_term, _Responses())
-        is_replicated = entry.index <= self._reached_by_majority(responses.match_index)
+        is_replicated = entry.index <= self._replicated(me, responses.match_index)
         if is_replicated and entry.term < disk.current_term:
             raise Broken("figure 8", reason, "count_replicas")
         suspects = "count_replicas", "on_vote_response", "replicate"
@@ -153,9 +197,10 @@ class Commits:
             return "the same command has been applied before"
         ends = {name: log_end(disk) for name, disk in self._disks.items()}
         for rival, disk in self._disks.items():
-            voters = [name for name in ends if ends[name] <= ends[rival]]
-            is_electable = len(voters) > len(self._disks) // 2
-            if is_electable and not has_entry(disk, entry):
+            voters = [
+                name for name in sorted(disk.members) if ends[name] <= ends[rival]
+            ]
+            if disk.rosters[-1].has_majority(voters) and not has_entry(disk, entry):
                 return f"{', '.join(voters)} could elect {rival}, which lacks it"
         return None
 
@@ -163,11 +208,15 @@ class Commits:
         """Check that a read, answered at ``last_applied``, is linearizable (8)."""
         read = self.reads.pop(read_event)
         me = read.server
-        # The terms in which it has proved that it still leads (dissertation 6.4).
+        later = [it for it in self._disks[me].rosters if it.index > read.roster.index]
+        # The terms in which it has proved that it still leads (dissertation 6.4), to
+        # any configuration that it has had since the read arrived.
         terms = [
             term
             for term, responses in self._responses[me].items()
-            if self._reached_by_majority(responses.asked_in) >= read_event
+            for roster in [read.roster, *later]
+            if roster.reached_by_majority(responses.asked_in | {me: _EVERYTHING})
+            >= read_event
         ]
         unapplied = list(filter(_is_write, self._disks[me].log[last_applied:]))
         if last_applied < read.last_write:

@@ -3,7 +3,7 @@ Generates a history, in random phases.
 
 Events that are chosen one by one rarely add up to several changes of leader. So most
 phases help one server to be elected, and let it reach only some of its peers. Old
-messages, reads and crashes interrupt every phase.
+messages, reads, crashes, compactions and changes of membership interrupt every phase.
 """
 
 from collections.abc import Iterator
@@ -12,7 +12,13 @@ from random import Random
 from msgspec import Struct
 
 from hraftd.course.cluster import Cluster
-from hraftd.course.rules import CRASH_STEP, READ_STEP, REPLICATION_STEP
+from hraftd.course.rules import (
+    CRASH_STEP,
+    MEMBERSHIP_STEP,
+    READ_STEP,
+    REPLICATION_STEP,
+    SNAPSHOT_STEP,
+)
 from hraftd.course.turns import Event, Message, common_length, log_end
 
 # One value is drawn from each of these tuples, so a repeated value is more likely.
@@ -21,6 +27,8 @@ _ROUNDS_PER_PHASE = (1, 1, 2, 3)
 _COMMANDS_PER_ROUND = (0, 0, 1, 1, 2, 4)
 _FOCUS_WEIGHTS = (0, 9)
 _DELIVERY_LIMITS = (4, 30, 30)
+#: Whenever a server has applied entries, and in each round.
+_COMPACTION_CHANCES, _CHANGE_CHANCES = (0, 0.3, 0.8), (0, 0, 0.7)
 
 #: How many peers a partition leaves a server, for a majority: too few in half of the
 #: cases. Each entry is equally likely.
@@ -34,8 +42,16 @@ _NEW_PARTITION_CHANCE = 0.5
 _FOCUS_IS_REACHABLE_CHANCE = 0.7
 _LOST_ENTRIES_CHANCE = 0.25
 _READ_CHANCE = 0.4
+_OUTDATED_CHANCE = 0.5
+_LATE_SNAPSHOT_CHANCE = 0.5
+_REPEATED_SNAPSHOTS_CHANCE = 0.7
+_CRASH_BEFORE_SNAPSHOT_CHANCE = 0.3
+_UNFINISHED_CHANGE_CHANCE = 0.4
+_OVERWRITE_CHANCE = 0.6
+_OUTSIDER_IS_REACHABLE_CHANCE = 0.7
 
 _RECENT_LEADERS, _ELECTABLE_WEIGHT, _ELECTION_ATTEMPTS = 3, 3, 3
+_UNUSUAL_WEIGHT = 6
 #: How many old messages may arrive in a row: of any kind, and those that say yes.
 _OLD_MESSAGES, _OLD_YESES = 4, 12
 #: A server may count this many short timeouts before it acts.
@@ -58,6 +74,8 @@ class Situation(Struct, frozen=True):
     has_match_index_beyond_log: bool
     conflicts_with_committed_log: bool
     has_waiting_read: bool
+    has_only_a_snapshot: bool
+    has_deleted_its_configuration: bool
 
 
 class Faults:
@@ -75,6 +93,9 @@ class Faults:
         self._focus: str | None = None
         #: The chance of an interruption before each message.
         self._noise = 0.0
+        self._compaction_chance = self._change_chance = 0.0
+        #: A server whose confirmations arrive only as old messages.
+        self._slow = ""
 
     def play_phase(self, phase: Phase) -> None:
         """Try to elect a server, and then let it lead for a few rounds."""
@@ -83,6 +104,8 @@ class Faults:
         self._in_flight.clear()
         self._noise = self._random.choice(_NOISE_LEVELS)
         leader = self._choose_leader()
+        if self._step >= SNAPSHOT_STEP:
+            self._plan_later_faults(leader)
         if self._step != REPLICATION_STEP and self._happens(_RIVAL_TIMEOUT_CHANCE):
             # A contested election, or the heartbeats of a rival leader.
             self._time_out(self._random.choice(self._names))
@@ -93,6 +116,10 @@ class Faults:
             for rival in self._cluster.machines[leader].peers:
                 if self._judge.has_won(rival):
                     self._interrupt(rival)
+        if self._step >= SNAPSHOT_STEP and self._happens(_REPEATED_SNAPSHOTS_CHANCE):
+            self._repeat_snapshots()
+        if self._step >= MEMBERSHIP_STEP and self._happens(_UNFINISHED_CHANGE_CHANCE):
+            self._abandon_a_change(leader)
 
     def _happens(self, chance: float) -> bool:
         return self._random.random() < chance
@@ -104,16 +131,41 @@ class Faults:
         focus_weight = self._random.choice(_FOCUS_WEIGHTS)
         if self._step == REPLICATION_STEP:
             return "a"  # With a single leader, no log needs repair.
+        if (outdated := self._find_outdated()) and self._happens(_OUTDATED_CHANCE):
+            return self._random.choice(outdated)
+        favourites += self._find_unusual_candidates() * _UNUSUAL_WEIGHT
         if self._focus:
             favourites += [self._focus] * focus_weight
         electable = [name for name in favourites if self._is_electable(name)]
         return self._random.choice(self._names + electable * _ELECTABLE_WEIGHT)
 
+    def _find_outdated(self) -> list[str]:
+        """Return the servers that are behind a voter whose whole log is compacted."""
+        disks = self._judge.disks
+        ends = [log_end(disk) for disk in disks.values() if not disk.saved.log]
+        return [
+            name
+            for name, disk in disks.items()
+            if disk.log and name in disk.members
+            if any(log_end(disk) < end for end in ends)
+        ]
+
+    def _find_unusual_candidates(self) -> list[str]:
+        """Return the servers that have lost a configuration, or removed themselves."""
+        applied = self._judge.commits.last_applied
+        return [
+            name
+            for name, disk in self._judge.disks.items()
+            if name in self._judge.membership.deleted
+            or (name not in disk.members and disk.rosters[-1].index > applied[name])
+        ]
+
     def _is_electable(self, name: str) -> bool:
         """Return whether a server's log is as up-to-date as a majority's (5.4.1)."""
-        ends = sorted(map(log_end, self._judge.disks.values()))
-        median = ends[len(ends) // 2]
-        return log_end(self._judge.disks[name]) >= median
+        disks = self._judge.disks
+        end = log_end(disks[name])
+        voters = [voter for voter, disk in disks.items() if log_end(disk) <= end]
+        return disks[name].rosters[-1].has_majority(voters)
 
     def _elect(self, candidate: str) -> None:
         """Hold elections, with more voters each time, until a candidate leads."""
@@ -124,7 +176,7 @@ class Faults:
                 return
             self._time_out(candidate)
             self._interrupt(candidate)
-            self._partition(candidate, min_peers=len(self._names) // 2 + 2 * attempt)
+            self._partition(candidate, spare_peers=2 * attempt)
             self._deliver(candidate, only_votes=not judge.has_won(candidate))
 
     def _lead(self, leader: str) -> None:
@@ -134,6 +186,8 @@ class Faults:
                 if self._happens(_LOST_MESSAGES_CHANCE):
                     self._in_flight.clear()
                 self._play(Event("command", leader))
+        if self._change_chance and self._happens(self._change_chance):
+            self._change_members(leader)
         self._interrupt(leader)
         has_won, is_idle = self._judge.has_won(leader), not self._in_flight
         if has_won and (is_idle or self._happens(_HEARTBEAT_CHANCE)):
@@ -142,16 +196,75 @@ class Faults:
             self._partition(leader)
         self._deliver(leader)
 
-    def _partition(self, name: str, min_peers: int = 0) -> None:
-        """Choose the peers that a server can reach."""
-        peers = self._cluster.machines[name].peers
-        enough = len(self._names) // 2
+    def _plan_later_faults(self, leader: str) -> None:
+        """Draw how much a phase compacts and changes, and whose responses are late."""
+        self._compaction_chance = self._random.choice(_COMPACTION_CHANCES)
+        self._slow = self._random.choice([*self._names, "", ""])
+        if self._step >= MEMBERSHIP_STEP:
+            self._change_chance = self._random.choice(_CHANGE_CHANCES)
+            if leader not in self._judge.disks[leader].members:
+                # If it has removed itself, it must now be elected as an outsider.
+                self._play(Event("crash", leader))
+
+    def _compact(self, name: str) -> None:
+        """Compact a log, and let a leader send its snapshot to lagging peers."""
+        self._play(Event("compact", name))
+        if self._judge.has_won(name):
+            self._time_out(name)
+
+    def _repeat_snapshots(self) -> None:
+        """Let each snapshot of a current leader arrive late, perhaps after a crash."""
+        snapshots = {
+            (message.receiver, message.request.snapshot): message
+            for message in self._sent
+            if message.kind == "InstallSnapshot"
+            if message.request.term >= self._judge.terms[message.receiver]
+        }
+        for message in snapshots.values():
+            if self._happens(_CRASH_BEFORE_SNAPSHOT_CHANCE):
+                self._play(Event("crash", message.receiver))
+            self._play(message.arrival())
+
+    def _change_members(self, leader: str) -> None:
+        """Ask a server to add or to remove any server, and especially itself."""
+        subject = self._random.choice([*self._names, leader])
+        kind = "remove" if subject in self._judge.disks[leader].members else "add"
+        self._play(Event(kind, leader, subject=subject))
+
+    def _abandon_a_change(self, leader: str) -> None:
+        """Let a leader begin a change, which a rival may then overwrite."""
+        before = self._judge.disks[leader].members
+        self._change_members(leader)
+        rivals = [
+            name for name in sorted(before - {leader}) if self._is_electable(name)
+        ]
+        has_begun = self._judge.disks[leader].members != before
+        if has_begun and rivals and self._happens(_OVERWRITE_CHANCE):
+            self._in_flight.clear()
+            self._focus, self._change_chance = leader, 0
+            self._elect(rival := self._random.choice(rivals))
+            self._partition(rival, spare_peers=len(before))
+            self._deliver(rival)
+
+    def _partition(self, name: str, spare_peers: int | None = None) -> None:
+        """
+        Choose the peers that a server can reach.
+
+        :param spare_peers: if given, it reaches at least a majority and so many more.
+        """
+        members = self._judge.disks[name].members
+        peers = sorted(members - {name})
+        enough = len(members) // 2 if name in members else len(members) // 2 + 1
+        min_peers = 0 if spare_peers is None else enough + spare_peers
         counts = {"too few": enough - 1, "just enough": enough, "all": len(peers)}
         count = counts[self._random.choice(_REACHABLE_PEERS)]
         shuffled = self._random.sample(peers, len(peers))
         if self._happens(_FOCUS_IS_REACHABLE_CHANCE):
             shuffled.sort(key=lambda peer: peer == self._focus, reverse=True)
         self._connected = {name, *shuffled[: max(count, min_peers)]}
+        for outsider in self._names:
+            if outsider not in members and self._happens(_OUTSIDER_IS_REACHABLE_CHANCE):
+                self._connected.add(outsider)
 
     def _play(self, event: Event) -> list[Message]:
         sent = self._cluster.play(event)
@@ -161,7 +274,9 @@ class Faults:
 
     def _time_out(self, name: str) -> None:
         """Fire a server's timer until it sends something."""
-        for _ in range(_MAX_TICKS):
+        is_member = name in self._judge.disks[name].members
+        # A server that is not a member may rightly stay silent.
+        for _ in range(_MAX_TICKS if is_member or self._judge.counts_ticks else 1):
             if self._play(Event("timer", name)):
                 break
 
@@ -181,11 +296,26 @@ class Faults:
             if not deliverable or (only_votes and self._judge.has_won(name)):
                 break
             message = self._in_flight.pop(random.choice(deliverable))
+            if self._is_late(message):
+                continue
             entries = message.request.entries if message.kind == "AppendEntries" else ()
             if entries and self._happens(_LOST_ENTRIES_CHANCE):
                 # A copy arrives first, without its last entry or without any.
                 self._play(message.arrival(random.choice((1, len(entries)))))
             self._play(message.arrival())
+            may_compact = self._compaction_chance and self._cluster.turns[-1].applied
+            if may_compact and self._happens(self._compaction_chance):
+                self._compact(message.receiver)
+
+    def _is_late(self, message: Message) -> bool:
+        """
+        Decide whether a message is held back, to arrive later if at all.
+
+        A snapshot meets entries that it covers only if their confirmation was late.
+        """
+        if message.kind == "InstallSnapshot":
+            return self._happens(_LATE_SNAPSHOT_CHANCE)
+        return message.sender == self._slow and message.kind == "AppendEntriesResponse"
 
     def _interrupt(self, name: str) -> None:
         """Perhaps surprise a server with a crash, a client, or some old messages."""
@@ -195,6 +325,10 @@ class Faults:
             self._play(Event("command", name))
         if self._step >= READ_STEP and self._happens(_READ_CHANCE):
             self._play(Event("read", name))
+        if self._change_chance and self._happens(self._noise):
+            self._change_members(name)
+        if self._compaction_chance and self._happens(self._noise):
+            self._compact(name)
         for message in self._choose_old_messages(name):
             self._play(message.arrival())
 
@@ -232,5 +366,7 @@ class Faults:
                 has_match_index_beyond_log=match_index > len(disk.log),
                 conflicts_with_committed_log=any(a != b for a, b in overlap),
                 has_waiting_read=name in readers,
+                has_only_a_snapshot=bool(disk.log) and not disk.saved.log,
+                has_deleted_its_configuration=name in self._judge.membership.deleted,
             )
             yield name, situation

@@ -1,21 +1,70 @@
 """All that your server can do to the world, and all that the marker sees of it."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from random import Random
 from typing import Protocol
 
-from attrs import frozen
+from attrs import field, frozen
 
-from hraftd.raft.messages import AppendEntries, Entry, RequestVote
+from hraftd.raft.messages import AppendEntries, Entry, NoOp, RequestVote
+
+
+def _names(names: Iterable[str]) -> frozenset[str]:
+    if isinstance(names, str):
+        raise TypeError(f"members must be a set of names, not {names!r}")
+    return frozenset(names)
+
+
+@frozen
+class Snapshot:
+    """Step 7: the state machine's ``data`` after an entry. Index 0 means no entry."""
+
+    last_index: int = 0
+    last_term: int = 0
+    data: bytes = b""
+    #: Step 8: the configuration as of that entry, which the other fields determine.
+    members: frozenset[str] = field(default=frozenset(), converter=_names, eq=False)
+
+
+@frozen
+class InstallSnapshot:
+    """Step 7: the request of figure 13, with the whole snapshot in one piece."""
+
+    term: int
+    leader_id: str
+    snapshot: Snapshot
+
+
+@frozen
+class InstallSnapshotResponse:
+    """Step 7: with the request's term, it confirms the entries of the snapshot."""
+
+    term: int
+
+
+@frozen
+class Configuration(NoOp):
+    """Step 8: a payload that names the servers. It is a no-op for the state machine."""
+
+    members: frozenset[str] = field(converter=_names)
+
+
+Request = RequestVote | AppendEntries | InstallSnapshot
 
 
 @frozen
 class Saved:
-    """The persistent state of figure 2. The entry with index 1 is ``log[0]``."""
+    """
+    The persistent state of figure 2.
+
+    The entry with index 1 is ``log[0]``. From step 7 on, the log begins right after the
+    snapshot.
+    """
 
     current_term: int = 0
     voted_for: str | None = None
     log: Sequence[Entry] = ()
+    snapshot: Snapshot = Snapshot()
 
 
 class Host(Protocol):
@@ -24,7 +73,7 @@ class Host(Protocol):
     #: Use this instead of the module ``random``, so that every run can be repeated.
     random: Random
 
-    def send(self, peer: str, request: RequestVote | AppendEntries) -> None:
+    def send(self, peer: str, request: Request) -> None:
         """
         Send a request. It or its response may be lost, late or repeated.
 
@@ -43,3 +92,6 @@ class Host(Protocol):
 
     def apply(self, entry: Entry) -> None:
         """Give the state machine the next entry. After a crash it begins again at 1."""
+
+    def load(self, snapshot: Snapshot) -> None:
+        """Step 7: replace the state machine. The next entry follows the snapshot."""

@@ -9,10 +9,15 @@ from collections import defaultdict
 from itertools import filterfalse
 
 from hraftd.course.commits import Commits
-from hraftd.course.host import Saved
-from hraftd.course.rules import Broken
+from hraftd.course.host import InstallSnapshot, Saved, Snapshot
+from hraftd.course.membership import MembershipRules
+from hraftd.course.rules import MEMBERSHIP_STEP, SNAPSHOT_STEP, Broken
+from hraftd.course.snapshots import SnapshotRules
 from hraftd.course.turns import (
+    LEADER_REQUESTS,
+    Disk,
     Message,
+    Roster,
     Turn,
     candidate_log_end,
     common_length,
@@ -20,17 +25,31 @@ from hraftd.course.turns import (
     label,
     label_request,
     log_end,
+    rosters_of,
     term_at,
 )
 from hraftd.raft.messages import AppendEntries, Entry, RequestVote
+
+_FromLeader = AppendEntries | InstallSnapshot
 
 
 class Judge:
     """Checks the terms, votes and logs of one history, and remarks on its timers."""
 
-    def __init__(self, names: list[str], step: int, is_strict: bool) -> None:
-        self.disks = dict.fromkeys(names, Saved())
+    def __init__(
+        self, names: list[str], founders: frozenset[str], step: int, is_strict: bool
+    ) -> None:
+        self._step, self._founders = step, founders
+        self._no_snapshot = Snapshot(members=founders)
+        empty = Disk(
+            0, None, (), [Roster(0, founders)], Saved(snapshot=self._no_snapshot)
+        )
+        self.disks = dict.fromkeys(names, empty)
         self.commits = Commits(self.disks, step, is_strict)
+        self.snapshots = SnapshotRules(self.commits)
+        self.membership = MembershipRules(self.commits, founders)
+        #: The servers whose timers are set.
+        self.has_timer: set[str] = set()
         #: The highest term that each server has used or has been told.
         self.terms = dict.fromkeys(names, 0)
         #: By server and peer: the latest request, while its response surely matters.
@@ -38,9 +57,11 @@ class Judge:
         #: By server and term: whom it voted for, and whose votes it has received.
         self._voted_for: dict[tuple[str, int], str] = {}
         self._voters = defaultdict[tuple[str, int], set[str]](set)
+        #: By server and term: its configuration when it asked for those votes.
+        self._electorates: dict[tuple[str, int], Roster] = {}
         #: By term: its leader, and that leader's latest disk.
         self.leaders: dict[int, str] = {}
-        self._leader_disks: dict[int, Saved] = {}
+        self._leader_disks: dict[int, Disk] = {}
         #: By index and term: the entry, and the term of the entry before it.
         self._entries: dict[tuple[int, int], tuple[Entry, int]] = {}
         #: Mistakes that only slow a cluster down.
@@ -48,11 +69,31 @@ class Judge:
         #: Whether a timer has fired without effect, so that its resets mean little.
         self.counts_ticks = False
 
+    def make_disk(self, state: Saved) -> Disk:
+        """Return a server's disk after a save, which has yet to be judged."""
+        term, vote, log = state.current_term, state.voted_for, tuple(state.log)
+        snapshot = self._no_snapshot
+        if self._step < SNAPSHOT_STEP:
+            indexes = [entry.index for entry in log]
+            if indexes != list(range(1, len(log) + 1)):
+                expected = "a log has the indexes 1, 2, 3 and so on"
+                raise ValueError(f"{expected}, not {indexes}")
+        elif state.snapshot.last_index:
+            snapshot = state.snapshot
+        whole = (*self.commits.log[: snapshot.last_index], *log)
+        may_change = self._step >= MEMBERSHIP_STEP
+        rosters = rosters_of(self._founders, whole if may_change else ())
+        return Disk(term, vote, whole, rosters, Saved(term, vote, log, snapshot))
+
     def has_won(self, name: str, term: int | None = None) -> bool:
         """Return whether a server has a majority's votes, by default in its term."""
-        voters = self._voters[name, self.terms[name] if term is None else term]
-        votes = len(voters) + 1  # A candidate votes for itself.
-        return votes > len(self.disks) // 2
+        election = name, self.terms[name] if term is None else term
+        voters = self._voters[election]
+        # A candidate votes for itself, which counts only if it is a member.
+        return bool(voters) and self._electorate(election).has_majority([name, *voters])
+
+    def _electorate(self, election: tuple[str, int]) -> Roster:
+        return self._electorates.get(election) or self.disks[election[0]].rosters[-1]
 
     def check(self, turn: Turn) -> None:
         """Raise :exc:`Broken` if this turn, after all earlier ones, breaks a rule."""
@@ -60,40 +101,51 @@ class Judge:
         old_disk = self.disks[me]
         self.disks[me] = turn.disk
         self._record_event(me, turn, old_disk)
+        if self._step >= SNAPSHOT_STEP:
+            self.snapshots.check(turn, old_disk)
         for sent in filterfalse(_is_pre_vote, turn.sent):
             if sent.response:
                 self._check_response(me, sent)
             else:
                 self._check_request(me, sent)
         if turn.disk is not old_disk:
-            request = message.request if message and kind == "AppendEntries" else None
+            request = message.request if message and kind in LEADER_REQUESTS else None
             self._check_saved_term(me, old_disk, turn.disk)
             self._check_saved_log(me, old_disk, turn.disk, request)
+        self.commits.record_event(turn)
+        if self._step >= MEMBERSHIP_STEP:
+            self.membership.check(turn, old_disk)
+            if remark := self.membership.remark(turn):
+                self.remarks.add(remark)
         self.commits.check(turn)
-        if kind in ("start", "crash", "timer") and turn.timer is None:
+        if me not in self.has_timer and me in turn.disk.members:
             reason = f"{me} has set no timer, and may never act again."
             raise Broken("timer", reason, "reset_election_timer", "broadcast")
 
-    def _record_event(self, me: str, turn: Turn, old_disk: Saved) -> None:
+    def _record_event(self, me: str, turn: Turn, old_disk: Disk) -> None:
         """Record what an event tells its server, or makes it forget."""
         kind, message = turn.event.kind, turn.message
         if message and (remark := self._remark(me, turn, message, old_disk)):
             self.remarks.add(remark)
+        if turn.timer:
+            self.has_timer.add(me)
+        elif kind in ("crash", "timer"):
+            self.has_timer.discard(me)
         if kind == "crash":
             self.terms[me] = old_disk.current_term
             self._voters[me, old_disk.current_term].clear()
-        elif kind in ("timer", "AppendEntries"):
+        elif kind == "timer" or kind in LEADER_REQUESTS:
             self._awaited[me].clear()
-            if not turn.sent:
+            if not turn.sent and me in old_disk.members:
                 self.counts_ticks = True
         elif message and message.response and not _is_pre_vote(message):
             self._record_response(me, message)
 
-    def _remark(self, me: str, turn: Turn, message: Message, old: Saved) -> str | None:
+    def _remark(self, me: str, turn: Turn, message: Message, old: Disk) -> str | None:
         """Return a mistake that is safe, but delays or disturbs elections (5.2)."""
         request, is_new_term = message.request, turn.disk.current_term > self.terms[me]
         if is_new_term and self.has_won(me):
-            if not turn.timer:
+            if not turn.timer and me in old.members:
                 return "a deposed leader keeps its heartbeat timer (observe_term)"
         elif turn.event.kind == "RequestVote" and not request.pre_vote:
             is_granted = turn.reply.is_yes
@@ -109,6 +161,10 @@ class Judge:
                 return "an old leader resets the timer (on_append_entries)"
             if not turn.timer and request.term == turn.reply.response.term:
                 return "a heartbeat does not always reset the timer (on_append_entries)"
+        elif turn.event.kind == "InstallSnapshot":
+            is_current = request.term == turn.reply.response.term
+            if is_current and not turn.timer:
+                return "a snapshot does not reset the timer (on_install_snapshot)"
         return None
 
     def _record_response(self, me: str, message: Message) -> None:
@@ -120,7 +176,8 @@ class Judge:
                 self._awaited[me].clear()
         # A server may have given up on any other call, and ignore its response.
         is_awaited = self._awaited[me].pop(message.sender, None) is request
-        if is_awaited and request.term == self.terms[me]:
+        are_members = {me, message.sender} <= self.disks[me].members
+        if is_awaited and are_members and request.term == self.terms[me]:
             self.terms[me] = max(request.term, message.response.term)
 
     def _check_term(self, me: str, term: int) -> None:
@@ -170,12 +227,14 @@ class Judge:
             vote = f"{me} votes for {candidate} in term {term}"
             raise Broken("save", f"{vote}, but has not saved that.", suspect)
 
-    def _check_accepted_entries(self, me: str, request: AppendEntries) -> None:
+    def _check_accepted_entries(self, me: str, request: _FromLeader) -> None:
         """Check that a follower has saved all that it confirms (5.3)."""
         disk = self.disks[me]
         if disk.current_term < request.term:
             reason = f"{me} says yes, but has not saved its term."
             raise Broken("save", reason, "observe_term")
+        if isinstance(request, InstallSnapshot):
+            return  # The rules for snapshots have checked the rest.
         lacks = f"{me} says yes, but its saved log lacks"
         prev_index, prev_term = request.prev_log_index, request.prev_log_term
         if term_at(disk, prev_index) != prev_term:
@@ -187,7 +246,9 @@ class Judge:
     def _check_leader(self, me: str, term: int) -> None:
         """Check that a server that acts as a leader has been elected (5.2)."""
         if not self.has_won(me, term):
-            votes = f"{len(self._voters[me, term]) + 1} of {len(self.disks)} votes"
+            members = self._electorate((me, term)).members
+            voters = members & {me, *self._voters[me, term]}
+            votes = f"{len(voters)} of {len(members)} votes"
             reason = f"{me} acts as leader of term {term}, with only {votes}."
             raise Broken("majority", reason, "on_timer", "observe_term")
         self._check_vote(me, term, me)
@@ -204,13 +265,16 @@ class Judge:
             if not _matches_log(request, disk):
                 reason = f'{me} sends "{label_request(request)}", which is not its log.'
                 raise Broken("request", reason, "replicate")
-        elif disk.current_term == request.term:
+        elif isinstance(request, InstallSnapshot):
+            self._check_leader(me, request.term)
+        else:
+            self._electorates.setdefault((me, request.term), disk.rosters[-1])
             end = candidate_log_end(request)
-            if end != log_end(disk):
+            if disk.current_term == request.term and end != log_end(disk):
                 claim = f"{me} says that its log ends with {end.index}t{end.term}"
                 raise Broken("up-to-date", f"{claim}. It does not.")
 
-    def _check_saved_term(self, me: str, old: Saved, new: Saved) -> None:
+    def _check_saved_term(self, me: str, old: Disk, new: Disk) -> None:
         """Check that a save keeps the term and its vote (figure 2, State)."""
         term = new.current_term
         if term < old.current_term:
@@ -221,7 +285,7 @@ class Judge:
         self.terms[me] = max(self.terms[me], term)
 
     def _check_saved_log(
-        self, me: str, old: Saved, new: Saved, request: AppendEntries | None
+        self, me: str, old: Disk, new: Disk, request: _FromLeader | None
     ) -> None:
         """Check that only a leader changes a log, and that all logs match (5.3)."""
         unchanged = common_length(old, new)
@@ -231,7 +295,7 @@ class Judge:
                 raise Broken("save", f"{although} no current leader asked it to.")
             if has_entry(self._leader_disks[request.term], deleted[0]):
                 raise Broken("conflict", f"{although} the leader has it too.")
-        for entry in new.log[unchanged:]:
+        for entry in new.log[max(unchanged, new.saved.snapshot.last_index) :]:
             with_prev_term = entry, term_at(new, entry.index - 1)
             original = self._entries.setdefault(
                 (entry.index, entry.term), with_prev_term
@@ -239,7 +303,7 @@ class Judge:
             if with_prev_term != original:
                 where = "in a log that differs from the one in which it was created"
                 raise Broken("conflict", f"{me} has {label(entry)} {where}.")
-            if not request or entry not in request.entries:
+            if entry not in getattr(request, "entries", ()):
                 self._check_leader(me, entry.term)
 
 
@@ -248,7 +312,7 @@ def _is_pre_vote(message: Message) -> bool:
     return getattr(message.request, "pre_vote", False)
 
 
-def _matches_log(request: AppendEntries, disk: Saved) -> bool:
+def _matches_log(request: AppendEntries, disk: Disk) -> bool:
     """Compare a request, which may have unsaved entries too (dissertation 10.2.1)."""
     prev, entries = request.prev_log_index, request.entries
     saved = disk.log[prev : prev + len(entries)]

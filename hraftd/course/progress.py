@@ -2,10 +2,12 @@
 
 from collections import deque
 from collections.abc import Callable
+from math import inf
 
-from hraftd.course.cluster import MAX_TIMER, Cluster
-from hraftd.course.rules import READ_STEP, REPLICATION_STEP, Broken
-from hraftd.course.turns import Event, Message
+from hraftd.course.cluster import HANDLERS, MAX_TIMER, Cluster
+from hraftd.course.membership import MIN_MEMBERS
+from hraftd.course.rules import MEMBERSHIP_STEP, READ_STEP, REPLICATION_STEP, Broken
+from hraftd.course.turns import Event, Message, log_end, term_at
 
 #: Seconds that a message takes.
 _LATENCY = 0.002
@@ -27,10 +29,14 @@ class Calm:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._judge, turns = cluster, cluster.judge, cluster.turns
         self._first_turn = len(turns)
-        away = {turn.event.server for turn in turns if turn.event.kind == "leave"}
+        self._away = {turn.event.server for turn in turns if turn.event.kind == "leave"}
         timers = [(turn.event.server, turn.timer) for turn in turns if turn.timer]
-        #: When the timer fires, for each server that is not cut off.
-        self._deadlines = {name: time for name, time in timers if name not in away}
+        #: When each server's timer fires.
+        self._deadlines = dict.fromkeys(cluster.names, inf)
+        self._deadlines |= {
+            it: time for it, time in timers if it in cluster.judge.has_timer
+        }
+        self._running = self._find_running()
         self._longest_timeout = max(_MIN_TIMEOUT, *(time for _, time in timers))
         #: The messages on their way, each after the time at which it arrives.
         self._network = deque[tuple[float, Message]]()
@@ -40,6 +46,72 @@ class Calm:
         self._message_budget = _REPAIR_MESSAGES
 
     def play(self) -> None:
+        """Expect the cluster to serve clients, before and after changes of members."""
+        if self._cluster.step < MEMBERSHIP_STEP:
+            self._expect_service()
+            return
+        # A leader that is removing itself cannot last, so let it finish. If this fails,
+        # what follows finds the reason.
+        self._wait(self._is_settled, prompt=self._begin_term)
+        self._expect_service()
+        membership = self._judge.membership
+        if outsiders := set(self._cluster.names) - membership.committed():
+            self._expect_change("add", min(outsiders))
+        if len(membership.committed()) > MIN_MEMBERS:
+            self._expect_change("remove", former_leader := self._leader)
+            self._cut_off(former_leader)
+        if len(membership.committed()) > MIN_MEMBERS:
+            self._cut_off(min(membership.committed()))
+        self._expect_service()
+
+    def _is_settled(self) -> bool:
+        """Return whether the leader has committed its members, and in its own term."""
+        if self._leader not in self._running:
+            return False
+        disk = self._judge.disks[self._leader]
+        applied = self._judge.commits.last_applied[self._leader]
+        is_in_term = term_at(disk, applied) == disk.current_term
+        return is_in_term and applied >= disk.rosters[-1].index
+
+    def _begin_term(self, leader: str) -> None:
+        """Send a command to a leader that has no entry of its own term yet."""
+        disk = self._judge.disks[leader]
+        if log_end(disk).term < disk.current_term:
+            self._play(Event("command", leader))
+
+    def _expect_change(self, kind: str, subject: str) -> None:
+        """Keep asking the leader to add or remove a server, until that is committed."""
+        committed = self._judge.membership.committed
+        before = subject in committed()
+
+        def ask(leader: str) -> None:
+            self._begin_term(leader)
+            self._play(Event(kind, leader, subject=subject))
+
+        if not self._wait(lambda: (subject in committed()) != before, prompt=ask):
+            reason = f"the request to {kind} {subject} has not been committed"
+            raise self._failure(reason, HANDLERS[kind], "broadcast", "count_replicas")
+
+    def _cut_off(self, name: str) -> None:
+        self._away.add(name)
+        self._play(Event("leave", name))
+
+    def _find_running(self) -> list[str]:
+        """
+        Return the servers whose timers run.
+
+        One that is no longer a member would disrupt the others (dissertation 4.2.3).
+        """
+        names = [name for name in self._cluster.names if name not in self._away]
+        judge = self._judge
+        if self._cluster.step < MEMBERSHIP_STEP:
+            return names
+        members = judge.membership.committed()
+        if judge.leaders:
+            members |= judge.disks[judge.leaders[max(judge.leaders)]].members
+        return [name for name in names if name in members]
+
+    def _expect_service(self) -> None:
         """Expect a lasting leader, which then serves a command and a read."""
         cluster, commits = self._cluster, self._judge.commits
         min_tenure = 2 * self._longest_timeout
@@ -57,10 +129,19 @@ class Calm:
                 reason = "the leader has not answered a read"
                 raise self._failure(reason, "on_read", "commit")
 
-    def _wait(self, is_done: Callable[[], bool]) -> bool:
-        """Play events until a condition holds, and return whether it did in time."""
-        started = self._now
+    def _wait(
+        self, is_done: Callable[[], bool], prompt: Callable[[str], None] | None = None
+    ) -> bool:
+        """
+        Play events until a condition holds, and return whether it did in time.
+
+        :param prompt: called with whichever server leads, once in each timeout.
+        """
+        started = next_request = self._now
         while not is_done():
+            if prompt and self._now >= next_request and self._leader in self._running:
+                prompt(self._leader)
+                next_request = self._now + self._longest_timeout
             self._play_next_event()
             if self._message_budget < 0 and len(self._network) > _BACKLOG:
                 reason = "messages keep causing more messages"
@@ -77,34 +158,39 @@ class Calm:
 
     def _play_next_event(self) -> None:
         """Advance the clock to the next message or timer, whichever comes first."""
-        name = min(self._deadlines, key=lambda name: self._deadlines[name])
+        name = min(self._running, key=lambda name: self._deadlines[name])
         if self._network and self._network[0][0] <= self._deadlines[name]:
             self._now, message = self._network.popleft()
             self._message_budget -= 1
             self._play(message.arrival())
         else:
-            self._now = self._deadlines[name]
+            # A timer is overdue if it has not been running.
+            self._now = max(self._now, self._deadlines[name])
+            self._deadlines[name] = inf
             self._message_budget += _MESSAGES_PER_TIMER
             self._play(Event("timer", name))
 
     def _play(self, event: Event) -> None:
         """Play an event, schedule its messages and its timer, and see who leads."""
-        reachable = self._deadlines.keys()
+        turns = self._cluster.turns
+        position = len(turns)
         for sent in self._cluster.play(event):
-            if sent.receiver in reachable:
+            if self._away.isdisjoint((sent.sender, sent.receiver)):
                 self._network.append((self._now + _LATENCY, sent))
-        if timer := self._cluster.turns[-1].timer:
-            self._deadlines[event.server] = self._now + timer
-        term = max(self._judge.terms[name] for name in reachable)
+        for turn in turns[position:]:
+            if turn.timer:
+                self._deadlines[event.server] = self._now + turn.timer
+        running = self._running = self._find_running()
+        term = max(self._judge.terms[name] for name in running)
         self._leader = self._judge.leaders.get(term, "")
-        if self._leader not in reachable or not self._judge.has_won(self._leader):
+        if self._leader not in running or not self._judge.has_won(self._leader):
             self._leader_since = self._now
 
     def _yet_to_apply(self, command: bytes) -> list[str]:
         """Return the servers that have not applied a command."""
         log = [entry.payload for entry in self._judge.commits.log]
         applied = self._judge.commits.last_applied
-        return [name for name in self._deadlines if command not in log[: applied[name]]]
+        return [name for name in self._running if command not in log[: applied[name]]]
 
     def _diagnose_election(self) -> Broken:
         """Find out why no leader has lasted, from the second half of the calm."""

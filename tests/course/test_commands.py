@@ -7,7 +7,13 @@ import sys
 from contextlib import closing, suppress
 
 import pytest
+from attrs import evolve
 
+from hraftd.course.host import Configuration, Saved, Snapshot
+from hraftd.course.node import FOUNDERS, NAMES
+from hraftd.course.storage import Storage
+from hraftd.raft.messages import Entry
+from tests.course.later_mistakes import FULL_SOLUTION, with_edits
 from tests.course.mistakes import OTHER, SOLUTION, edited, with_mistake
 from tests.tools.nodes import Connection
 from tests.tools.ports import free_port
@@ -16,7 +22,7 @@ from tests.tools.processes import DEADLINE, Program, environment, until
 COURSE = (sys.executable, "-m", "hraftd.course")
 
 
-def course(*words, typed=""):
+def course(*words, typed="", status=None):
     done = subprocess.run(
         [*COURSE, *words],
         input=typed,
@@ -26,6 +32,7 @@ def course(*words, typed=""):
         timeout=DEADLINE,
     )
     assert "Traceback" not in done.stderr
+    assert status in (None, done.returncode)
     return done.stdout + done.stderr
 
 
@@ -72,19 +79,35 @@ def test_file_in_utf_16_is_explained(tmp_path):
 @pytest.mark.slow
 def test_last_step_leads_to_the_cluster_unless_the_class_was_renamed(tmp_path):
     (file := tmp_path / "raft.py").write_text(source := SOLUTION.read_text())
-    assert f"run {file} --node 2" in course("mark", file, "--seeds", "1")
+    output = course("mark", file, "--seeds", "1", status=0)
+    assert f"run {file} --node 2" in output
+    assert "two more steps" in output
+    assert "assignment 7" in course("mark", file, "--step", "7", status=1)
+    assert "def on_compact" in course("assignment", "7", status=0)
     file.write_text(source.replace("class Server", "class Raft"))
     assert "must be named Server" in course("mark", file)
 
 
 def free_ports():
-    """Return a value for ``--port`` with which all six ports of a cluster are free."""
+    """Return a ``--port`` with which all eight ports of a cluster are free."""
     while True:
         with suppress(OSError):
             port = free_port()
-            for offset in (1, 2, 1000, 1001, 1002):
+            for offset in (1, 2, 3, 1000, 1001, 1002, 1003):
                 socket.create_server(("127.0.0.1", port + offset)).close()
             return port
+
+
+def ask_nodes(port, numbers, method, path, body=None, status=200):
+    """Ask nodes in turn, until one responds with a status; return its content."""
+
+    def attempt():
+        for number in numbers:
+            with suppress(OSError), closing(Connection(port + number)) as node:
+                if (answer := node.ask(method, path, body)).status == status:
+                    return answer.content
+
+    return until(attempt, f"{method} {path} gets {status}")
 
 
 @pytest.mark.parametrize(
@@ -96,14 +119,8 @@ def free_ports():
     ids=["model", "other"],
 )
 def test_solution_keeps_its_keys_when_nodes_are_killed(file, tmp_path):
-    def ask(numbers, method, path, body=None, status=200):
-        def attempt():
-            for number in numbers:
-                with suppress(OSError), closing(Connection(port + number)) as node:
-                    if (answer := node.ask(method, path, body)).status == status:
-                        return answer.content
-
-        return until(attempt, f"{method} {path} gets {status}")
+    def ask(*arguments, **options):
+        return ask_nodes(port, *arguments, **options)
 
     def launch_all():
         # Wine sometimes keeps listening on a killed process's port, so take new ones.
@@ -133,3 +150,78 @@ def test_solution_keeps_its_keys_when_nodes_are_killed(file, tmp_path):
         for node in nodes:
             node.kill()
             print(node.log)
+
+
+@pytest.mark.slow
+def test_fourth_node_joins_from_a_snapshot_and_replaces_a_founder(tmp_path):
+    def ask(*arguments, **options):
+        return ask_nodes(port, *arguments, **options)
+
+    port, everyone = free_ports(), range(4)
+    nodes = [Program(tmp_path / str(number)) for number in everyone]
+    try:
+        for number, node in enumerate(nodes):
+            options = ["--port", str(port), "--node", str(number)]
+            node.line = [*COURSE, "run", str(FULL_SOLUTION), *options]
+            node.launch()
+        ask([0], "POST", "/key", {"first": "1"})
+        for _ in range(110):
+            ask([0], "POST", "/key", {"large": "v" * 5000})
+        assert "not a member" in ask([3], "POST", "/key", {}, status=503)["error"]
+        assert len(ask(everyone, "POST", "/members/node3")["members"]) == 4
+        assert ask([3], "GET", "/key/first") == {"first": "1"}
+        assert (tmp_path / "3" / "node3.saved").stat().st_size < 50 * 5000
+        for number in (0, 1):
+            ask(everyone, "DELETE", f"/members/node{number}")
+            nodes[number].kill()
+        ask([2, 3], "DELETE", "/members/node3", status=409)
+        leader = int(ask([2, 3], "POST", "/key", {"last": "2"})["leader"][-1])
+        nodes[5 - leader].kill()
+        # Without a majority, it cannot know that nobody is adding node0 again.
+        ask([leader], "DELETE", "/members/node0", status=504)
+        nodes[leader].kill()
+        for node in nodes[2:]:
+            node.launch()
+        assert ask([2, 3], "GET", "/key/last?level=linearizable") == {"last": "2"}
+        assert ask([2], "GET", "/members") == {"members": ["node2", "node3"]}
+    finally:
+        for node in nodes:
+            node.kill()
+            print(node.log)
+
+
+_SNAPSHOT = Snapshot(5, 1, b"{}", FOUNDERS)
+_WITHOUT_STEP_8 = with_edits([]).replace("def on_add_server", "def unused")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("source", "state", "expected"),
+    [
+        (SOLUTION.read_text(), Saved(1, snapshot=_SNAPSHOT), "needs step 7"),
+        (
+            with_edits([("save", ", self.snapshot", "")]),
+            Saved(1, snapshot=_SNAPSHOT),
+            "would lose the snapshot",
+        ),
+        (
+            _WITHOUT_STEP_8,
+            Saved(1, log=(Entry(1, 1, Configuration(NAMES)),)),
+            "needs step 8",
+        ),
+        (
+            _WITHOUT_STEP_8,
+            Saved(1, snapshot=evolve(_SNAPSHOT, members=NAMES)),
+            "needs step 8",
+        ),
+    ],
+    ids=["six steps", "unfinished", "change in the log", "change in the snapshot"],
+)
+def test_earlier_file_leaves_the_data_of_a_later_step_alone(
+    tmp_path, monkeypatch, source, state, expected
+):
+    monkeypatch.chdir(tmp_path)
+    (file := tmp_path / "raft.py").write_text(source)
+    Storage("node0.saved").write(state)
+    assert expected in course("run", file, "--port", str(free_ports()), status=1)
+    assert Storage("node0.saved").read() == state

@@ -1,13 +1,11 @@
 """The marker passes correct solutions, and leads from a mistake to its method."""
 
 import gc
-import sys
 from itertools import chain, repeat
 
 import pytest
 
-from hraftd.course.marker import STEPS, Marker
-from hraftd.course.program import Program
+from hraftd.course.rules import READ_STEP
 from hraftd.course.story import draw, tell
 from tests.course.mistakes import (
     MISTAKES,
@@ -20,16 +18,7 @@ from tests.course.mistakes import (
 from tests.course.steps import solution_of
 from tests.project.pages import text_of
 
-
-@pytest.fixture
-def marker_of(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys, "path", [*sys.path])
-
-    def marker(source, step):
-        (file := tmp_path / "raft.py").write_text(source, "utf-8")
-        return Marker(Program(file), step)
-
-    return marker
+STEPS = range(1, READ_STEP + 1)
 
 
 @pytest.mark.slow

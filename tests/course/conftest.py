@@ -1,0 +1,19 @@
+"""Fixtures for the tests of the course."""
+
+import sys
+
+import pytest
+
+from hraftd.course.marker import Marker
+from hraftd.course.program import Program
+
+
+@pytest.fixture
+def marker_of(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "path", [*sys.path])
+
+    def marker(source, step):
+        (file := tmp_path / "raft.py").write_text(source, "utf-8")
+        return Marker(Program(file), step)
+
+    return marker

@@ -1,0 +1,78 @@
+"""The marker's steps 7 and 8, for snapshots and membership."""
+
+import ast
+import re
+
+import pytest
+
+from hraftd.course.marker import STEPS
+from hraftd.course.rules import MissingMethods
+from hraftd.course.story import draw, tell
+from tests.course.later_mistakes import (
+    FULL_SOLUTION,
+    MISTAKES,
+    REMARKS,
+    VARIANTS,
+    with_edits,
+)
+from tests.course.mistakes import SOLUTION
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", STEPS)
+def test_full_solution_passes(marker_of, step):
+    marker = marker_of(with_edits([]), step)
+    assert (marker.mark(300 if step > 6 else 30), marker.remarks) == (None, set())
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("step", [7, 8])
+def test_full_solution_passes_its_first_calms(marker_of, step):
+    assert marker_of(with_edits([]), step).mark(21) is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", VARIANTS)
+def test_correct_variant_passes(marker_of, name):
+    step, *edits = VARIANTS[name]
+    run = marker_of(with_edits(edits), step).mark(50)
+    assert run is None, tell(run)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MISTAKES)
+def test_mistake_is_told_with_its_rule(marker_of, name):
+    step, words, *edits = MISTAKES[name]
+    run = marker_of(with_edits(edits), step).mark()
+    story = " ".join(tell(run).split())
+    assert any(phrase in story for phrase in words.split("|")), tell(run)
+    assert len(run.events) < 40
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", REMARKS)
+def test_safe_mistake_gets_its_remark(marker_of, words):
+    step, *edits = REMARKS[words]
+    marker = marker_of(with_edits(edits), step)
+    assert marker.mark(50) is None
+    assert any(words in remark for remark in marker.remarks)
+
+
+def test_page_shows_snapshots_and_configurations(marker_of):
+    step, _, *edits = MISTAKES["snapshot has the latest configuration"]
+    page = draw(marker_of(with_edits(edits), step).mark())
+    assert re.search(r"<i>snapshot through \dt\d</i> <span[^>]*>\dt\d{a,b", page)
+
+
+@pytest.mark.parametrize("step", [7, 8])
+def test_assignment_has_the_methods_that_the_marker_needs(marker_of, step):
+    text = SOLUTION.with_name(f"step{step}.txt").read_text("utf-8")
+    methods = re.search(r"(?s)\n(    def .*\"\"\"\n)", text)[1]
+    [pasted] = ast.parse(f"class Server:\n{methods}").body
+    solution = ast.unparse(ast.parse(FULL_SOLUTION.read_text("utf-8")))
+    for method in pasted.body:
+        assert ast.unparse(method).splitlines()[0] in solution
+    names = [method.name for method in pasted.body]
+    without = re.sub(f"def ({'|'.join(names)})", r"def not_\1", with_edits([]))
+    with pytest.raises(MissingMethods, match=f"lacks {', '.join(names)}[.]"):
+        marker_of(without, step).mark()
