@@ -20,7 +20,7 @@ from hraftd.web.access.etcd_users import UserDirectory
 from hraftd.web.access.login_throttle import FIRST, PAUSE_SECONDS
 from tests.etcd_api import b64
 from tests.etcd_api.auth import SUFFIX, EtcdNode
-from tests.etcd_api.grpc import Client, message
+from tests.etcd_api.grpc import Client, framed, message
 from tests.tools.grpc_codes import Code
 from tests.web import received
 from tests.web.secure import Connection, request
@@ -275,3 +275,22 @@ def test_accounts_have_a_size_limit_that_does_not_prevent_a_revocation(
     assert [grant(letter * third) for letter in (b"a", b"b", b"c")] == [200, 200, 400]
     node.manage("role/revoke", role="app", key=b64(b"a" * third))
     assert grant(b"c" * third) == 200
+
+
+def test_calls_that_arrive_together_each_have_their_own_user(node: EtcdNode) -> None:
+    client, app = Client(node), node.login("app")
+    assert client.put(b"secret", token=node.root).status[0] == Code.OK
+    expected = [
+        (node.root, Code.OK),
+        (node.root, Code.OK),
+        (app, Code.PERMISSION_DENIED),
+        (node.root, Code.OK),
+        ("hraftd1.0", Code.UNAUTHENTICATED),
+    ]
+    calls = []
+    for token, _ in expected:
+        calls.append(client.begin("KV/Range", token=token))
+        client.h2.send_data(calls[-1].id, framed(message((1, b"secret"))), True)
+    client.settle()
+    client.wait()
+    assert [call.status[0] for call in calls] == [code for _, code in expected]
