@@ -69,7 +69,7 @@ def puts_so_far(port: int) -> int:
 def test_updates_and_events_on_a_secure_cluster_match_its_writes(
     tmp_path: Path,
 ) -> None:
-    with Etcd(is_secure=True).cluster(tmp_path) as cluster:
+    with Etcd(has_tls=True, has_user=True).cluster(tmp_path) as cluster:
         cluster.start(1)
         port = cluster.until_led().http
         assert isinstance(port, TlsPort)

@@ -40,6 +40,9 @@ ELSEWHERE = {
     r"(sudo|pip|python3 -m venv|venv/bin/(pip|python)|\.ci/run) ": ".ci/run",
     'watch "curl .*patroni': "tests/integration/test_patroni.py, with PostgreSQL",
     "etcdctl --endpoints ": "the tests of etcd's own programs in tests/integration",
+    "etcdctl (user|auth) |TOKEN=.*root-token|curl .*/v3/auth/user/": (
+        "tests/integration/test_etcd_users.py"
+    ),
     "python -m benchmarks grpc large-stores ": "tests/benchmarks, with fewer keys",
 }
 
