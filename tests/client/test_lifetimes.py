@@ -108,9 +108,14 @@ import threading
 from twisted.internet import defer, task, threads
 from hraftd.client import Client, blocking
 
+# Two threads print, and print() may write the text and the newline separately.
+printing = threading.Lock()
+
 def show_keys():
     with blocking.Client("{address}") as client:
-        print(len(client.list("stop/").items), flush=True)
+        count = len(client.list("stop/").items)
+    with printing:
+        print(count, flush=True)
 
 def in_own_thread(work):
     def after_the_main_thread():
