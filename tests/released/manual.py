@@ -64,7 +64,15 @@ class Correction:
         print(f"corrected {self.file}: {self.reason}", flush=True)
 
 
-CORRECTIONS: tuple[Correction, ...] = ()
+CORRECTIONS: tuple[Correction, ...] = (
+    Correction(
+        "1.0.0",
+        "docs/reference/cluster-api.rst",
+        '"users": null,',
+        '"users": null, "etcd_auth": null,',
+        "the status has a new field, which a response may always gain",
+    ),
+)
 
 
 def assemble(tree: Path) -> None:
