@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import hmac
 from base64 import b64decode, b64encode
+from collections import OrderedDict
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from secrets import token_bytes
@@ -35,6 +36,9 @@ if TYPE_CHECKING:
 
 #: The scheme of :attr:`Login.header`, which a node uses only internally.
 _SCHEME = b"Login"
+
+#: How many wrong passwords are remembered. An older one counts as a new guess.
+_MAX_REJECTED = 4096
 
 _ANYONE = User(ANYONE)
 _NO_ACCOUNTS = Accounts()
@@ -125,8 +129,9 @@ class EtcdUsers:
         self._directory = UserDirectory(_NO_ACCOUNTS)
         #: For each user, a quick digest of the last correct password and its hash.
         self._verified: dict[str, bytes] = {}
-        #: Likewise for the last wrong one, which an outdated client keeps sending.
-        self._rejected: dict[str, bytes] = {}
+        #: Such digests of wrong passwords, which outdated clients keep sending, oldest
+        #: first. Each has its address, so that no other address can test for it.
+        self._rejected: OrderedDict[tuple[str, bytes], None] = OrderedDict()
         self._digest_key = token_bytes()
 
     @property
@@ -134,9 +139,8 @@ class EtcdUsers:
         accounts = self._store.accounts or _NO_ACCOUNTS
         if accounts is not self._directory.accounts:
             self._directory = UserDirectory(accounts)
-            for digests in self._verified, self._rejected:
-                for name in digests.keys() - accounts.users.keys():
-                    del digests[name]
+            for name in self._verified.keys() - accounts.users.keys():
+                del self._verified[name]
         return self._directory
 
     @property
@@ -170,33 +174,34 @@ class EtcdUsers:
             return None
         return evolve(self.directory.user(login.name), is_guessable=True)
 
-    def has_judged(self, login: Login) -> bool:
-        """Return whether a password is remembered as correct, or as wrong."""
-        digest = self._digest(login, self._hash_of(login.name))
-        return any(
-            hmac.compare_digest(digest, digests.get(login.name, b""))
-            for digests in (self._verified, self._rejected)
+    def has_judged(self, login: Login, address: str) -> bool:
+        """Return whether a password from an address needs no hashing."""
+        password_hash = self._hash_of(login.name)
+        return (
+            not password_hash
+            or self.find_verified(login) is not None
+            or (address, self._digest(login, password_hash)) in self._rejected
         )
 
-    async def verify(self, login: Login) -> bool:
+    async def verify(self, login: Login, address: str) -> bool:
         """
         Return whether a password is correct, and remember the result.
 
         :raises Refusal: if too many passwords are waiting.
         """
         # The password may be set again meanwhile, possibly to the same text.
-        while self.find_verified(login) is None:
+        while not self.has_judged(login, address):
             password_hash = self._hash_of(login.name)
-            if not password_hash:
-                return False
             digest = self._digest(login, password_hash)
-            if not await self._hashing.run(
+            if await self._hashing.run(
                 passwords.matches, login.password, password_hash
             ):
-                self._rejected[login.name] = digest
-                return False
-            self._verified[login.name] = digest
-        return True
+                self._verified[login.name] = digest
+            else:
+                self._rejected[address, digest] = None
+                if len(self._rejected) > _MAX_REJECTED:
+                    self._rejected.popitem(last=False)
+        return self.find_verified(login) is not None
 
     def _hash_of(self, name: str) -> str:
         account = self.directory.accounts.users.get(name)

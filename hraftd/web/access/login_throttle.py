@@ -4,10 +4,11 @@ Limits how many passwords a client can guess.
 Each address may try a few wrong passwords without delay, and after that only one
 password every few seconds. While an address is throttled, a correct password that is
 short enough to be guessed gets the same response as a wrong password, so further
-guesses reveal nothing. Correct passwords that are too long to guess are always
-accepted, so an attacker cannot lock out users who have long passwords.
+guesses reveal nothing. A secure cluster always accepts a correct password that is too
+long to guess, so an attacker cannot lock out users who have long passwords.
 
-For etcd's users, an "address" is a client's address together with a user's name.
+People choose the passwords of etcd's users, so all of those count as guessable. They
+are counted for each user, or any client could lock out every user at its address.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from math import ceil
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from twisted.internet.interfaces import IReactorTime
 
 #: How many wrong passwords an address may send before it is throttled.
@@ -24,7 +27,11 @@ FIRST = 10
 #: Seconds between attempts once an address is throttled.
 PAUSE_SECONDS = 6.0
 
-#: How many addresses are tracked separately. Any further addresses share one limit.
+#: For how many of etcd's users an address may use up its wrong passwords before all of
+#: its logins are throttled. Otherwise one client could fill the hashing queue.
+USERS_PER_ADDRESS = 10
+
+#: How many addresses, and users at addresses, are tracked. Any others share one limit.
 MAX_ADDRESSES = 1024
 
 
@@ -43,23 +50,35 @@ class LoginThrottle:
         """Whether any address is currently throttled."""
         return self._clock.seconds() < self._over_at
 
-    def wait(self, address: str) -> int:
+    def wait(self, address: str, user: str | None = None) -> int:
         """Return how many seconds an address must wait before its next attempt."""
-        left = self._forgotten_at.get(self._key(address), 0.0) - self._clock.seconds()
+        until = max(
+            self._forgotten_at.get(key, 0.0) for key, _ in self._costs(address, user)
+        )
+        left = until - self._clock.seconds()
         return max(0, ceil(left - (FIRST - 1) * PAUSE_SECONDS))
 
-    def add(self, address: str) -> None:
-        """Record a failed login from an address."""
+    def add(self, address: str, user: str | None = None) -> None:
+        """Record a failed login from an address, possibly as one of etcd's users."""
         now = self._clock.seconds()
-        key = self._key(address)
-        until = max(now, self._forgotten_at.get(key, now)) + PAUSE_SECONDS
-        self._forgotten_at[key] = until
-        self._over_at = max(self._over_at, until - (FIRST - 1) * PAUSE_SECONDS)
+        for key, seconds in self._costs(address, user):
+            until = max(now, self._forgotten_at.get(key, now)) + seconds
+            self._forgotten_at[key] = until
+            self._over_at = max(self._over_at, until - (FIRST - 1) * PAUSE_SECONDS)
 
-    def forgive(self, address: str) -> None:
+    def forgive(self, address: str, user: str) -> None:
         """Undo one :meth:`add`, because the password has turned out to be right."""
-        if (key := self._key(address)) in self._forgotten_at:
-            self._forgotten_at[key] -= PAUSE_SECONDS
+        for key, seconds in self._costs(address, user):
+            if key in self._forgotten_at:
+                self._forgotten_at[key] -= seconds
+
+    def _costs(self, address: str, user: str | None) -> Iterator[tuple[str, float]]:
+        """Yield each key that a failed login counts against, and for how long."""
+        if user is None:
+            yield self._key(address), PAUSE_SECONDS
+        else:
+            yield self._key(f"{address} {user}"), PAUSE_SECONDS
+            yield self._key(address), PAUSE_SECONDS / USERS_PER_ADDRESS
 
     def _key(self, address: str) -> str:
         """Return the key used to count an address's failed logins."""

@@ -137,9 +137,8 @@ class Permissions:
         self._log_throttle = LogThrottle(clock)
         self._daily = LogThrottle(clock, pause=86_400.0)
         self._login_throttle = LoginThrottle(clock)
-        #: For each throttle key, the passwords that are being hashed, and their
-        #: waiters.
-        self._verifying: dict[str, dict[Login, list[Deferred[None]]]] = {}
+        #: The waiters for each address and password that is being hashed.
+        self._verifying: dict[tuple[str, Login], list[Deferred[None]]] = {}
         #: Called when the fast path must discard its cached authentication results.
         self.forget_users: Callable[[], object] = lambda: None
         #: Whether requests without TLS or without a user may do everything.
@@ -177,6 +176,8 @@ class Permissions:
         :raises LookupError: if the password is unknown, or if the user could be locked
             out at some addresses because of too many wrong passwords.
         """
+        if self._has_etcd_password(authorization):
+            raise LookupError
         user = self.find(authorization)
         if (
             user is not None
@@ -199,18 +200,14 @@ class Permissions:
         except LookupError:
             return None
 
-    def _throttle_key(self, request: AnyRequest) -> str:
+    def _has_etcd_password(self, authorization: bytes | None) -> bool:
         """
-        Return what a request's wrong passwords are counted by.
+        Return whether a request must not be judged before :meth:`prepare`.
 
-        People choose the passwords of etcd's users, so all of them are guessable. One
-        count for an address would let any client there lock out every user.
+        Only that counts a wrong password. If a remembered one were treated differently
+        any earlier, a client could guess without limit.
         """
-        if self.etcd_users is not None:
-            login = Login.of(_authorization(request))
-            if login and login.name in self.etcd_users.directory.accounts.users:
-                return f"{request.address} {login.name}"
-        return request.address
+        return self.etcd_users is not None and Login.of(authorization) is not None
 
     def _check_throttle(self, request: AnyRequest) -> None:
         """
@@ -218,7 +215,9 @@ class Permissions:
 
         This applies even if the current request has the right password.
         """
-        if seconds := self._login_throttle.wait(self._throttle_key(request)):
+        login = Login.of(_authorization(request)) if self.etcd_users else None
+        name = None if login is None else login.name
+        if seconds := self._login_throttle.wait(request.address, name):
             if is_token(_authorization(request)):
                 # Only this makes a client with an outdated token log in again.
                 raise _unauthorized(request, _WRONG_PASSWORD)
@@ -228,9 +227,9 @@ class Permissions:
                 retry_after=seconds,
             )
 
-    def _record_failed_login(self, key: str) -> None:
+    def _record_failed_login(self, address: str, name: str | None = None) -> None:
         was_throttling = self._login_throttle.is_throttling
-        self._login_throttle.add(key)
+        self._login_throttle.add(address, name)
         if self._login_throttle.is_throttling and not was_throttling:
             self.forget_users()
 
@@ -259,7 +258,9 @@ class Permissions:
         if users is None or not users.is_enforced:
             return None
         login = Login.of(_authorization(request))
-        return None if login is None or users.has_judged(login) else login
+        return (
+            None if login is None or users.has_judged(login, request.address) else login
+        )
 
     def _verify(self, request: AnyRequest, login: Login) -> Deferred[None]:
         """
@@ -269,41 +270,34 @@ class Permissions:
         one. So it counts as wrong from now on, even if its client does not wait, until
         it turns out to be right. Equal attempts that overlap count once.
         """
-        key, verified = self._throttle_key(request), Deferred[None]()
-        attempts = self._verifying.get(key, {})
-        if login in attempts:
-            attempts[login].append(verified)
+        address, verified = request.address, Deferred[None]()
+        if (address, login) in self._verifying:
+            self._verifying[address, login].append(verified)
             return verified
         self._check_throttle(request)
-        self._record_failed_login(key)
-        self._verifying.setdefault(key, {})[login] = [verified]
+        self._record_failed_login(address, login.name)
+        self._verifying[address, login] = [verified]
 
         def ended(outcome: bool | Failure) -> None:
             if outcome is True:
-                self._login_throttle.forgive(key)
-            waiting = self._verifying[key].pop(login)
-            if not self._verifying[key]:
-                del self._verifying[key]
-            for each in waiting:
+                self._login_throttle.forgive(address, login.name)
+            for each in self._verifying.pop((address, login)):
                 # A Deferred that was cancelled ignores this.
                 each.callback(None if isinstance(outcome, bool) else outcome)
 
         assert self.etcd_users is not None
-        Deferred.fromCoroutine(self.etcd_users.verify(login)).addBoth(ended)
+        Deferred.fromCoroutine(self.etcd_users.verify(login, address)).addBoth(ended)
         return verified
 
     def check_early(self, request: AnyRequest) -> bool:
         """
         Like :meth:`check`, before a long body has arrived and been prepared.
 
-        :return: false if the verdict has to wait, because the password is unverified,
+        :return: false if the verdict has to wait, because the request has a password,
             or because this node may lack the change that allows the request.
         """
-        if (login := self._unverified_login(request)) is not None:
-            verified = self._verify(request, login)
-            verified.addErrback(lambda failure: failure.trap(Refusal))
-            if not verified.called:
-                return False
+        if self._has_etcd_password(_authorization(request)):
+            return False
         try:
             self.check(request)
         except Refusal:

@@ -140,9 +140,16 @@ class Request(PlainRequest):
             self._arriving += len(data)
             site.arriving_bytes += len(data)
 
-    def _release_arriving(self) -> None:
-        self.channel.site.arriving_bytes -= self._arriving
-        self._arriving = 0
+    def hold_body(self) -> None:
+        """Count the complete body as still arriving, until :meth:`release_body`."""
+        self._arriving = len(self.body)
+        self.channel.site.arriving_bytes += self._arriving
+
+    def release_body(self) -> None:
+        """Stop counting the body against the node's limit for arriving data."""
+        if self._arriving:
+            self.channel.site.arriving_bytes -= self._arriving
+            self._arriving = 0
 
     @property
     def _max_body_bytes(self) -> int:
@@ -171,7 +178,7 @@ class Request(PlainRequest):
         """Respond before the request body has arrived, then close the connection."""
         self._body_refused = True
         self.content = BytesIO()
-        self._release_arriving()
+        self.release_body()
         # Otherwise twisted.web would send "100 Continue".
         self.requestHeaders.removeHeader(b"Expect")
         # twisted.web needs both to write a response, but sets them only once the
@@ -183,7 +190,7 @@ class Request(PlainRequest):
 
     def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
         self.complete_at = self.channel.site.seconds()
-        self._release_arriving()
+        self.release_body()
         if self._body_refused:
             # The response went out before the method and path were set, and the site
             # needs both to count the request.
@@ -194,7 +201,7 @@ class Request(PlainRequest):
 
     def connectionLost(self, reason: Failure) -> None:
         """Stop any upload, and count the request as abandoned."""
-        self._release_arriving()
+        self.release_body()
         if self.upload is not None:
             self.upload.give_up()
         if self.complete_at is not None:
@@ -210,8 +217,10 @@ class Request(PlainRequest):
     @property
     def is_arriving(self) -> bool:
         """Whether the body is incomplete, and was neither refused nor abandoned."""
-        is_open = self.channel is not None and not self._body_refused
-        return is_open and self.complete_at is None
+        if self.complete_at is not None or self._body_refused:
+            # twisted.web may have deleted the attribute ``channel`` by now.
+            return False
+        return self.channel is not None
 
     @property
     def body(self) -> bytes:

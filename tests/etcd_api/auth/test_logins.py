@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from copy import deepcopy
 from datetime import UTC, datetime
 
 import pytest
@@ -12,12 +13,13 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.kv.accounts import MAX_BYTES
+from hraftd.kv.commands import SetAccounts
 from hraftd.kv.snapshot import accounts_in
 from hraftd.security.passwords import MAX_COST, hash_password
 from hraftd.security.users import basic_authorization
 from hraftd.web.access.audit import AuditLog
 from hraftd.web.access.etcd_users import UserDirectory
-from hraftd.web.access.login_throttle import FIRST, PAUSE_SECONDS
+from hraftd.web.access.login_throttle import FIRST, PAUSE_SECONDS, USERS_PER_ADDRESS
 from tests.etcd_api import b64
 from tests.etcd_api.auth import SUFFIX, EtcdNode
 from tests.etcd_api.grpc import Client, framed, message
@@ -108,20 +110,69 @@ def test_guesses_lock_out_only_the_user_that_they_are_for(
 ) -> None:
     node.manage("user/changepw", name="root", password=f"{prefix}right")
     assert log_in(node, "root", f"{prefix}right") == 200
-    for name in ("nobody", "root"):
-        codes = [log_in(node, name, f"{prefix}{it}") for it in range(FIRST + 2)]
-        assert codes == [400] * FIRST + [429, 429]
+    codes = [log_in(node, "root", f"{prefix}{it}") for it in range(FIRST + 2)]
+    assert codes == [400] * FIRST + [429, 429]
     assert log_in(node, "root", f"{prefix}right") == 429
     assert log_in(node, "app", "app" + SUFFIX) == 200
 
 
-def test_client_with_an_outdated_password_locks_nobody_out(node: EtcdNode) -> None:
+def test_clients_with_outdated_passwords_lock_nobody_out(node: EtcdNode) -> None:
     before = node.clock.thread_calls
-    assert {log_in(node, "app", "other") for _ in range(2 * FIRST)} == {400}
-    assert node.clock.thread_calls == before + 1
+    assert {log_in(node, "app", it) for it in ("one", "other") * FIRST} == {400}
+    assert node.clock.thread_calls == before + 2
     assert log_in(node, "app", "app" + SUFFIX) == 200
     node.manage("user/changepw", name="app", password="other")
     assert log_in(node, "app", "other") == 200
+
+
+def guess_from(node: EtcdNode, address: str, user: str) -> Connection:
+    connection = Connection(node)
+    connection.channel.address = address
+    connection.channel.dataReceived(request("GET /leader", user))
+    node.clock.advance(1e-6)
+    return connection
+
+
+def codes_of(node: EtcdNode, connections: list[Connection]) -> list[int]:
+    node.clock.pump([0.01] * (len(connections) + 1))
+    return [next(received(it.transport.value())).code for it in connections]
+
+
+def test_throttled_address_cannot_find_the_typo_of_another(node: EtcdNode) -> None:
+    guesses = [guess_from(node, "10.0.0.1", f"root:{it}") for it in range(FIRST)]
+    guesses.append(guess_from(node, "10.0.0.2", "root:typo"))
+    assert set(codes_of(node, guesses)) == {401}
+    assert codes_of(node, [guess_from(node, "10.0.0.1", "root:typo")]) == [429]
+
+
+def test_one_address_cannot_fill_the_hashing_queue(node: EtcdNode) -> None:
+    names = [f"user{number}" for number in range(USERS_PER_ADDRESS + 5)]
+    for name in names:
+        node.manage("user/add", name=name, password="right")
+    guesses = [
+        guess_from(node, "10.0.0.1", f"{name}:{number}")
+        for name in names
+        for number in range(FIRST)
+    ]
+    *codes, other = codes_of(
+        node, [*guesses, guess_from(node, "10.0.0.2", "app:app-pw")]
+    )
+    assert other == 200
+    assert FIRST < codes.count(401) <= USERS_PER_ADDRESS * FIRST
+    assert set(codes) == {401, 429}
+
+
+def test_password_that_is_set_while_it_is_hashed_is_hashed_again(
+    node: EtcdNode,
+) -> None:
+    early = guess_from(node, "10.0.0.1", "app:new")
+    accounts = deepcopy(node.store.accounts)
+    accounts.revision += 1
+    accounts.users["app"].password_hash = hash_password(b"new", bytes(16), 4)
+    node.gateway.write(SetAccounts(accounts))
+    node.clock.pump([0.001] * 5)
+    late = guess_from(node, "10.0.0.1", "app:new")
+    assert codes_of(node, [early, late]) == [200, 200]
 
 
 def test_wrong_login_is_logged_without_its_password(node: EtcdNode) -> None:
