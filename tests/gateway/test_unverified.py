@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 from hraftd.kv.accounts import Account, Accounts
 from hraftd.security.passwords import hash_password
 from hraftd.security.users import basic_authorization
+from hraftd.web.access.etcd_users import EtcdUsers
 from hraftd.web.access.hashing_queue import HashingQueue
 from hraftd.web.access.login_throttle import FIRST
 from tests.etcd_api.grpc import framed, message
@@ -110,13 +111,38 @@ def test_right_guess_looks_like_a_wrong_one_once_the_limit_is_reached(
     assert guess("right") == guess("wrong")
 
 
-@pytest.mark.parametrize("condition", ["follower", "cut off"])
-def test_stranger_is_not_redirected_to_the_leader(condition: str) -> None:
+@pytest.mark.parametrize("kind", GUESSES)
+def test_throttled_guess_is_not_even_compared(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the time that the refusal takes would tell the right one."""
+    node, digests = node_in("leader"), []
+    for number in range(FIRST):
+        GUESSES["status"](node, str(number))
+    monkeypatch.setattr(EtcdUsers, "_digest", lambda *given: digests.append(given))
+    GUESSES[kind](node, "right")
+    assert not digests
+
+
+@pytest.mark.parametrize("line", ["PUT /key/a", "POST /restore"])
+@pytest.mark.parametrize(
+    ("condition", "query", "password", "status"),
+    [
+        ("follower", "?forward", "right", b"100"),
+        ("follower", "?redirect", "right", b"307"),
+        ("follower", "?redirect", "wrong", b"401"),
+        ("follower", "?redirect", None, b"401"),
+        ("cut off", "?redirect", None, b"503"),
+    ],
+)
+def test_client_that_waits_to_send_its_body_gets_one_answer_after_the_check(
+    line: str, condition: str, query: str, password: str | None, status: bytes
+) -> None:
     node = node_in(condition)
-    _, transport = begin(node, "PUT /key/a?redirect", [LONG, EXPECT])
+    login = [f"Authorization: {basic(password)}"] if password else []
+    _, transport = begin(node, line + query, [LONG, EXPECT, *login])
     node.clock.pump([0.25] * 40)
-    statuses = re.findall(rb"HTTP/1.1 (\d+)", transport.value())
-    assert statuses == [b"100", b"401" if condition == "follower" else b"503"]
+    assert re.findall(rb"HTTP/1.1 (\d+)", transport.value()) == [status]
 
 
 def test_bodies_that_wait_for_the_users_count_as_arriving() -> None:

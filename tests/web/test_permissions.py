@@ -43,7 +43,7 @@ def nodes() -> SecureNodes:
     body = '{"app/x": "1", "config/x": "2", "other/x": "3", "public/x": "4"}'
     assert nodes.ask("POST /key", "admin", body).code == 200
     for node in nodes.nodes:
-        node.site._permissions._login_throttle.wait = lambda address: 0
+        node.site._permissions._login_throttle.wait = lambda *_: 0
     return nodes
 
 

@@ -242,39 +242,35 @@ class Permissions:
         This node then has every change to the users that was acknowledged before the
         request arrived, and has verified the request's password.
 
-        :raises Refusal: if the node has no leader, or too many passwords are waiting.
+        :raises Refusal: if the node has no leader, the address is throttled, or too
+            many passwords are waiting.
         """
         if self.etcd_users is None or self._is_exempt(request):
             return
         method = b"GET" if request.method == b"HEAD" else request.method
         if b"%b %b" % (method, request.path) not in _STATUS_REQUESTS:
             await until_fresh(ReadLevel.LEASE)
-        if login := self._unverified_login(request):
-            await self._verify(request, login)
-
-    def _unverified_login(self, request: AnyRequest) -> Login | None:
-        """Return a request's name and password, if they have to be hashed."""
-        users = self.etcd_users
-        if users is None or not users.is_enforced:
-            return None
         login = Login.of(_authorization(request))
-        return (
-            None if login is None or users.has_judged(login, request.address) else login
-        )
+        if login is None or not self.etcd_users.is_enforced:
+            return
+        if request.as_user is None:
+            # This comes first, so that not even its timing depends on the password.
+            self._check_throttle(request)
+        if not self.etcd_users.has_judged(login, request.address):
+            await self._verify(request.address, login)
 
-    def _verify(self, request: AnyRequest, login: Login) -> Deferred[None]:
+    def _verify(self, address: str, login: Login) -> Deferred[None]:
         """
-        Verify a password, unless its address is throttled.
+        Hash a password, and count it if it is wrong.
 
         That a password has to be hashed already shows that it is not the remembered
         one. So it counts as wrong from now on, even if its client does not wait, until
         it turns out to be right. Equal attempts that overlap count once.
         """
-        address, verified = request.address, Deferred[None]()
+        verified = Deferred[None]()
         if (address, login) in self._verifying:
             self._verifying[address, login].append(verified)
             return verified
-        self._check_throttle(request)
         self._record_failed_login(address, login.name)
         self._verifying[address, login] = [verified]
 

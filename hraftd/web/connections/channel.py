@@ -446,6 +446,11 @@ class Channel(HTTPChannel):
         method, target, _ = self._request_line.split(b" ")
         return method, target
 
+    @property
+    def is_http_1_1(self) -> bool:
+        """Whether the request being received uses that version."""
+        return self._request_line.endswith(b" HTTP/1.1")
+
     def hold(self) -> None:
         """Pause reading the request body until :meth:`restart_timeout` is called."""
         self._is_held = True

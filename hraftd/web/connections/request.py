@@ -91,6 +91,7 @@ class Request(PlainRequest):
     #: This request's share of the site's ``arriving_bytes``.
     _arriving = 0
     _body_refused = False
+    _owes_continue = False
 
     def __init__(self, channel: Channel, *args: Any, **options: Any) -> None:
         # curl sends JSON with the Content-Type of a form.
@@ -119,6 +120,19 @@ class Request(PlainRequest):
             return
         if self.upload is None and length is not None and length > self._max_body_bytes:
             self._refuse_body()
+
+    def postpone_continue(self) -> None:
+        """Keep twisted.web from sending ``100 Continue`` after the headers."""
+        expected = self.requestHeaders.getRawHeaders(b"Expect", [b""])[0]
+        self._owes_continue = (
+            expected.lower() == b"100-continue" and self.channel.is_http_1_1
+        )
+        self.requestHeaders.removeHeader(b"Expect")
+
+    def send_postponed_continue(self) -> None:
+        """Ask for the body after :meth:`postpone_continue`, if it is still needed."""
+        if self._owes_continue and self.is_arriving:
+            self.channel.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
     def handleContentChunk(self, data: bytes) -> None:
         """Buffer a chunk of the body, unless that would exceed a limit."""
