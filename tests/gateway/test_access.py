@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 
 import pytest
+from msgspec.structs import replace
 
 from hraftd.kv.accounts import Account, Accounts, Permission
 from hraftd.kv.commands import SetAccounts
@@ -154,3 +155,18 @@ def test_node_in_any_condition_serves_no_key_to_a_stranger(condition: str) -> No
         and not (outcome is None or outcome.is_refused or is_denied(outcome))
     ]
     assert not served, "\n".join(served)
+
+
+@pytest.mark.parametrize("condition", ["cut off", "left behind", "hung disk"])
+def test_node_that_has_missed_a_revocation_serves_no_key(condition: str) -> None:
+    """The connection is already open, so its calls may take shortcuts."""
+    name, cause, _ = CONDITIONS[condition]
+    node = Node(name, has_fast_paths=True)
+    store(node, Accounts(revision=2))
+    store(node, ACCOUNTS)
+    node.token = UserDirectory(ACCOUNTS).token_of("writer").decode()
+    assert {it.status for it in ask(node, "/kv/range").values()} == {200}
+    cause(node)
+    store(node, replace(ACCOUNTS, revision=4, roles={"all": []}))
+    outcomes = ask(node, "/kv/(range|put)")
+    assert not [it for it in outcomes.items() if it[1] and it[1].status == 200]
