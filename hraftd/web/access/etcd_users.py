@@ -129,8 +129,8 @@ class EtcdUsers:
         self._directory = UserDirectory(_NO_ACCOUNTS)
         #: For each user, a quick digest of the last correct password and its hash.
         self._verified: dict[str, bytes] = {}
-        #: Such digests of wrong passwords, which outdated clients keep sending, oldest
-        #: first. Each has its address, so that no other address can test for it.
+        #: The digests of wrong passwords, which outdated clients keep sending, oldest
+        #: first. Each is kept with its address, so that no other can test for it.
         self._rejected: OrderedDict[tuple[str, bytes], None] = OrderedDict()
         self._digest_key = token_bytes()
 

@@ -202,10 +202,10 @@ class Permissions:
 
     def _has_etcd_password(self, authorization: bytes | None) -> bool:
         """
-        Return whether a request must not be judged before :meth:`prepare`.
+        Return whether a header has a password for one of etcd's users.
 
-        Only that counts a wrong password. If a remembered one were treated differently
-        any earlier, a client could guess without limit.
+        Such a request must wait for :meth:`prepare`, which counts wrong passwords. If
+        the right password were recognised earlier, a client could guess without limit.
         """
         return self.etcd_users is not None and Login.of(authorization) is not None
 
