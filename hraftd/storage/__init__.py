@@ -10,6 +10,7 @@ Read these modules in that order, and then the modules that define the tables:
 
 :mod:`~hraftd.storage.wal_mark`, :mod:`~hraftd.storage.wal_damage` and
 :mod:`~hraftd.storage.wal_pairing` detect a damaged or mismatched write-ahead log.
+:mod:`~hraftd.storage.directory_lock` keeps a second process out.
 :mod:`~hraftd.storage.reserve` sets disk space aside, :mod:`~hraftd.storage.copies`
 copies a stopped node's database, and :mod:`~hraftd.storage.memory_storage` keeps
 everything in memory instead.

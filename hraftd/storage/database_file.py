@@ -24,7 +24,9 @@ more syncs for each checkpoint, and none for an ordinary save.
 *Only one connection at a time can have the file open.* In SQLite's exclusive locking
 mode, a connection holds the lock until it is closed, even against other connections in
 this process. Never open the file in any other way: on POSIX systems, closing *any*
-descriptor of a file releases all locks that the process holds on it.
+descriptor of a file releases all locks that the process holds on it. The program
+around an embedded member may do just that, so the directory is locked as well
+(:mod:`hraftd.storage.directory_lock`).
 """
 
 from __future__ import annotations
@@ -38,6 +40,7 @@ from typing import TYPE_CHECKING
 
 from hraftd.common.paths import exists, is_dir
 from hraftd.interfaces import StorageError, StorageInUse
+from hraftd.storage.directory_lock import DirectoryLock
 from hraftd.storage.tables import (
     FORMAT,
     CorruptionError,
@@ -116,6 +119,7 @@ class DatabaseFile:
         :param node_id: ``None`` to accept any node's database, and never create one.
         """
         self._directory = data_dir.absolute()
+        self._lock = DirectoryLock(self._directory)
         self._keeps_wal_small = False
         self._node_id = node_id
         #: The path of the database, also for messages.
@@ -137,7 +141,7 @@ class DatabaseFile:
         """
         Open and lock the database, creating it if needed; return the connection.
 
-        The caller should pass any exception to :meth:`explain_refusal`.
+        After any exception, call :meth:`close` and :meth:`explain_refusal`.
 
         :param make_room: called after the files have been accepted, and before anything
             is written.
@@ -145,7 +149,7 @@ class DatabaseFile:
         if not self._exists():
             self._create()
         # The files mean nothing while another process is writing them.
-        if is_in_use(self.path):
+        if is_in_use(self.path) or not self._lock.acquire():
             raise self._in_use()
         try:
             self._refuse_damaged_wal()
@@ -187,6 +191,7 @@ class DatabaseFile:
             with suppress(sqlite3.Error):
                 connection.close()
             self._stamper.close()
+        self._lock.release()
 
     def _finish(self, connection: sqlite3.Connection) -> None:
         """Checkpoint the write-ahead log, and declare the database file complete."""
@@ -592,11 +597,15 @@ def connect(file: Path) -> sqlite3.Connection:
 
 def is_in_use(file: Path) -> bool:
     """
-    Whether another connection, in any process, has the database locked.
+    Whether another connection, in any process, has the database open.
 
     The check does not modify the database: it uses a read-only connection, so SQLite
     does not checkpoint the write-ahead log when the connection closes.
     """
+    lock = DirectoryLock(file.parent)
+    if not lock.acquire():
+        return True
+    lock.release()
     probe = sqlite3.connect(
         f"{file.as_uri()}?mode=ro", uri=True, timeout=0, **_NO_TRANSACTIONS
     )

@@ -1,0 +1,93 @@
+"""
+A lock on a data directory that survives whatever else the process opens and closes.
+
+SQLite's lock belongs to the process, which loses it by closing *any* descriptor of the
+database, as a program does that archives its embedded member's folder. This lock
+belongs to one open file description of the directory itself, so it needs no file.
+
+SQLite's lock is still the only one against earlier releases, against other machines,
+and where directories cannot be locked. On Windows it cannot be lost.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from struct import Struct
+from typing import TYPE_CHECKING
+
+if sys.platform != "win32":
+    import fcntl
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+#: Linux's ``struct flock``. Zeros after the lock's type stand for the whole file.
+_FLOCK = Struct("h30x")
+
+#: The descriptor of each lock that is held, and the process that opened it.
+_held: dict[DirectoryLock, tuple[int, int]] = {}
+
+
+class DirectoryLock:
+    """An exclusive lock, which a forked child neither keeps nor releases."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    def acquire(self) -> bool:
+        """Take the lock where that is supported; return false if it has a holder."""
+        with suppress(OSError):
+            descriptor = os.open(self._directory, os.O_RDONLY)
+            _held[self] = descriptor, os.getpid()
+            if not _lock(descriptor):
+                self.release()
+                return False
+        return True
+
+    def release(self) -> None:
+        """Release the lock, if this process holds it."""
+        descriptor, process = _held.pop(self, (-1, None))
+        if process == os.getpid():
+            # Closing is not enough if a child was forked without Python's hooks.
+            with suppress(OSError):
+                _unlock(descriptor)
+            with suppress(OSError):
+                os.close(descriptor)
+
+
+def _lock(descriptor: int) -> bool:
+    if sys.platform == "linux":
+        # Unlike flock, this does not conflict with those who lock the directory for
+        # their own ends, as systemd-tmpfiles does. A directory can have only read
+        # locks, so take one, and then look for another.
+        fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(fcntl.F_RDLCK))
+        other = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK))
+        if _FLOCK.unpack(other) != (fcntl.F_UNLCK,):
+            return False
+    elif sys.platform != "win32":
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+    return True
+
+
+def _unlock(descriptor: int) -> None:
+    if sys.platform == "linux":
+        fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(fcntl.F_UNLCK))
+    elif sys.platform != "win32":
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
+
+
+def _close_inherited() -> None:
+    """Close a child's copies, which would keep the locks after the parent is killed."""
+    while _held:
+        _, (descriptor, _) = _held.popitem()
+        with suppress(OSError):
+            os.close(descriptor)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_inherited)
