@@ -2,7 +2,8 @@
 TLS with certificates that the user provides, instead of a security directory.
 
 A server that has a trusted authority requires a certificate from it, and admits every
-such certificate. A client checks the host that it has dialled.
+such certificate, unless only some names are allowed. A client checks the host that it
+has dialled.
 """
 
 from __future__ import annotations
@@ -14,12 +15,19 @@ from typing import TYPE_CHECKING, NamedTuple
 from twisted.logger import Logger
 
 from hraftd.security.access import Access, reloading
-from hraftd.security.contexts import for_clients, for_http, load_certificate, trust
+from hraftd.security.contexts import (
+    for_clients,
+    for_http,
+    load_certificate,
+    require_certificate,
+)
 from hraftd.security.errors import SecurityError
 from hraftd.security.private_files import check_path, read_as_utf8
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from hraftd.security.allowed_names import AllowedNames
 
 _log = Logger()
 
@@ -38,6 +46,8 @@ class CertificateFiles(NamedTuple):
     ciphers: tuple[str, ...] = ()
     #: Whether the common name in a client's certificate names one of etcd's users.
     names_users: bool = False
+    #: As in etcd, these apply to the other side of a connection in either direction.
+    allowed_names: AllowedNames | None = None
 
 
 class OwnCertificates:
@@ -98,11 +108,12 @@ def _read(
     load_certificate(client, pem)
     inbound = for_http(pem)
     if ca_pem is not None:
-        inbound.verify_mode = ssl.CERT_REQUIRED
-        trust(inbound, ca_pem)
+        require_certificate(inbound, ca_pem)
     for context in (inbound, client):
         context.minimum_version = limits.min_version
         context.maximum_version = limits.max_version
+        if limits.allowed_names is not None:
+            limits.allowed_names.enforce(context)
         if limits.ciphers:
             context.set_ciphers(":".join(limits.ciphers))
     return inbound, client

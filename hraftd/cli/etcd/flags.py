@@ -26,7 +26,8 @@ HONOURED = _names("""
     max-request-bytes cors log-level log-outputs debug cert-file key-file
     trusted-ca-file client-cert-auth peer-cert-file peer-key-file peer-trusted-ca-file
     peer-client-cert-auth max-txn-ops experimental-watch-progress-notify-interval
-    cipher-suites tls-min-version tls-max-version
+    cipher-suites tls-min-version tls-max-version peer-cert-allowed-cn
+    peer-cert-allowed-hostname
 """)
 
 _IGNORED_BECAUSE = {
@@ -124,8 +125,7 @@ _RESTRICTED_BECAUSE = {
     "connect clients to the members instead": "proxy=off",
     "a node admits every certificate from a trusted authority, so remove the flag "
     "once that authority has issued only certificates that may connect": """
-        client-crl-file peer-crl-file client-cert-allowed-hostname peer-cert-allowed-cn
-        peer-cert-allowed-hostname
+        client-crl-file peer-crl-file client-cert-allowed-hostname
     """,
     "remove it, and restrict access with https and --trusted-ca-file": """
         host-whitelist=*

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from twisted.logger import Logger
 
 from hraftd.cli.etcd.flags import FlagError
+from hraftd.security.allowed_names import AllowedNames
 from hraftd.security.own_certificates import CertificateFiles
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ def certificates_of(
     names = ("cert-file", "key-file", "trusted-ca-file", "client-cert-auth")
     flags = [f"--{prefix}{name}" for name in names]
     cert, key, ca, auth = values = [given.get(flag[2:]) for flag in flags]
+    allowed = _allowed_peers(given) if prefix == "peer-" else None
     least = _version(given, "tls-min-version", "TLS1.2")
     most = _version(given, "tls-max-version", "TLS1.3")
     if least > most:
@@ -55,7 +57,22 @@ def certificates_of(
         least = ssl.TLSVersion.TLSv1_3
         if least > most:
             raise FlagError("--cipher-suites has no usable suite for TLS 1.2; add one")
-    return CertificateFiles(cert, key, ca, least, most, ciphers, auth == "true")
+    return CertificateFiles(
+        cert, key, ca, least, most, ciphers, auth == "true", allowed
+    )
+
+
+def _allowed_peers(given: Mapping[str, str]) -> AllowedNames | None:
+    flags = "peer-cert-allowed-cn", "peer-cert-allowed-hostname"
+    used = [f"--{flag}" for flag in flags if flag in given]
+    if not used:
+        return None
+    if len(used) > 1:
+        raise FlagError(f"{' and '.join(used)} exclude each other; remove one")
+    if "peer-trusted-ca-file" not in given:
+        raise FlagError(f"{used[0]} needs --peer-trusted-ca-file")
+    lists = (map(str.strip, given.get(flag, "").split(",")) for flag in flags)
+    return AllowedNames(*(tuple(filter(None, names)) for names in lists))
 
 
 def _version(given: Mapping[str, str], flag: str, default: str) -> ssl.TLSVersion:

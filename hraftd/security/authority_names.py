@@ -1,0 +1,46 @@
+"""
+Names the trusted authorities in a server's request for a certificate (RFC 8446, 4.2.4).
+
+Java chooses among its keys by those names. Python's ``ssl`` cannot set them, so this
+module calls the OpenSSL library that ``ssl`` has loaded. If that library is out of
+reach, as in some static builds, the request names none, which permits any certificate.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import ssl
+import sys
+from contextlib import suppress
+
+#: Java refuses a handshake message of over 32 KiB, which more names could fill.
+_MAX_AUTHORITIES = 200
+
+
+def name_authorities(context: ssl.SSLContext, ca_file: str) -> None:
+    """Name the authorities in a PEM file, which the context already trusts."""
+    is_too_long = context.cert_store_stats()["x509"] > _MAX_AUTHORITIES
+    if is_too_long or sys.implementation.name != "cpython":
+        return
+    with suppress(OSError, AttributeError):
+        library = _openssl()
+        load = library.SSL_load_client_CA_file
+        load.restype = ctypes.c_void_p
+        # The pointer to OpenSSL's context is the first field of CPython's object.
+        handle = ctypes.c_void_p.from_address(id(context) + object.__basicsize__)
+        if names := load(os.fsencode(ca_file)):
+            # The context takes ownership of the list.
+            library.SSL_CTX_set_client_CA_list(handle, ctypes.c_void_p(names))
+
+
+def _openssl() -> ctypes.CDLL:
+    if sys.platform == "win32":
+        # This finds only a library that is already loaded.
+        find = ctypes.WinDLL("kernel32").GetModuleHandleW
+        find.restype = ctypes.c_void_p
+        name = f"libssl-{ssl.OPENSSL_VERSION_INFO[0]}"
+        if handle := find(name) or find(f"{name}-x64"):
+            return ctypes.CDLL(name, handle=handle)
+    # Elsewhere, a module's symbols include those of the libraries that it uses.
+    return ctypes.CDLL(sys.modules["_ssl"].__file__)
