@@ -19,10 +19,11 @@ from hraftd.common.addresses import dialled_address
 from hraftd.common.releases import UNKNOWN, Feature
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.rights import require_admin
-from hraftd.gateway.etcd.roster import EtcdMember, Record
+from hraftd.gateway.etcd.roster import EtcdMember, Record, numeric_id
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.etcd.errors import EtcdError
 from hraftd.kv.etcd.layout import omit_defaults
+from hraftd.raft.configuration import Suffrage
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
 from hraftd.web.context import Urls
@@ -90,11 +91,25 @@ class MemberService:
             self._check_releases(others)
             return record
 
-        request.record_outcome(await self._store(check), ran_else=False)
+        index = await self._store(check)
         await self._catch_up()
+        if record.is_learner and (name := self._voter_before(index, address)):
+            # Its join has overtaken this call, so it keeps the id that it had.
+            await self._store(lambda: Record(numeric_id(name), scheme, address, name))
+            raise wire.failed_precondition(_URL_EXISTS)
+        request.record_outcome(index, ran_else=False)
         return self._respond(
             request, member=self._shown(request, EtcdMember(record, None))
         )
+
+    def _voter_before(self, index: int, address: str) -> str | None:
+        """Return the server, if any, that had joined to vote at an address by then."""
+        log = self._context.server.consensus.log
+        index = max(index - self._backend.store.index_offset, log.snapshot_index)
+        for server in log.configuration_at(index).servers:
+            if server.raft == address and server.suffrage is not Suffrage.NONVOTER:
+                return server.id
+        return None
 
     async def _promote(self, request: AnyRequest, fields: wire.MemberChange) -> Answer:
         record, server = await self._target(request, fields.ID)
@@ -174,11 +189,15 @@ class MemberService:
     async def _update(self, request: AnyRequest, fields: wire.MemberChange) -> Answer:
         record, server = await self._target(request, fields.ID)
         scheme, address = _parse(fields.peerURLs)
-        if (scheme, address) == (record.scheme, record.address):
-            return self._respond(request)
         taken = {it.record.address for it in self._members(request)} - {record.address}
         if address in taken:
             raise wire.failed_precondition(_URL_EXISTS)
+        if server and scheme == record.scheme and self._gateway.accounts.exist:
+            index = await self._store(partial(self._moved, request, record, address))
+            request.record_outcome(index, ran_else=False)
+            return self._respond(request)
+        if (scheme, address) == (record.scheme, record.address):
+            return self._respond(request)
         spelling = self._context.server.spelling
         if scheme != self._urls(request).peer_scheme:
             advice = (
@@ -196,6 +215,14 @@ class MemberService:
         raise wire.etcd_refusal(
             501, f"hraftd does not change a peer URL on request; {advice}"
         )
+
+    def _moved(self, request: AnyRequest, record: Record, address: str) -> Record:
+        """Return a record that lets a member move itself to an address."""
+        records = self._roster.read().records
+        is_leaving = any(it.is_removed for it in records if it.id == record.id)
+        if is_leaving or self._find(request, record.id) is None:
+            raise EtcdError(404, _NOT_FOUND)
+        return replace(record, address=address)
 
     async def _move_leader(
         self, request: AnyRequest, fields: wire.MoveLeader

@@ -63,8 +63,6 @@ class State(NamedTuple):
     #: ``None`` if the cluster has chosen the id without telling anybody.
     id: str | None = None
     is_learner: bool = False
-    #: When the response to its addition arrived.
-    added_at: float = 0.0
 
 
 @define(eq=False)
@@ -99,14 +97,11 @@ def effects(request: Request, state: State) -> Iterator[tuple[str, State]]:
     """Yield each outcome that a request may have, with the state that it leaves."""
     is_member = state.stage in ("added", "started")
     if request.method == ADD:
-        added = State("added", request.id, request.is_learner, request.ended)
+        added = State("added", request.id, request.is_learner)
         yield ("already exists", state) if is_member else ("ok", added)
     elif request.method == JOIN:
         started = state._replace(stage="started")
         yield ("stays out", state) if state.stage == "removed" else ("ok", started)
-        if state.stage == "added" and request.began <= state.added_at:
-            # Only a completed addition keeps a learner from joining as a voter.
-            yield "ok", started._replace(is_learner=False)
     elif not is_member or state.id != request.id:
         yield "not found", state
         if request.method == REMOVE:
@@ -221,7 +216,7 @@ def check(requests: Sequence[Request], listed: Sequence[Any], name: str) -> None
         if it["peerURLs"] == [url_of(name)]
     ]
     allowed = [
-        [] if state.stage in ("unknown", "removed") else [state._replace(added_at=0)]
+        [] if state.stage in ("unknown", "removed") else [state]
         for state in possible_states(State(), requests)
     ]
     if not any(it.id in {request.id for request in requests} for it in shown):

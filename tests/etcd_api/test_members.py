@@ -513,5 +513,7 @@ def test_recovered_cluster_forgets_additions() -> None:
     # A recovery keeps the keys, under a new cluster id.
     for cluster_id, count in ((node.server.cluster_id, 1), ("new", 0)):
         server = Mock(cluster_id=cluster_id)
-        keeper = RosterKeeper(server, node.store, node.clock, node.gateway.write)
+        keeper = RosterKeeper(
+            server, node.store, node.clock, node.gateway.write, Mock()
+        )
         assert len(keeper.read().records) == count

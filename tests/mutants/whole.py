@@ -674,6 +674,13 @@ WHOLE_MUTANTS = (
         only="etcd users",
     ),
     _bug(
+        "a node joins although root has not added it",
+        "gateway.etcd.roster_keeper",
+        "if applicant is not None and self._lacks_consent(newcomer):",
+        "if False:",
+        only="etcd users",
+    ),
+    _bug(
         "a watch outlasts a revocation",
         "web.access.permissions",
         "(may_continue is None or may_continue(user))",

@@ -103,6 +103,8 @@ class FakeServer:
     asked: list[LeaderRequest] = field(factory=list)
     serving: list[Deferred[Applied | int]] = field(factory=list)
     decide: Callable[[LeaderRequest], Any] | None = None
+    consensus: Any = None
+    health: Any = None
 
     def admit(self, cluster_id: str, sender: str) -> Deferred[None]:
         """Accept peers of the same cluster."""

@@ -1,11 +1,13 @@
 """Peers tell each other of etcd's users, and one that has not heard cannot forward."""
 
+from types import SimpleNamespace
+
 from attrs import define
 
 from hraftd.interfaces import ClientRequest
 from hraftd.raft.configuration import Configuration
 from tests.peers import CLUSTER, servers
-from tests.peers.test_inbound import InboundTestCase
+from tests.peers.test_inbound import CLIENT_REQUESTS, LATE, InboundTestCase
 
 WRITE = ClientRequest(b"set")
 
@@ -13,6 +15,7 @@ WRITE = ClientRequest(b"set")
 @define
 class Knowledge:
     exist: bool = False
+    is_enabled: bool = False
 
     def record_peer_report(self):
         self.exist = True
@@ -67,3 +70,31 @@ class AccountsTests(InboundTestCase):
         self.accounts.exist = True
         assert not self.forward(old)
         assert self.forward(new)
+
+    def enable_without_caller(self, staleness=0.0, leader="n2"):
+        self.accounts.exist = self.accounts.is_enabled = True
+        self.raft_server.configuration = Configuration(servers(n2=12002))
+        self.raft_server.consensus = SimpleNamespace(leader_id=leader)
+        self.raft_server.health = SimpleNamespace(staleness=staleness)
+
+    def test_only_a_member_forwards_while_authentication_is_enabled(self):
+        members = self.raft_server.configuration
+        self.enable_without_caller()
+        caller = self.welcome()
+        for request in CLIENT_REQUESTS:
+            self.failureResultOf(self.ask(caller, request))
+        assert self.raft_server.asked == []
+        self.raft_server.configuration = members
+        assert self.forward(caller)
+
+    def test_unknown_leader_is_heard_only_if_it_could_be_genuine(self):
+        for state, is_heard in (
+            ({}, False),
+            ({"staleness": 1.0}, True),
+            ({"staleness": None}, True),
+            ({"leader": "n1"}, True),
+        ):
+            self.enable_without_caller(**state)
+            self.raft_server.requests.clear()
+            self.ask(self.welcome(), LATE).addErrback(lambda _: None)
+            assert bool(self.raft_server.requests) == is_heard

@@ -32,7 +32,7 @@ def numeric_id(name: str) -> int:
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A member that was added or removed through etcd's API."""
+    """A member that was added, moved or removed through etcd's API."""
 
     id: Annotated[int, msgspec.Meta(ge=1)]
     #: The scheme and the ``host:port`` of its peer URL.
@@ -82,6 +82,16 @@ class Roster(msgspec.Struct, frozen=True):
         there = tuple(it for it in self.records if it.address == server.raft)
         record = replace(self, records=there).find(server)
         return record is not None and record.is_removed and record.name == server.id
+
+    def expects(self, server: Server, configuration: Configuration) -> bool:
+        """Whether a server is a member at its address, or was added or moved there."""
+        known, record = configuration.get(server.id), self.find(server)
+        if known is not None and known.raft == server.raft:
+            return True
+        if record is None or record.is_removed or record.address != server.raft:
+            return False
+        # An addition is for a new name, and ends once a server has used it.
+        return record.name == ("" if known is None else known.id)
 
     def members(self, configuration: Configuration, scheme: str) -> list[EtcdMember]:
         """Return the servers, whose peer URLs have ``scheme``, then the unstarted."""

@@ -4,6 +4,9 @@ Reads and stores the :mod:`.roster`, and enforces it at a join.
 The roster and the configuration change in separate entries, and a restore or a delete
 can replace the roster's key. So nodes keep using the last valid roster that they have
 seen, and whichever node leads brings the stored one up to date.
+
+A node that asks to join has no user. So while authentication is enabled, members send
+their data only to the addresses that root has put into the roster or the configuration.
 """
 
 from __future__ import annotations
@@ -32,8 +35,9 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.gateway.etcd.accounts_monitor import AccountsMonitor
     from hraftd.gateway.etcd.roster import Record
-    from hraftd.interfaces import Applied
+    from hraftd.interfaces import Applicant, Applied
     from hraftd.kv.etcd.layout import Stored
     from hraftd.kv.store import KeyValueStore
     from hraftd.server.raft_server import RaftServer
@@ -45,6 +49,8 @@ REMOVAL_SECONDS = 60.0
 #: text, so it must not change.
 REMOVAL_IS_COMMITTED = ". The removal is committed"
 
+_STILL_APPLYING = "the leader is still applying its log; try again"
+
 
 class RosterKeeper:
     """One node's access to the roster."""
@@ -55,9 +61,10 @@ class RosterKeeper:
         store: KeyValueStore,
         clock: IReactorTime,
         write: Callable[[Transaction, OnFollower], Deferred[Applied]],
+        accounts: AccountsMonitor,
     ) -> None:
         self._server, self._store, self._clock = server, store, clock
-        self._write = write
+        self._write, self._accounts = write, accounts
         #: The key as it was last read, and when it was seen to change.
         self._stored: Stored | None = None
         self._changed_at = clock.seconds()
@@ -69,8 +76,7 @@ class RosterKeeper:
         self._settling: Deferred[None] = succeed(None)
         server.on_change(self._poll)
         server.screen_joins(self._screen)
-        # Floors protect only voters, and only once an upgraded node has led.
-        server.address_book.ban(lambda it: self.read().was_removed(it))
+        server.address_book.ban(self._is_banned)
 
     def read(self) -> Roster:
         """Return the roster as this node has applied it."""
@@ -113,7 +119,18 @@ class RosterKeeper:
         """The numeric id of this node, cached because every response has it."""
         return self._own_id or self.id_of(self._server.server_id)
 
-    def _screen(self, newcomer: Server) -> Server:
+    def _is_banned(self, server: Server) -> bool:
+        """Return whether a server must not pass for a member that has moved."""
+        # Floors protect only voters, and only once an upgraded node has led.
+        return self.read().was_removed(server) or self._lacks_consent(server)
+
+    def _lacks_consent(self, server: Server) -> bool:
+        """Return whether a server needs root's consent to be at its address."""
+        return self._accounts.may_be_enabled and not self.read().expects(
+            server, self._server.configuration
+        )
+
+    def _screen(self, newcomer: Server, applicant: Applicant | None) -> Server:
         """Return a server as it may join this leader, or raise if it may not."""
         self._server.consensus.check_leader()
         if newcomer.suffrage is Suffrage.LEARNER:
@@ -126,18 +143,54 @@ class RosterKeeper:
                     f"API, and the {known.id} at {known.raft} has replaced it; stop "
                     "the old node. To reuse its address, run etcdctl member add first"
                 )
+            if applicant is not None and self._accounts.exist:
+                self._check_own_change(known, newcomer)
             return newcomer
         if not self._server.is_established_leader:
-            raise ChangeInProgress("the leader is still applying its log; try again")
+            raise ChangeInProgress(_STILL_APPLYING)
         record = self.read().find(newcomer)
         if record is not None and record.is_removed:
             core, advice = self._server.consensus, _removal_advice(newcomer, record)
             if core.log.configuration_index <= core.commit_index:
                 advice += REMOVAL_IS_COMMITTED
             raise MembershipConflict(advice)
+        if applicant is not None and self._lacks_consent(newcomer):
+            raise MembershipConflict(
+                f"{newcomer.id} has not been added, and authentication is enabled; as "
+                f"root, run `etcdctl member add {newcomer.id} --peer-urls=URL`, with "
+                f"the peer URL of {newcomer.raft}"
+            )
+        if record is None and self._may_be_changing():
+            # That entry may add this server as a learner.
+            raise ChangeInProgress(_STILL_APPLYING)
         if record is not None and record.is_learner and not record.name:
             return evolve(newcomer, suffrage=Suffrage.NONVOTER)
         return newcomer
+
+    def _check_own_change(self, known: Server, wanted: Server) -> None:
+        """Check a request in a member's name, which anyone could have sent."""
+        if known.id == self._server.server_id:
+            # No probe would verify the client URL, to which clients send passwords.
+            raise MembershipConflict(f"{known.id} leads, and records its own addresses")
+        if known.raft != wanted.raft and not self._server.is_established_leader:
+            raise ChangeInProgress(_STILL_APPLYING)
+        if self._lacks_consent(wanted):
+            raise MembershipConflict(
+                f"{known.id} is a member at {known.raft}, and authentication is "
+                "enabled; to move it, run `etcdctl member update "
+                f"{self.id_of(known.id):x} --peer-urls=URL` as root, with the peer URL "
+                f"of {wanted.raft}"
+            )
+
+    def _may_be_changing(self) -> bool:
+        """Return whether an entry that is not applied yet may write the roster."""
+        log, key = self._server.consensus.log, MEMBERS.encode()
+        if self._server.last_applied < log.memory_index:
+            return True
+        entries = log.between(self._server.last_applied + 1, log.last_index)
+        return any(
+            isinstance(it.payload, bytes) and key in it.payload for it in entries
+        )
 
     def _check_in_sync(self, name: str) -> None:
         """Check the condition of :meth:`.ClusterChanges.promote`."""

@@ -101,7 +101,9 @@ class MembershipChanges:
     #: Schedules a turn.
     _wake: Callable[[], object]
     #: See :meth:`hraftd.server.raft_server.RaftServer.screen_joins`.
-    screen: Callable[[Server], Server] = field(default=lambda it: it, init=False)
+    screen: Callable[[Server, Applicant | None], Server] = field(
+        default=lambda it, _: it, init=False
+    )
     _changes: Waiters[int, Change] = field(factory=Waiters, init=False)
     _stopped: bool = field(default=False, init=False)
 
@@ -117,7 +119,7 @@ class MembershipChanges:
         if core.leader_id != core.server_id:
             await self._probe_moved(server, applicant)
         leader = core.check_leader()
-        server = self.screen(server)
+        server = self.screen(server, applicant)
         before = core.configuration
         claim = core.exclusive_part(server)
         known, rivals = before.get(server.id), before.rivals_of(claim)
@@ -143,7 +145,7 @@ class MembershipChanges:
                 )
             if known is None:
                 # The verdict may have changed during the probes.
-                server = self.screen(server)
+                server = self.screen(server, applicant)
             core.add_server(server, core.configuration.rivals_of(claim) == rivals)
             self._wake()
         return await self._until_committed(server.id, server)

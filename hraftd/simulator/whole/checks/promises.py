@@ -96,7 +96,7 @@ class Promise(Enum):
     EDITS = "an edit of a class does not change its data unnoticed"
     #: At any node, a request is served only if its user had the right at some moment
     #: after it began, and denied only if not. A watch gets no event of a put that began
-    #: after its user had lost the right.
+    #: after its user had lost the right. A node that root has not added gets no entry.
     RIGHTS = "etcd's users can do what their roles allow, and nothing else"
     #: A call is judged if a majority has been healthy from 2.5 s before it began. It
     #: must not give up before its timeout, or wait five seconds while the faults stay

@@ -11,6 +11,7 @@ from __future__ import annotations
 from itertools import permutations
 from typing import TYPE_CHECKING
 
+from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.rights import RightsHistory
 from hraftd.simulator.whole.operations.upkeep import Upkeep
 from hraftd.simulator.whole.users.intruders import (
@@ -66,10 +67,16 @@ class EtcdOperator:
         await user.sleep(self._rng.choice((0.0, 1.0, 3.0)))
         self._maybe_isolate(*_FIRST_ISOLATION)
         await self._set_up()
-        changes = self._set_permission, self._set_password, self._switch, self._resize
+        changes = (
+            self._set_permission,
+            self._set_password,
+            self._switch,
+            self._resize,
+            self._start_stranger,
+        )
         while not user.is_done:
             await user.sleep(self._rng.uniform(0, 0.6))
-            [change] = self._rng.choices(changes, (8, 1, 1, 1))
+            [change] = self._rng.choices(changes, (8, 1, 1, 1, 1))
             if self._maybe_isolate(*_LATER_ISOLATION):
                 change = self._set_password  # It ends all of a user's rights.
             await change()
@@ -200,12 +207,26 @@ class EtcdOperator:
             and (key == first or (end and first < key and (end == "\0" or key < end)))
         )
 
+    async def _start_stranger(self) -> None:
+        """Run a node that root has not added, and check that it receives nothing."""
+        machine = self._cluster.new_machine()
+        machine.start()
+        await self._user.sleep(self._rng.uniform(0.5, 2))
+        if machine.node is not None and machine.node.server.consensus.log.last_index:
+            details = f"{machine.id} has received entries, although nobody added it"
+            self._user.verdict.fail(Promise.RIGHTS, details)
+        machine.is_enabled = False
+        machine.kill()
+        self._cluster.transcript.seen["stranger: kept out"] += 1
+
     async def _resize(self) -> None:
         """Start a node without data, or remove a member and leave it running."""
         cluster = self._cluster
         await self._until_whole()
         if len(cluster.members) <= 3:
             machine = cluster.new_machine()
+            urls = {"peerURLs": [f"http://{machine.as_member.raft}"]}
+            await self._until_done("POST /v3/cluster/member/add", urls)
             cluster.set_members([*cluster.members, machine])
             machine.start()
             cluster.transcript.seen["add: done"] += 1

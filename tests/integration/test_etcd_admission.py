@@ -1,0 +1,81 @@
+"""Who may become a member of a real cluster that has etcd's users."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+
+from tests.tools.ports import free_port
+from tests.tools.processes import until
+
+from .etcd_users import Members, send
+from .test_etcd_command import READY, Cluster, ask, cluster, until_logged
+from .test_etcd_users import hraftd
+
+__all__ = ["cluster"]
+
+EXISTING = "--initial-cluster-state=existing"
+
+
+def listed(members: Members) -> dict[str, dict]:
+    found = members.call("cluster/member/list", linearizable=True)["members"]
+    return {it.get("name", ""): it for it in found}
+
+
+def urls_of(cluster: Cluster, name: str) -> list[str]:
+    return [f"http://localhost:{cluster.peer[name]}"]
+
+
+def test_node_joins_and_moves_only_with_the_consent_of_root(cluster: Cluster) -> None:
+    members = Members(cluster)
+    members.enable("app", "app/")
+    before, leader = listed(members), members.leader()
+    new = cluster.start("d", EXISTING, members="abcd", scheme="http")
+    until_logged("etcdctl member add d", new)
+    for name in "abcd":
+        for change in ({}, {"voter": False}, {"http": f"localhost:{free_port()}"}):
+            fields = {"id": name, "addr": f"localhost:{cluster.peer[name]}", **change}
+            send(cluster.peer[leader], "/join?redirect=false", fields)
+    assert listed(members) == before
+
+    members.call("cluster/member/add", peerURLs=urls_of(cluster, "d"), isLearner=True)
+    until_logged(READY, new)
+    assert listed(members)["d"]["isLearner"]
+
+    new.kill()
+    cluster.peer["d"] = free_port()
+    moved = cluster.start("d", EXISTING, members="abcd", scheme="http")
+    advice = until(lambda: re.search(r"member update (\w+)", moved.log), "the advice")
+    assert send(cluster.peer["d"], "/status")[1]["last_contact_ms"] is None
+    urls = urls_of(cluster, "d")
+    members.call("cluster/member/update", ID=int(advice[1], 16), peerURLs=urls)
+    until(lambda: listed(members)["d"]["peerURLs"] == urls, "the move")
+
+
+def test_root_adds_the_other_nodes_after_a_recovery(cluster: Cluster) -> None:
+    members = Members(cluster)
+    members.enable("app", "app/")
+    for program in members.programs.values():
+        program.kill()
+    survivor = {"id": "a", "raft": f"localhost:{cluster.peer['a']}"}
+    (cluster.directory / "members.json").write_text(json.dumps([survivor]))
+    done = hraftd(cluster.directory, "recover", "a/a.etcd", "members.json", "--yes")
+    assert done.returncode == 0, done.stderr
+    shutil.rmtree(cluster.directory / "b")
+    cluster.start("a", scheme="http")
+    empty = cluster.start("b", EXISTING, scheme="http")
+    until_logged("etcdctl member add b", empty)
+    members.call("cluster/member/add", peerURLs=urls_of(cluster, "b"))
+    until_logged(READY, empty)
+
+
+def test_peer_port_admits_only_the_allowed_names(cluster: Cluster) -> None:
+    other = cluster.authorities["peer"].issue(["app.test"])
+    (cluster.directory / "app.pem").write_bytes(other)
+    flag = "--peer-cert-allowed-hostname=db.test,localhost"
+    nodes = [cluster.start(name, flag, members="ab") for name in "ab"]
+    until_logged(READY, *nodes)
+    assert ask(cluster.peer["a"], cluster.tls("peer"), "/status")[0] == 200
+    assert ask(cluster.peer["a"], cluster.tls("app"), "/status")[0] == 0
+    until_logged("none of the allowed names", nodes[0])
