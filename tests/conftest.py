@@ -65,6 +65,7 @@ _ALWAYS = {"integration/test_walkthrough.py"}
 _EXHAUSTIVE = {
     *("benchmarks", "faults", "integration", "mutants", "page", "simulator"),
     *("specification", "course/test_later_steps.py"),
+    *("course/test_grading.py", "course/test_styles.py"),
 }
 
 #: In one of those folders, but run for every change: crashes, upgrades and rollbacks.
@@ -95,6 +96,7 @@ _LONGEST = (
     *("replicated/edits/test_edits.py", "replicated/test_simulate.py"),
     *("simulator/test_schedules.py", "replicated/test_examples.py"),
     *("course/test_marker.py", "course/test_later_steps.py"),
+    *("course/test_grading.py", "course/test_styles.py"),
 )
 
 #: Seconds of processor time that a test may take in CI without being marked as slow. On
