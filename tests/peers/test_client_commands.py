@@ -25,7 +25,7 @@ from hraftd.peers.client_commands import (
     decode_refusal,
     encode_refusal,
 )
-from hraftd.peers.outbound import MAX_FORWARDED, MAX_FORWARDED_BYTES
+from hraftd.peers.forwarding_window import MAX_FORWARDED, MAX_FORWARDED_BYTES
 from hraftd.raft.configuration import MembershipConflict, Server, Suffrage
 from hraftd.raft.errors import (
     CannotTransfer,

@@ -10,6 +10,7 @@ from twisted.protocols.amp import BadLocalReturn
 
 from hraftd import errors
 from hraftd.common.causes import Cause
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.interfaces import (
     AddServer,
     Applied,
@@ -20,11 +21,10 @@ from hraftd.interfaces import (
     TransferLeadership,
 )
 from hraftd.peers.client_commands import MAX_COMMAND
+from hraftd.peers.forwarding_window import MAX_FORWARDED, MAX_FORWARDED_BYTES
 from hraftd.peers.outbound import (
     ANSWER_RATE,
     ANSWER_SECONDS,
-    MAX_FORWARDED,
-    MAX_FORWARDED_BYTES,
     NotConnected,
 )
 from hraftd.raft.configuration import Server, Suffrage
@@ -216,51 +216,74 @@ class WaitingTests(ForwardingTestCase):
 class LimitTests(ForwardingTestCase):
     """Limits on unanswered requests."""
 
-    def overloaded(self, request: LeaderRequest = WRITE) -> None:
-        """Check that a request is refused as overloaded."""
+    def queued(self, request: LeaderRequest = WRITE):
+        """Make a request, and check that it waits without being sent."""
         asked = len(self.leader.asked)
-        self.failureResultOf(self.ask(request), errors.Overloaded)
+        self.assertNoResult(outcome := self.ask(request))
         assert len(self.leader.asked) == asked, "it was sent all the same"
+        return outcome
+
+    def fill_window(self):
+        return self.ask(ClientRequest(bytes(MAX_FORWARDED_BYTES + 1)))
 
     def test_number_of_unanswered_requests_is_limited(self) -> None:
         """At 1,000 unanswered requests, no more are sent until one is answered."""
         outcomes = [self.peer_links.ask("n2", WRITE, 60) for _ in range(MAX_FORWARDED)]
         self.network.settle()
         assert len(self.leader.asked) == MAX_FORWARDED
-        self.overloaded()
-        self.overloaded(ReadIndex(ReadConfirmation.MAJORITY))
+        waiting = self.queued()
         self.answer(500, Applied(1, None))
         self.successResultOf(outcomes[500])
-        self.assertNoResult(self.ask())
-        self.overloaded()
+        self.queued()
+        self.answer(MAX_FORWARDED, Applied(2, None))
+        assert self.successResultOf(waiting).index == 2
 
-    def test_total_size_of_pending_requests_is_limited(self) -> None:
-        """The limit is 8 MiB, but a single request may be larger."""
+    def test_large_writes_wait_in_order_and_reads_pass_them(self) -> None:
         # The boxes around them count, too.
         large = ClientRequest(bytes(MAX_FORWARDED_BYTES // 2 - 2000))
+        read = ReadIndex(ReadConfirmation.MAJORITY)
         self.ask(large)
         self.ask(large)
-        self.overloaded(large)
-        self.assertNoResult(self.ask(ReadIndex(ReadConfirmation.MAJORITY)))
-        for number, outcome in enumerate((Applied(1, None), Applied(2, None), 2)):
-            self.answer(number, outcome)
-        self.ask(ClientRequest(bytes(2 * MAX_FORWARDED_BYTES)))
-        self.overloaded()
-        self.answer(3, Applied(1, None))
-        for _ in range(2):
-            self.assertNoResult(self.ask(large))
-        self.overloaded(large)
+        self.queued(large)
+        self.queued(WRITE)
+        self.ask(read)
+        self.answer(0, Applied(1, None))
+        assert self.leader.asked == [large, large, read, large, WRITE]
+
+    def test_queue_is_limited_like_a_leaders_pending_writes(self) -> None:
+        self.fill_window()
+        megabyte = ClientRequest(bytes(1 << 20))
+        room = (DEFAULT_TUNING.pending_bytes - MAX_FORWARDED_BYTES) >> 20
+        waiting = [self.queued(megabyte) for _ in range(room - 1)]
+        self.failureResultOf(self.ask(megabyte), errors.Overloaded)
+        waiting[0].addErrback(lambda _: None).cancel()
+        self.queued(megabyte)
+
+    def test_request_that_timed_out_in_the_queue_is_never_sent(self) -> None:
+        self.fill_window()
+        late = self.peer_links.ask("n2", WRITE, 1)
+        self.network.advance(1.1)
+        self.failureResultOf(late)
+        self.answer(0, Applied(1, None))
+        assert len(self.leader.asked) == 1
+        assert not any(self.peer_links.unanswered_bytes().values())
+
+    def test_only_a_sent_request_has_an_unknown_outcome_if_the_link_ends(self) -> None:
+        sent, unsent = self.fill_window(), self.queued()
+        self.peer_links.stopService()
+        self.failureResultOf(sent, NotConnected)
+        self.failureResultOf(unsent, errors.LeaderUnreachable)
 
     def test_timed_out_requests_still_count_towards_the_forwarding_limit(self) -> None:
         """Otherwise clients that keep retrying would fill the leader's memory."""
         for _ in range(MAX_FORWARDED):
             self.peer_links.ask("n2", WRITE, 1).addErrback(lambda _: None)
         self.network.advance(1.1)
-        self.overloaded()
+        self.queued()
         for number in range(MAX_FORWARDED):
             self.leader.serving[number].callback(Applied(1, None))
         self.network.settle()
-        self.assertNoResult(self.ask())
+        assert len(self.leader.asked) == MAX_FORWARDED + 1
         assert self.logged() == []
 
 
@@ -268,9 +291,8 @@ class RaftTrafficTests(ForwardingTestCase):
     def test_raft_rpcs_succeed_while_forwarded_writes_are_at_their_limit(self) -> None:
         for size in (MAX_FORWARDED_BYTES // MAX_FORWARDED, MAX_COMMAND):
             request = ClientRequest(bytes(size))
-            while not (outcome := self.peer_links.ask("n2", request, 60)).called:
-                pass
-            self.failureResultOf(outcome, errors.Overloaded)
+            for _ in range(MAX_FORWARDED_BYTES // size + 1):
+                self.peer_links.ask("n2", request, 60)
             self.network.settle()
             for message in (vote(), append(), install()):
                 self.successResultOf(self.call(message))
@@ -278,6 +300,7 @@ class RaftTrafficTests(ForwardingTestCase):
             for serving in self.leader.serving:
                 if not serving.called:
                     serving.callback(Applied(1, None))
+                    self.network.settle()
         assert self.network.connections == self.network.open_connections
 
     def test_rpc_queued_after_a_large_request_gets_a_longer_timeout(self) -> None:

@@ -11,7 +11,7 @@ from hraftd.encoding import nesting
 from hraftd.gateway.limits import Limits
 from hraftd.kv import results
 from hraftd.kv.etcd import checks, keys, view
-from hraftd.peers import outbound
+from hraftd.peers import forwarding_window
 from hraftd.replicated import classes
 from hraftd.replicated.encoding import values
 from hraftd.replicated.remote import json_calls, outcomes
@@ -38,7 +38,10 @@ LIMITS = {
     "Idempotency keys": [SHARED.idempotency_keys, SHARED.idempotency_bytes],
     "Pending writes": [TUNING.pending_proposals, TUNING.pending_bytes],
     "Pending reads": [TUNING.pending_reads],
-    "Forwarded requests": [outbound.MAX_FORWARDED, outbound.MAX_FORWARDED_BYTES],
+    "Forwarded requests": [
+        forwarding_window.MAX_FORWARDED,
+        forwarding_window.MAX_FORWARDED_BYTES,
+    ],
     "Partly received request bodies": [TUNING.arriving_bytes],
     "Large bodies yet to be parsed": [TUNING.unparsed_bytes],
     "Unsent responses": [TUNING.output_bytes],
