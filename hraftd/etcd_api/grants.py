@@ -3,11 +3,13 @@ Grants and revokes etcd leases, even if the leader changes meanwhile.
 
 Renewals come before grants, since a node can renew only so many leases. A stream renews
 a few hundred in each round trip through the log, and every grant in flight lengthens
-that trip. So only a few grants are in flight, and none starts while renewals are late.
+that trip. So no grant starts while renewals are late, and for a while afterwards only a
+few are in flight.
 """
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -30,8 +32,13 @@ if TYPE_CHECKING:
     from hraftd.gateway.client_requests import Gateway
     from hraftd.kv.etcd.leases import Prefixes
 
-#: How many of a node's grants may be in flight.
-MAX_GRANTS = 32
+#: How many of a node's grants may be in flight. Far from the leader, this limits
+#: their rate.
+MAX_GRANTS = 512
+
+#: The same, if a renewal has been late within so many seconds.
+MAX_THROTTLED_GRANTS = 32
+THROTTLE_SECONDS = 10.0
 
 #: The longest that a grant waits for late renewals once it has its turn, in seconds.
 MAX_GRANT_DELAY = 2.0
@@ -50,6 +57,7 @@ class Grants:
         self._gateway, self._etcd, self._clock = gateway, etcd, clock
         self._renewals = renewals
         self._turns = DeferredSemaphore(MAX_GRANTS)
+        self._throttled_turns = DeferredSemaphore(MAX_THROTTLED_GRANTS)
 
     async def grant(
         self, lease: int, seconds: int, writable: Prefixes
@@ -61,7 +69,7 @@ class Grants:
         """
         now = self._clock.seconds
         end = now() + TRY_SECONDS
-        async with self._turns:
+        async with self._turns, self._throttle():
             if now() >= end:
                 # Yield, or a long queue of refusals would overflow the stack.
                 await deferLater(self._clock, 0)
@@ -73,6 +81,10 @@ class Grants:
                 # If a repeat found the lease, it might be another client's.
                 return await self._etcd.write(Grant(lease, seconds), writable)
             return await self._grant_with_new_id(seconds, writable)
+
+    def _throttle(self) -> DeferredSemaphore | nullcontext[None]:
+        is_needed = self._clock.seconds() < self._renewals.late_at + THROTTLE_SECONDS
+        return self._throttled_turns if is_needed else nullcontext()
 
     async def _grant_with_new_id(
         self, seconds: int, writable: Prefixes

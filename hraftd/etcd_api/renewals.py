@@ -58,8 +58,11 @@ _ATTEMPTS = 3
 #: The approximate size of one lease's part of a transaction.
 _LEASE_BYTES = 100
 
-#: A renewal is late if it takes this many seconds among many others.
+#: A renewal is late if it takes this many seconds among many others, beyond a few times
+#: the fastest renewal. That much is due to distance, not to load: a stream has only one
+#: request in flight, which renews only a share of its waiting leases.
 LATE_SECONDS = 0.25
+_USUAL_ROUND_TRIPS = 4
 
 
 class Renewals:
@@ -73,6 +76,8 @@ class Renewals:
         self._in_progress = 0
         #: When a renewal was last late.
         self.late_at = -inf
+        #: The seconds of the fastest successful renewal, but no more than a late one.
+        self._fastest = LATE_SECONDS
 
     async def renew(
         self, leases: list[int], writable: Prefixes, since: float
@@ -87,10 +92,13 @@ class Renewals:
         self._in_progress += len(leases)
         try:
             # A second renewal only extends a lease that its client wanted to keep.
-            return await self._etcd.repeat(partial(self._renew, leases, writable, end))
+            done = await self._etcd.repeat(partial(self._renew, leases, writable, end))
+            self._fastest = min(self._fastest, self._clock.seconds() - since)
+            return done
         finally:
             now = self._clock.seconds()
-            if self._in_progress > _GROUP_LEASES and now - since > LATE_SECONDS:
+            delay = now - since - _USUAL_ROUND_TRIPS * self._fastest
+            if self._in_progress > _GROUP_LEASES and delay > LATE_SECONDS:
                 self.late_at = now
             self._in_progress -= len(leases)
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from hraftd.etcd_api.execution import TRY_SECONDS
-from hraftd.etcd_api.grants import MAX_GRANTS
+from hraftd.etcd_api.grants import MAX_GRANTS, MAX_THROTTLED_GRANTS
 from hraftd.etcd_api.renewals import LATE_SECONDS
 from hraftd.gateway.expiry import Expiry
 from hraftd.gateway.pending import Pending
@@ -100,7 +100,8 @@ class RenewalTests(WithClient):
         client.wait(2 * LATE_SECONDS)
         assert grant.response[TTL] == [60]
 
-    def test_few_grants_are_in_flight_and_the_others_do_not_wait_for_ever(self):
+    def grants_in_flight(self, count):
+        """Ask for leases, hold up their writes, and return how many have begun."""
         in_flight = []
 
         def hold_up(*_):
@@ -109,14 +110,31 @@ class RenewalTests(WithClient):
 
         self.client.put(b"a")
         self.patch(self.node.gateway, "write_etcd", hold_up)
-        grants = [self.queue("Grant", (1, 60)) for _ in range(MAX_GRANTS + 300)]
+        grants = [self.queue("Grant", (1, 60)) for _ in range(count)]
         self.client.settle()
         self.client.clock.advance(TRY_SECONDS)
-        assert len(in_flight) == MAX_GRANTS
         self.client.h2.reset_stream(grants[0].id)
         self.client.settle()
-        assert {it.status[0] for it in grants[MAX_GRANTS:]} == {Code.UNAVAILABLE}
-        assert len(in_flight) == MAX_GRANTS
+        # The others do not wait for ever.
+        assert all(it.status[0] == Code.UNAVAILABLE for it in grants[len(in_flight) :])
+        return len(in_flight)
+
+    def renew_many_in(self, seconds):
+        client = self.client
+        for lease in range(1, 100):
+            client.h2.send_data(self.stream.id, framed(message((1, lease))))
+        client.connection.channel.dataReceived(client.h2.data_to_send())
+        client.clock.rightNow += seconds
+        client.wait(2 * LATE_SECONDS)
+
+    def test_many_grants_are_in_flight_if_renewals_are_slow_only_from_distance(self):
+        self.renew_many_in(2 * LATE_SECONDS)
+        assert self.grants_in_flight(MAX_GRANTS + 5) == MAX_GRANTS
+
+    def test_few_grants_are_in_flight_after_renewals_were_late(self):
+        self.renew_many_in(0)
+        self.renew_many_in(2 * LATE_SECONDS)
+        assert self.grants_in_flight(300) == MAX_THROTTLED_GRANTS
 
     def test_restricted_user_renews_in_bulk_but_not_the_leases_of_others(self):
         self.start(security=Directory(ann="write:etcd/lease/ write:etcd/key/a", bob=""))
