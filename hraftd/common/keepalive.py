@@ -40,6 +40,16 @@ def enable_keepalive(
                 tcp.setsockopt(level, option, value)
 
 
+def enable_client_keepalive(transport: object) -> None:
+    """
+    Drop a waiting client once it has been unreachable for ten minutes.
+
+    A client that comes back later may never learn that it was dropped, so this is more
+    patient than etcd, which waits for up to five minutes.
+    """
+    enable_keepalive(transport, idle=15, interval=15, count=39)
+
+
 def limit_kernel_queue(transport: object, size: int) -> None:
     """
     Let the kernel accept only about ``size`` bytes that it cannot send yet.

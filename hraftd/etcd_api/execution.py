@@ -73,6 +73,10 @@ _T = TypeVar("_T")
 #: its lease ran out.
 WAIT_SECONDS = 7.0
 
+#: How many seconds even an impaired node holds a watch that it cannot serve. That node
+#: still serves local reads, so a client that reads and then watches would spin.
+HOLD_SECONDS = 2.0
+
 #: Seconds after which a write is no longer retried. By then the client has tried
 #: another node, and a late write could acquire a lock on its behalf.
 TRY_SECONDS = 5.0
@@ -158,15 +162,17 @@ class EtcdRequests:
         """
         Repeat a check until it passes, for up to :data:`WAIT_SECONDS` seconds.
 
-        :raises Refusal: the last refusal; at once on a stopping or impaired node.
+        :raises Refusal: the last refusal; at once on a stopping node, and after
+            :data:`HOLD_SECONDS` on an impaired or removed one.
         """
-        end = self._clock.seconds() + WAIT_SECONDS
+        began = self._clock.seconds()
         while True:
             try:
                 check()
             except Refusal as refusal:
-                is_final = refusal.code in (ErrorCode.STOPPING, ErrorCode.NOT_MEMBER)
-                if is_final or not self._may_wait(end):
+                is_final = refusal.code is ErrorCode.STOPPING
+                is_held = self._clock.seconds() < began + HOLD_SECONDS
+                if is_final or not (is_held or self._may_wait(began + WAIT_SECONDS)):
                     raise
             else:
                 return

@@ -24,7 +24,7 @@ import msgspec
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from hraftd.common.keepalive import enable_keepalive
+from hraftd.common.keepalive import enable_client_keepalive
 from hraftd.common.parsing import ReadLevel
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.rights import allows, require, writable_by
@@ -238,7 +238,7 @@ class _OneChange(Watcher):
 
     def connect(self) -> Output:
         channel: Any = self.request.channel
-        enable_keepalive(channel.transport, idle=15, interval=15, count=3)
+        enable_client_keepalive(channel.transport)
         return Output(channel.site.output_budget, None)
 
     def write(self, data: bytes) -> None:

@@ -13,7 +13,7 @@ events or of a progress notification, so that is always a revision which this no
 reached, and has sent everything up to.
 
 A node that has no leader or lags behind ends its watches. Such a node, or one that has
-too many watchers, holds a new watch for up to 7 seconds, and responds with a 503 if it
+too many watchers, holds a new watch for 2 to 7 seconds, and responds with a 503 if it
 still cannot serve the watch.
 """
 
@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from hraftd.common.keepalive import enable_keepalive
+from hraftd.common.keepalive import enable_client_keepalive
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.etcd_api.wire import HEADER
 from hraftd.kv.etcd.layout import KeyValue, key_of, omit_defaults, span_of
@@ -98,7 +98,7 @@ class EtcdWatcher(Watcher):
         self._filters = set(fields.filters)
         self._wants_fragments = fields.fragment
         self._wants_progress = fields.progress_notify
-        enable_keepalive(request.channel.transport, idle=15, interval=15, count=3)
+        enable_client_keepalive(request.channel.transport)
         self._span = span_of(fields.key, fields.range_end)
         options = fields.prev_kv, fields.fragment, *sorted(self._filters)
         self.likeness = type(self), fields.key, fields.range_end, *options
@@ -244,7 +244,14 @@ class EtcdWatcher(Watcher):
             created = KeyValue.read(name, (index, record[INDEX_BYTES:])).create_revision
             if created == index:
                 return None
-        return self._undo.before(index, name)
+        try:
+            return self._undo.before(index, name)
+        except Forgotten:
+            if self._rebuilt and index == self._start:
+                # Clients resume an idle watch at a revision that they have already
+                # seen. etcd also omits the value from before its compacted revision.
+                return None
+            raise
 
     @property
     def is_assembling(self) -> bool:

@@ -84,12 +84,23 @@ class ResumingTests(WithNode):
         stream = self.watch(key=b64("a"), start_revision=start, prev_kv=True)
         assert self.seen(stream) == ["PUT"]
 
+    def test_update_at_the_start_revision_lacks_only_its_forgotten_value(self) -> None:
+        self.put("a")
+        start = self.put("a")
+        self.restart()
+        stream = self.watch(key=b64("a"), start_revision=start, prev_kv=True)
+        self.put("a")
+        assert self.seen(stream) == ["PUT", "PUT"]
+        events = [it for each in results(stream) for it in each.get("events", ())]
+        assert ["prev_kv" in it for it in events] == [False, True]
+
     def test_reading_again_helps_if_the_headers_revision_cannot_be_watched(
         self,
     ) -> None:
         self.put("a")
         self.put("a")
-        self.restart()
+        # The history has the change, but its previous value is forgotten.
+        self.node.store.undo._records.clear()
         for expected in ["cancelled"], []:
             start = self.revision()
             stream = self.watch(key=b64("a"), start_revision=start, prev_kv=True)
