@@ -54,7 +54,7 @@ spec:
     metadata:
       labels: {app: hraftd}
     spec:
-      # A node stops within two seconds, and hands over first if it leads.
+      # A node stops within five seconds, and hands over first if it leads.
       terminationGracePeriodSeconds: 30
       topologySpreadConstraints:
         - maxSkew: 1

@@ -51,8 +51,8 @@ _log = Logger()
 GC_THRESHOLDS = (5_000, 50, 100)
 
 #: Seconds to wait for a node to stop. Together with flushing the log, shutdown takes at
-#: most two seconds.
-STOP_TIMEOUT = 1.6
+#: most five seconds.
+STOP_TIMEOUT = 4.6
 
 #: Seconds for which a removed member keeps running, so that the response to the removal
 #: can reach its client, which may be connected to another member.

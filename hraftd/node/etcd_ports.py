@@ -73,10 +73,12 @@ class EtcdPorts:
     def site_for_peers(self, site: HttpSite) -> RestrictedSite:
         return RestrictedSite(site, FOR_PEERS, self._settings.token)
 
-    def listeners(
-        self, peers: PeerFactory, site: HttpSite, before_stop: Callable[[], object]
-    ) -> Iterator[Listener]:
-        """Yield the listeners; ``before_stop`` precedes the stop of the last one."""
+    def client_listeners(self, site: HttpSite) -> list[Listener]:
+        ports = self._settings.clients
+        return [self._listen(port, site, self._for_clients) for port in ports]
+
+    def other_listeners(self, peers: PeerFactory, site: HttpSite) -> Iterator[Listener]:
+        """Yield the listeners for peers and for probes."""
         for port in self._settings.peers:
             yield self._listen(
                 port, peers, self._for_peers, after_stop=peers.disconnect
@@ -85,10 +87,6 @@ class EtcdPorts:
             yield self._listen(
                 port, RestrictedSite(site, FOR_PROBES), self._for_clients
             )
-        *others, last = self._settings.clients
-        for port in others:
-            yield self._listen(port, site, self._for_clients)
-        yield self._listen(last, site, self._for_clients, before_stop=before_stop)
 
     def _listen(
         self, port: Port, factory: Any, tls: OwnCertificates | None, **hooks: Any

@@ -6,14 +6,16 @@ import errno
 from typing import TYPE_CHECKING
 
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred, inlineCallbacks, maybeDeferred
+from twisted.internet import tcp
+from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.endpoints import serverFromString
 from twisted.internet.error import CannotListenError
+from twisted.internet.protocol import connectionDone
 
 from hraftd.interfaces import StorageInUse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable
     from typing import Any
 
     from twisted.internet.interfaces import IListeningPort, IProtocolFactory
@@ -33,7 +35,7 @@ def is_already_in_use(error: CannotStart) -> bool:
 
 
 class Listener(Service):
-    """A service that listens on an endpoint, with hooks before and after it stops."""
+    """A service that listens on an endpoint, with a hook for after it stops."""
 
     def __init__(
         self,
@@ -42,7 +44,6 @@ class Listener(Service):
         factory: IProtocolFactory,
         *,
         option: str,
-        before_stop: Callable[[], object] = lambda: None,
         after_stop: Callable[[], object] = lambda: None,
     ) -> None:
         """
@@ -51,15 +52,12 @@ class Listener(Service):
         :param description: an endpoint string, see
             :func:`~twisted.internet.endpoints.serverFromString`.
         :param option: the name under which the user has set the endpoint.
-        :param before_stop: called before the port is closed. If it returns a Deferred,
-            the port stays open until the Deferred fires.
-        :param after_stop: like ``before_stop``, but called after the port is closed.
+        :param after_stop: called after the port is closed; may return a Deferred.
         """
         self._reactor = reactor
         self._description = description
         self._factory = factory
         self._option = option
-        self._before_stop = before_stop
         self._after_stop = after_stop
         self._port: IListeningPort | None = None
 
@@ -85,10 +83,20 @@ class Listener(Service):
                 f"To use another address, set {self._option}"
             ) from failure.value
 
-    @inlineCallbacks
-    def stopService(self) -> Generator[Deferred[object], object, None]:
+    async def close(self) -> None:
+        """Accept the connections that are waiting, and close the port if it is open."""
+        port, self._port = self._port, None
+        if isinstance(port, tcp.Port) and port.connected:
+            # Closing resets those connections, whose clients may have sent a request.
+            # stopListening() would let more of them arrive until the next iteration.
+            port.numberAccepts = port.backlog
+            port.doRead()
+            port.stopReading()
+            port.connectionLost(connectionDone)
+        elif port is not None:
+            await maybeDeferred(port.stopListening)
+
+    def stopService(self) -> Deferred[object]:
         Service.stopService(self)
-        yield maybeDeferred(self._before_stop)
-        if self._port is not None:
-            yield maybeDeferred(self._port.stopListening)
-        yield maybeDeferred(self._after_stop)
+        closed = Deferred.fromCoroutine(self.close())
+        return closed.addCallback(lambda _: self._after_stop())

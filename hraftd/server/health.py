@@ -86,6 +86,8 @@ class Health:
     join_status: str | None = field(default=None, init=False)
     #: The other clusters that its ``--join`` addresses belong to.
     other_clusters: tuple[OtherCluster, ...] = field(default=(), init=False)
+    #: Whether it has been asked to stop, and whether it already refuses commands.
+    is_stop_requested: bool = field(default=False, init=False)
     is_draining: bool = field(default=False, init=False)
     _leaderless: Leaderless | None = field(default=None, init=False)
     _has_caught_up: bool = field(default=False, init=False)
@@ -340,6 +342,10 @@ class Health:
     def take_part_in_founding(self) -> None:
         """Join the process by which new nodes agree on who creates the cluster."""
         self._is_bootstrapping = True
+
+    def record_stop_request(self) -> None:
+        """Record that this server will stop soon, though it still serves requests."""
+        self.is_stop_requested = True
 
     def record_draining(self) -> None:
         """Record that this server accepts no more proposals."""

@@ -41,7 +41,7 @@ CONDITIONS = {
     "removed": ("b", Node.remove, "_outsider _frozen_data"),
     "left behind": ("b", Node.remove_unnoticed, "_outsider leaderless"),
     "hung disk": ("b", Node.hang_disk, "_broken"),
-    "stopping": ("a", Node.drain, "_stopping"),
+    "stopping": ("a", Node.drain, "_about_to_stop _stopping"),
     "failed": ("b", Node.fail, "_broken"),
     "full disk": ("b", Node.fill_disk, "_lagging"),
     "far behind": ("b", Node.fill_disk_for_long, "_long_lagging _far_behind"),
@@ -164,7 +164,7 @@ TABLE = """
     POST /v3/maintenance/transfer-leadership {"targetID": "1"}
 .. oo --m - rr h.- dd wll
     POST /v3/election/observe {"name": "ZQ=="}
-.. oo --m - rr .-- .. wll
+.. oo --m - rr .s- .. wll
     POST /v3/kv/put {"key": "YQ=="}
     POST /v3/kv/deleterange {"key": "Yg=="}
     POST /v3/kv/txn PUT_IF
@@ -174,10 +174,10 @@ TABLE = """
     POST /v3/kv/lease/revoke {"ID": "1"}
     POST /v3/election/proclaim {"leader": {"key": "Yg==", "lease": "1"}}
     POST /v3/election/resign {"leader": {"key": "Yg=="}}
-.. oo --m - rr .-- .d wll
+.. oo --m - rr .s- .d wll
     POST /v3/lease/keepalive {"ID": "1"}
     POST /v3/kv/lease/keepalive {"ID": "1"}
-.. oo --m - rr h-- dd wll
+.. oo --m - rr hs- dd wll
     POST /v3/lock/unlock {"key": "Yg=="}
     POST /v3/lock/lock {"name": "UNIQUE"}
     POST /v3/election/campaign {"name": "UNIQUE"}
@@ -232,8 +232,8 @@ _PUT_IF = (
     '{"compare": [{"key": "Yw=="}], "success": [{"request_put": {"key": "Yw=="}}]}'
 )
 
-#: Four digits are valid base64, and name a lock that nobody holds.
-_names = count(1000)
+#: Eight digits are valid base64, and name a lock that nobody holds.
+_names = count(10_000_000)
 
 
 def ask(node: Node, pattern: str) -> dict[tuple[str, str], Outcome | None]:
@@ -288,6 +288,20 @@ def test_answers_match_the_table(condition: str, has_fast_paths: bool) -> None:
         if not is_as_expected(outcome, expected[request])
     ]
     assert not surprises, "\n".join(surprises)
+
+
+@pytest.mark.parametrize("condition", CONDITIONS)
+def test_client_that_reads_and_then_watches_never_spins(condition: str) -> None:
+    """Patroni pauses after a failed read, but not after a failed watch."""
+    name, cause, _ = CONDITIONS[condition]
+    node = Node(name, has_fast_paths=True)
+    cause(node)
+    body = '{"key": "YQ==", "serializable": true}'
+    [read] = node.outcomes([node.send("POST /v3/kv/range", body)])
+    watch = node.send("POST /v3/watch", '{"create_request": {"key": "YQ=="}}')
+    node.clock.pump([0.25] * 4)
+    outcome = watch()
+    assert read is None or read.is_refused or not (outcome and outcome.is_refused)
 
 
 def test_table_has_every_route_and_method() -> None:

@@ -2,7 +2,7 @@
 SIGTERM: a clean shutdown that keeps all acknowledged writes.
 
 The obstacles in these tests outlast every deadline, so a node that exits has not waited
-for them. ``tests/cli/test_stop_timeout.py`` checks the two seconds on a virtual clock.
+for them. ``tests/cli/test_stop_timeout.py`` checks the five seconds on a virtual clock.
 """
 
 from __future__ import annotations

@@ -87,7 +87,10 @@ def test_documented_grpc_limits_match_the_code() -> None:
 
     limits = {
         "Open calls of a node": [TUNING.stream_bytes],
-        "Open calls of a new connection": [connection.MAX_UNTRUSTED_STREAMS],
+        "Open calls of a new connection": [
+            connection.MAX_UNTRUSTED_STREAMS,
+            connection.MAX_UNTRUSTED_BYTES,
+        ],
         "Unanswered renewals": [renewals.MAX_RENEWALS],
         "Unanswered watch requests": [calls.MAX_PENDING],
         "Headers of a call": [http2.MAX_HEADER_BYTES],

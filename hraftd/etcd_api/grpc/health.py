@@ -28,6 +28,8 @@ class HealthCheck(GrpcStream):
 class HealthWatch(GrpcStream, kw_only=True):
     """A call that is told whether the node is alive, now and whenever that changes."""
 
+    is_endless = True
+
     #: The node's open watches, whose :meth:`report` is called twice a second.
     watches: dict[HealthWatch, None]
     _reported: bytes | None = None

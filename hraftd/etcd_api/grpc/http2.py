@@ -108,12 +108,13 @@ class Http2:
     """
     The state of one connection.
 
-    :ivar is_ending: whether the client has sent GOAWAY. Its open calls still go on.
+    :ivar is_ending: whether the client will open no more streams, because it has sent
+        GOAWAY or has seen this side's. Its open calls still go on.
     """
 
     def __init__(self, max_streams: int) -> None:
         """:param max_streams: the limit to announce. The caller enforces it."""
-        self.is_ending = False
+        self.is_ending = self._has_announced_end = False
         self._decoder = Decoder(MAX_HEADER_BYTES)
         self._output: list[bytes | bytearray] = []
         self._has_preface = False
@@ -265,6 +266,8 @@ class Http2:
             raise Http2Error
         if not flags & _ACK:
             self._send(_PING, _ACK, 0, payload)
+        elif self._has_announced_end:
+            self.is_ending = True
 
     def _control(
         self, into: Received, kind: int, flags: int, stream_id: int, payload: bytes
@@ -380,6 +383,19 @@ class Http2:
     def allow_streams(self, most: int) -> None:
         """Announce a new limit for the streams that may be open at once."""
         self._send(_SETTINGS, 0, 0, _SETTING.pack(_MAX_STREAMS, most))
+
+    def announce_end(self) -> None:
+        """
+        Tell the client once to open no more streams, without refusing any (6.8).
+
+        Its answer to the ping follows the last stream that it has opened.
+        """
+        if not self._has_announced_end:
+            self._has_announced_end = True
+            self._send(
+                _GOAWAY, 0, 0, _31_BITS.to_bytes(4) + Reason.NO_ERROR.to_bytes(4)
+            )
+            self._send(_PING, 0, 0, bytes(8))
 
     def go_away(self, reason: Reason) -> None:
         """Announce the end, and the last stream that the client must not retry."""

@@ -10,6 +10,8 @@ from hraftd.etcd_api.locks import Named
 class ObserveCall(Call, kw_only=True):
     """A call that has one request, and any number of responses."""
 
+    is_endless = True
+
     async def answer(self, request: GrpcRequest) -> None:
         await self.admit(request)
         if self.leader is not None:

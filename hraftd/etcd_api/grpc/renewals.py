@@ -59,6 +59,7 @@ class RenewalCall(Call, kw_only=True):
     """Serves ``LeaseKeepAlive``."""
 
     is_unary = False
+    is_endless = True
     messages_at_once = 512
     _is_half_closed: bool = False
     #: The renewals that have not been submitted, by framed message, oldest first.
@@ -71,6 +72,11 @@ class RenewalCall(Call, kw_only=True):
     #: How many messages have been counted since the last poll or request began.
     _arrivals: int = 0
     _poll_timer: IDelayedCall | None = None
+
+    @property
+    def is_answered(self) -> bool:
+        # A client that renews just once opens a stream before it sends its message.
+        return self._has_sent_headers and not self._unanswered
 
     def data_received(self, data: bytes, is_last: bool) -> None:
         # A backlog shrinks only if its messages cost next to nothing.

@@ -109,6 +109,7 @@ class WatchCall(Call, kw_only=True):
     """The stream on which a client creates and cancels watches, and gets the events."""
 
     is_unary = False
+    is_endless = True
 
     _watches: dict[int, _Watch] = {}
     _paused: dict[_Watch, None] = {}

@@ -29,7 +29,7 @@ from hraftd.lab.node.instrumentation import Instrumentation
 from hraftd.lab.node.reports import Reports
 
 #: Seconds after the pipe is closed at which the process exits regardless. A node stops
-#: within two seconds, unless the machine is busy.
+#: within five seconds, unless the machine is busy.
 _EXIT_TIMEOUT = 10.0
 
 

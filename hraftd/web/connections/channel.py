@@ -57,6 +57,14 @@ BUFFER_BYTES = 16 * 1024
 #: a leader from sending heartbeats, even without authenticating.
 TURN_SECONDS = 0.001
 
+#: A stopping node closes a connection once it has been idle for this many seconds. A
+#: busy client sends its next request sooner, and the response tells it to leave.
+QUIET_SECONDS = 0.25
+
+#: How many seconds a stopping node waits for a connection's first request, for a gap in
+#: a pipeline or a stream, and for a gRPC client to acknowledge the GOAWAY.
+GRACE_SECONDS = 1.0
+
 #: An incomplete read request is held for the fast path if it starts with this prefix
 #: and is shorter than this limit.
 _READ = b"GET /key/"
@@ -145,6 +153,8 @@ class Channel(HTTPChannel):
         self._is_held = False
         #: Whether :meth:`_apply_backpressure` has paused reading.
         self._is_reading_paused = False
+        #: Whether the next response is the last, because the node is stopping.
+        self._is_draining = False
         #: Set once the connection serves no more requests.
         self._closing: Teardown | None = None
 
@@ -152,7 +162,7 @@ class Channel(HTTPChannel):
         self.output = Output(self.site.output_budget, self)
         HTTPChannel.connectionMade(self)
         self.transport.bufferSize = BUFFER_BYTES
-        self._answered_at = self.site.seconds()
+        self._opened_at = self._answered_at = self.site.seconds()
         self.site.channel_made(self)
 
     @property
@@ -409,7 +419,7 @@ class Channel(HTTPChannel):
         """
         lines = request.requestHeaders.getRawHeaders(b"Connection", [])
         options = b",".join(lines).lower().replace(b",", b" ").split()
-        if version == b"HTTP/1.1" and b"close" not in options:
+        if version == b"HTTP/1.1" and b"close" not in options and not self._is_draining:
             return True
         request.responseHeaders.setRawHeaders(b"Connection", [b"close"])
         return False
@@ -492,6 +502,43 @@ class Channel(HTTPChannel):
         self._apply_backpressure()
         self._closing.proceed()
         return self._closing
+
+    def drain(self, elapsed: float) -> None:
+        """
+        Take the next step towards closing the connection without failing a request.
+
+        :param elapsed: the seconds since the node began to call this repeatedly.
+        """
+        if self._closing is not None:
+            return
+        is_overdue = elapsed >= GRACE_SECONDS
+        has_pipeline = bool(self._unread) and self._stage in (_IDLE, _ANSWERING)
+        if self._grpc is not None:
+            self._grpc.drain(is_overdue=is_overdue)
+        elif self.is_idle and self._is_quiet:
+            self.close().client_finished()
+        elif is_overdue or not has_pipeline:
+            self._announce_close()
+
+    def _announce_close(self) -> None:
+        """Add ``Connection: close`` to the next response that has not begun."""
+        self._is_draining, self.fast_path = True, None
+        if self._waiting is not None:
+            self._waiting.make_last()
+        elif self.requests and not self.requests[0].startedWriting:
+            self.requests[0].setHeader(b"Connection", b"close")
+            self.persistent = False
+
+    @property
+    def _is_quiet(self) -> bool:
+        is_unused = self.idle_since == self._opened_at
+        seconds = GRACE_SECONDS if is_unused else QUIET_SECONDS
+        return bool(self.site.seconds() >= self.idle_since + seconds)
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether the client has been sent everything, and has had time to read it."""
+        return self._closing is not None and not self.output.unsent and self._is_quiet
 
     def stop(self, seconds: float) -> None:
         """Close the connection within ``seconds``, because the node is stopping."""

@@ -192,7 +192,7 @@ class ConnectionTests(WithClient):
 
     def test_calls_beyond_the_limit_are_refused(self):
         self.patch(connection, "MAX_UNTRUSTED_STREAMS", 2)
-        calls = [self.client.begin("KV/Put") for _ in range(3)]
+        calls = [self.client.begin("Auth/Authenticate") for _ in range(3)]
         self.client.settle()
         assert [it.reset for it in calls] == [None, None, ErrorCodes.REFUSED_STREAM]
 

@@ -178,6 +178,18 @@ class ManyStreamsTests(WithClient):
                 self.client.settle()
             assert (self.client.put(b"a").status[0] == Code.OK) == (not options)
 
+    def test_strangers_calls_are_limited_in_number_and_in_memory(self):
+        self.patch(connection, "MAX_UNTRUSTED_BYTES", budget := 400_000)
+        for size, most in (0, connection.MAX_UNTRUSTED_STREAMS), (3000, budget // 5000):
+            self.start(security=Directory())
+            client = self.client
+            client.h2.remote_settings.max_concurrent_streams = count = 150
+            client.h2.remote_settings.acknowledge()
+            pad = "a" * size
+            calls = [client.begin("Auth/Authenticate", pad=pad) for _ in range(count)]
+            client.settle()
+            assert most // 2 < sum(call.reset is None for call in calls) <= most
+
     def test_client_may_reset_all_of_its_streams_at_once(self):
         self.patch(connection, "MAX_CONTROL_FRAMES", 10)
         self.patch(connection, "_MAX_ALLOWANCE", 10)

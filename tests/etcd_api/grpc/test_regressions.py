@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from h2.errors import ErrorCodes
-
 from hraftd.etcd_api.grpc.connection import MAX_UNTRUSTED_STREAMS
 from tests.etcd_api.grpc import Client, WithClient, framed, message
 from tests.tools.grpc_codes import Code
@@ -30,15 +28,15 @@ class RegressionTests(WithClient):
         slow.wait()
         assert sum(len(each[EVENTS]) for each in stream.messages) == watches
 
-    def test_calls_sent_before_the_limit_is_known_do_not_end_the_connection(self):
+    def test_calls_sent_before_the_limit_is_known_are_all_served(self):
         client = self.client
         # A client need not wait for the node's settings before it makes calls.
-        client.h2.remote_settings.max_concurrent_streams = 100
+        count = 2 * MAX_UNTRUSTED_STREAMS
+        client.h2.remote_settings.max_concurrent_streams = count
         client.h2.remote_settings.acknowledge()
-        calls = [client.begin("KV/Put") for _ in range(MAX_UNTRUSTED_STREAMS + 2)]
+        calls = [client.begin("KV/Put") for _ in range(count)]
+        for call in calls:
+            client.h2.send_data(call.id, framed(KEY), end_stream=True)
         client.settle()
-        assert client.goodbye is None
-        *accepted, _, _ = calls
-        refused = [ErrorCodes.REFUSED_STREAM] * 2
-        assert [call.reset for call in calls] == [None] * len(accepted) + refused
-        assert client.send(calls[0], framed(KEY), is_last=True).status == (Code.OK, "")
+        client.wait()
+        assert {call.status for call in calls} == {(Code.OK, "")}

@@ -248,6 +248,8 @@ class _Port:
 
     def stopListening(self) -> Deferred[None]:
         if not self._endpoint.is_closed:
+            # As hraftd.node.listening does with a real port.
+            self.doRead()
             self._reactor.removeReader(self)
             self._endpoint.close()
             self._factory.doStop()
