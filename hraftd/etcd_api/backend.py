@@ -56,7 +56,7 @@ class Backend:
     def check_again(self, request: AnyRequest) -> None:
         """Identify a request's user again after a wait, or raise ``Refusal``."""
         if (permissions := self.find_permissions()) is not None:
-            permissions.check_again(request)
+            permissions.check(request)
 
     def raise_revision(self) -> None:
         """Make the revision rise soon, without changing a key."""

@@ -10,7 +10,7 @@ from hraftd.etcd_api import wire
 from hraftd.etcd_api.execution import TRY_SECONDS, level_of
 from hraftd.etcd_api.reading import Reader
 from hraftd.etcd_api.response_sizes import etcd_size
-from hraftd.etcd_api.rights import allows_name, require, require_root, writable_by
+from hraftd.etcd_api.rights import require, require_maintenance, writable_by
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.commands import Set, Transaction
 from hraftd.kv.conditions import Absent, ChangedAt
@@ -151,7 +151,7 @@ class KeyService:
         keys. A secure cluster refuses no user, since releases up to 0.7.0 did not.
         """
         backend, user = self._backend, request.as_user
-        require_root(user)
+        require_maintenance(user)
         while True:
             await backend.until_fresh()
             stored = backend.store.stored(COMPACTED)
@@ -183,7 +183,7 @@ class KeyService:
         return (
             # A character of a name takes at most two bytes.
             2 * len(name) <= self._backend.limits.max_key_bytes
-            and (user is None or allows_name(user, name, is_write=False))
+            and (user is None or user.rights.covers_name(name, is_write=False))
             and len(self._backend.store.record(name) or b"") <= SMALL_BYTES
         )
 
@@ -202,7 +202,7 @@ class KeyService:
             put.key
             and len(put.value) <= limits.max_value_bytes
             and limits.max_operations >= MAX_PARTS
-            and (user is None or allows_name(user, name, is_write=True))
+            and (user is None or user.rights.covers_name(name, is_write=True))
             and self.may_read_at_once(name, user)
         )
         return (

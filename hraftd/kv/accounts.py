@@ -30,7 +30,7 @@ AccessType: TypeAlias = Literal["READ", "WRITE", "READWRITE"]
 ACCESS_TYPES: tuple[AccessType, ...] = "READ", "WRITE", "READWRITE"
 
 
-class Permission(msgspec.Struct, frozen=True, array_like=True, order=True):
+class RangeGrant(msgspec.Struct, frozen=True, array_like=True, order=True):
     """A role's access to one key, or to a range as in etcd's requests."""
 
     key: bytes
@@ -58,10 +58,10 @@ class Accounts(msgspec.Struct, forbid_unknown_fields=True):
     #: Whether every member is known to have stored that there are accounts; see
     #: :mod:`hraftd.gateway.etcd.accounts_monitor`.
     is_announced: bool = False
-    #: The key of the tokens' HMAC; empty until the first login needs it.
+    #: The key of the tokens' HMAC; empty in a backup, and until a login needs it.
     token_key: bytes = b""
     users: dict[str, Account] = {}
-    roles: dict[str, list[Permission]] = {}
+    roles: dict[str, list[RangeGrant]] = {}
 
     def __repr__(self) -> str:
         return f"<accounts at revision {self.revision}>"
@@ -83,16 +83,9 @@ class Accounts(msgspec.Struct, forbid_unknown_fields=True):
         copy.revision += 1
         return copy
 
-    def end_tokens_if_root_changed(self, before: Accounts) -> None:
-        """
-        Discard the tokens' key if a user has lost the root role, or its password.
-
-        Such a user may have made a backup, which holds the key.
-        """
-        if not before._root_passwords().items() <= self._root_passwords().items():
-            self.token_key = b""
-
-    def _root_passwords(self) -> dict[str, str | None]:
+    @property
+    def root_passwords(self) -> dict[str, str | None]:
+        """The hash of each user who has the root role."""
         users = self.users.items()
         return {name: it.password_hash for name, it in users if ROOT in it.roles}
 
@@ -110,8 +103,10 @@ def after_restore(current: Accounts | None, backup: Accounts | None) -> Accounts
     """Return the backup's accounts if both are enabled, and else the current ones."""
     if not (current and backup and current.is_enabled and backup.is_enabled):
         return current
-    # The backup's key for tokens is not restored, since it may have leaked.
+    # Any key for tokens in the backup is not restored, since it may have leaked.
     restored = current.successor()
     restored.users, restored.roles = backup.users, backup.roles
-    restored.end_tokens_if_root_changed(current)
+    # This is part of applying an entry, so every version must do the same.
+    if not current.root_passwords.items() <= restored.root_passwords.items():
+        restored.token_key = b""
     return restored

@@ -19,7 +19,7 @@ class KeyRange(NamedTuple):
     end: str
 
 
-@frozen(cache_hash=True)
+@frozen
 class KeyRanges:
     """A set of names, as sorted ranges that neither overlap nor touch."""
 
@@ -42,10 +42,3 @@ class KeyRanges:
             return False
         limit = self.ranges[position - 1].end
         return first < limit and end <= limit
-
-
-class RoleRights(NamedTuple):
-    """What a user's roles allow. As in etcd, writing does not include reading."""
-
-    readable: KeyRanges
-    writable: KeyRanges

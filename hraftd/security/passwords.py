@@ -19,10 +19,13 @@ MAX_COST = 16
 _HASH = re.compile(r"\$2[abxy]\$([0-9]{2})\$[./A-Za-z0-9]{53}")
 
 #: bcrypt has its own alphabet for Base64.
+_DIGITS = f"./{ascii_uppercase}{ascii_lowercase}{digits}".encode()
 _ALPHABET = bytes.maketrans(
-    f"{ascii_uppercase}{ascii_lowercase}{digits}+/".encode(),
-    f"./{ascii_uppercase}{ascii_lowercase}{digits}".encode(),
+    f"{ascii_uppercase}{ascii_lowercase}{digits}+/".encode(), _DIGITS
 )
+
+#: The position of the salt's last digit, and the only bits of it that count.
+_SALT_END, _SALT_BITS = 28, 0b110000
 
 
 def hash_password(password: bytes, salt: bytes, cost: int) -> str:
@@ -35,8 +38,11 @@ def matches(password: bytes, password_hash: str) -> bool:
     """Return whether a password has a hash. A malformed hash matches nothing."""
     if not is_usable(password_hash):
         return False
+    # Go ignores the other bits, but this library insists that they are zero.
+    canonical = bytearray(password_hash.encode())
+    canonical[_SALT_END] = _DIGITS[_DIGITS.index(canonical[_SALT_END]) & _SALT_BITS]
     try:
-        return bcrypt.checkpw(password[:MAX_PASSWORD_BYTES], password_hash.encode())
+        return bcrypt.checkpw(password[:MAX_PASSWORD_BYTES], bytes(canonical))
     except ValueError:
         return False
 

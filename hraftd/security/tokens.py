@@ -35,9 +35,11 @@ _DIGITS = 48
 _KEPT_KEYS = 4
 
 
-def is_token(authorization: bytes | None) -> bool:
-    """Return whether an ``Authorization`` header has a token, valid or not."""
-    return authorization is not None and authorization.startswith(_PREFIX)
+def token_in(authorization: bytes | None) -> bytes | None:
+    """Return the token in an ``Authorization`` header, valid or not, if it has one."""
+    scheme, _, token = (authorization or b"").rpartition(b" ")
+    is_token = token.startswith(_PREFIX) and scheme.strip().lower() in (b"", b"bearer")
+    return token if is_token else None
 
 
 class Tokens:

@@ -35,11 +35,16 @@ from attrs import field, frozen
 from hraftd.common.environment import unwrap
 from hraftd.common.redaction import GENERATED_PASSWORD
 from hraftd.security.errors import SecurityError
+from hraftd.security.rights import (
+    ALL_RIGHTS,
+    ETCD_KEYS,
+    NO_RIGHTS,
+    PrefixRights,
+    Rights,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
-
-    from hraftd.security.key_ranges import RoleRights
 
 #: The user whose passwords are in ``admin.password``.
 ADMIN = "admin"
@@ -59,31 +64,18 @@ _CERTIFICATE = "#hraftd-certificate"
 #: The longest header that is parsed: a name, a colon and a password, in Base64.
 _MAX_HEADER = 512
 
-#: Where etcd's keys are stored. Clients import this module, but not the etcd package.
-_ETCD_KEYS = "etcd/key/"
-
 
 @frozen
 class User:
     """A user, with the access rights granted by one of their passwords."""
 
     name: str
-    #: The key prefixes that the user may read, including all writable ones.
-    read: tuple[str, ...] = ()
-    #: The key prefixes that the user may write.
-    write: tuple[str, ...] = ()
+    rights: Rights = NO_RIGHTS
     is_admin: bool = False
     #: Whether the password is so short that the number of guesses has to be limited.
     is_guessable: bool = False
-    #: The methods of a replicated class that the user may call; an empty name for all.
-    call: tuple[str, ...] = ()
-    #: Set for one of etcd's users. In etcd's API, these replace the prefixes.
-    role_rights: RoleRights | None = None
-
-    @property
-    def is_known(self) -> bool:
-        """Whether this is an authenticated user rather than ``anyone``."""
-        return self.name != ANYONE or self.role_rights is not None
+    #: Whether this is an authenticated user rather than ``anyone``.
+    is_known: bool = True
 
     @property
     def label(self) -> str:
@@ -96,7 +88,7 @@ class User:
 
         If so, the user may also read every key that starts with ``key``.
         """
-        return key.startswith(self.read)
+        return key.startswith(self.rights.own_api.read)
 
     def may_write(self, key: str) -> bool:
         """
@@ -104,11 +96,16 @@ class User:
 
         If so, the user may also write every key that starts with ``key``.
         """
-        return key.startswith(self.write)
+        return key.startswith(self.rights.own_api.write)
 
     def may_call(self, method: str) -> bool:
         """Return whether this user may run a command or a query with this name."""
-        return self.is_admin or "" in self.call or method in self.call
+        methods = self.rights.own_api.call
+        return "" in methods or method in methods
+
+
+#: The user of a request without credentials, unless ``anyone`` has been given rights.
+ANONYMOUS = User(ANYONE, is_known=False)
 
 
 def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
@@ -142,7 +139,7 @@ def _as_stored(prefix: str) -> str:
     An etcd key is stored with one character per byte, so it would never match a
     non-ASCII prefix as people write it. A prefix that has that form already is kept.
     """
-    if prefix.startswith(_ETCD_KEYS):
+    if prefix.startswith(ETCD_KEYS):
         try:
             prefix.encode("latin-1").decode()
         except UnicodeError:
@@ -298,6 +295,11 @@ class Users:
     #: user's newest password.
     by_certificate: dict[bytes, User] = field(repr=False)
 
+    @property
+    def admin_passwords(self) -> int:
+        """How many there are. Nodes compare this, since a hash would help guessers."""
+        return sum(user.is_admin for user in self.by_digest.values())
+
     @classmethod
     def parse(cls, text: str, admin_passwords: Iterable[str]) -> Users:
         """
@@ -314,9 +316,9 @@ class Users:
         users = {}
         for password in admin_passwords:
             is_guessable = len(password) < SHORTEST_PASSWORD
-            admin = User(ADMIN, ("",), ("",), True, is_guessable)
+            admin = User(ADMIN, ALL_RIGHTS, is_admin=True, is_guessable=is_guessable)
             users[_digest(password)] = admin
-        anyone = User(ANYONE)
+        anyone = ANONYMOUS
         newest, certificates = {}, []
         for number, line in enumerate(text.splitlines(), 1):
             try:
@@ -329,7 +331,8 @@ class Users:
                 prefixes = parse_rights(rights)
                 read = tuple(map(_as_stored, prefixes["read"]))
                 write = tuple(map(_as_stored, prefixes["write"]))
-                user = User(name, read + write, write, call=prefixes["call"])
+                granted = PrefixRights(read + write, write, prefixes["call"])
+                user = User(name, granted, is_known=name != ANYONE)
                 if name == ANYONE and digest == "-":
                     anyone = user
                     continue

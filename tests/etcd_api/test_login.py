@@ -76,6 +76,12 @@ def test_users_token_says_nothing_about_a_short_admin_password() -> None:
     assert Node(SHORT, app="secret").log_in() == Node("other", app="secret").log_in()
 
 
+def test_login_ignores_a_proxys_password_and_its_token_may_follow_bearer() -> None:
+    node = Node(OLD, app="secret")
+    token = node.log_in(token=basic_authorization("proxy:other").decode())
+    assert node.status(f"Bearer {token}") == 200
+
+
 def test_token_outlasts_a_recovery() -> None:
     token, recovered = Node(OLD, app="secret").log_in(), Node(OLD, app="secret")
     recovered.node.server._identity.cluster_id += ".1.2.3.abc"

@@ -12,7 +12,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from hraftd.kv.accounts import Account, Accounts, Permission
+from hraftd.kv.accounts import Account, Accounts, RangeGrant
 from hraftd.kv.commands import SetAccounts
 from hraftd.web.access.etcd_users import UserDirectory
 from tests.gateway.conditions import Node, Outcome
@@ -73,7 +73,7 @@ ACCOUNTS = Accounts(
         "writer": Account(None, ["all"]),
         "root": Account(None, ["root"]),
     },
-    roles={"all": [Permission(b"\0", b"\0", "READWRITE")]},
+    roles={"all": [RangeGrant(b"\0", b"\0", "READWRITE")]},
 )
 
 #: These come last, since they would disturb the other requests.

@@ -14,9 +14,9 @@ from twisted.python.failure import Failure
 from hraftd.kv.accounts import Account, Accounts
 from hraftd.security.passwords import hash_password
 from hraftd.security.users import basic_authorization
-from hraftd.web.access.etcd_users import EtcdUsers
 from hraftd.web.access.hashing_queue import HashingQueue
 from hraftd.web.access.login_throttle import FIRST
+from hraftd.web.access.password_checks import PasswordChecks
 from tests.etcd_api.grpc import framed, message
 from tests.gateway.conditions import Node, _GrpcClient
 from tests.gateway.test_access import ACCOUNTS, store
@@ -119,7 +119,7 @@ def test_throttled_guess_is_not_even_compared(
     node, digests = node_in("leader"), []
     for number in range(FIRST):
         GUESSES["status"](node, str(number))
-    monkeypatch.setattr(EtcdUsers, "_digest", lambda *given: digests.append(given))
+    monkeypatch.setattr(PasswordChecks, "_digest", lambda *given: digests.append(given))
     GUESSES[kind](node, "right")
     assert not digests
 

@@ -79,3 +79,15 @@ def test_peer_port_admits_only_the_allowed_names(cluster: Cluster) -> None:
     assert ask(cluster.peer["a"], cluster.tls("peer"), "/status")[0] == 200
     assert ask(cluster.peer["a"], cluster.tls("app"), "/status")[0] == 0
     until_logged("none of the allowed names", nodes[0])
+
+
+def test_first_user_needs_an_unstarted_member_to_be_removed(cluster: Cluster) -> None:
+    until_logged(READY, *(cluster.start(name, scheme="http") for name in "ab"))
+    port, role = cluster.client["a"], {"name": "app"}
+    for name in "ab":
+        _, refusal = send(cluster.client[name], "/v3/auth/role/add", role)
+        assert "start c, or use etcdctl member remove" in refusal["message"]
+    members = send(port, "/v3/cluster/member/list", {})[1]["members"]
+    [absent] = [it["ID"] for it in members if "clientURLs" not in it]
+    assert send(port, "/v3/cluster/member/remove", {"ID": absent})[0] == 200
+    assert send(port, "/v3/auth/role/add", role)[0] == 200

@@ -31,7 +31,7 @@ EXEMPT = {
     "only a node with --secure gets there": """
         node/secure_setup.py:open_security node/joining/survey.py:_WRONG_PASSWORD
         peers/inbound.py:_SPEAK_TLS peers/link.py:_opened
-        web/access/permissions.py etcd_api/unsupported.py:unsupported
+        web/access/file_users.py etcd_api/unsupported.py:unsupported
         node/secure_setup.py:OPENS_ETCD_USERS
     """,
     "etcd's flags have a message of their own": """

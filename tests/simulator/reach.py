@@ -42,6 +42,8 @@ EXCLUDED = {
         "client/transport/tls_sockets.py",
         "node/secure_agent.py",
         "node/secure_setup.py",
+        "web/access/authentication.py",
+        "web/access/file_users.py",
         "web/access/login_throttle.py",
         "web/access/permissions.py",
     ),

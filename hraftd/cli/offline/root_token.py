@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def print_root_token(options: Namespace, screen: Screen) -> int:
-    """Print a token that lasts until root's password is set again."""
+    """Print a token that lasts until root gets a password, or tokens are revoked."""
     try:
         with stopped_node(options.data_dir) as node:
             accounts = node.store.accounts

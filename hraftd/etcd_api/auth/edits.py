@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, cast
 
 from hraftd.etcd_api.wire import failed_precondition
-from hraftd.kv.accounts import ACCESS_TYPES, ROOT, Account, Accounts, Permission
+from hraftd.kv.accounts import ACCESS_TYPES, ROOT, Account, Accounts, RangeGrant
 from hraftd.kv.etcd.errors import EtcdError
 from hraftd.kv.etcd.layout import omit_defaults
 from hraftd.kv.etcd.requests import Fields, Keys, name_in
@@ -61,7 +61,7 @@ def _user(accounts: Accounts, name: str) -> Account:
     return accounts.users[name]
 
 
-def _role(accounts: Accounts, name: str) -> list[Permission]:
+def _role(accounts: Accounts, name: str) -> list[RangeGrant]:
     if name not in accounts.roles:
         raise failed_precondition("role name not found")
     return accounts.roles[name]
@@ -85,8 +85,12 @@ def _enable(accounts: Accounts, _: AuthFields) -> None:
 
 
 def _disable(accounts: Accounts, _: AuthFields) -> None:
-    # From now on anyone can make a backup, which must not reveal a key that is in use.
+    # From now on any node can join, and must not receive a key that is used again.
     accounts.is_enabled, accounts.token_key = False, b""
+
+
+def _revoke_tokens(accounts: Accounts, _: AuthFields) -> None:
+    accounts.token_key = b""
 
 
 def _add_user(accounts: Accounts, fields: AuthFields) -> None:
@@ -138,7 +142,7 @@ def _delete_role(accounts: Accounts, fields: AuthFields) -> None:
         user.roles = [role for role in user.roles if role != fields.role]
 
 
-def _without(permissions: list[Permission], keys: Keys) -> list[Permission]:
+def _without(permissions: list[RangeGrant], keys: Keys) -> list[RangeGrant]:
     unwanted = keys.key, keys.range_end
     return [it for it in permissions if (it.key, it.range_end) != unwanted]
 
@@ -151,7 +155,7 @@ def _grant_permission(accounts: Accounts, fields: AuthFields) -> None:
     if not key or (end not in (b"", b"\0") and end <= key):
         raise _invalid_management()
     others = _without(_role(accounts, fields.name), granted)
-    added = Permission(key, end, cast("AccessType", granted.permType))
+    added = RangeGrant(key, end, cast("AccessType", granted.permType))
     accounts.roles[fields.name] = sorted([*others, added])
 
 
@@ -183,6 +187,8 @@ def _get_role(accounts: Accounts, fields: AuthFields) -> Response:
 EDITS: dict[str, Callable[[Accounts, AuthFields], None]] = {
     "enable": _enable,
     "disable": _disable,
+    # etcd has no such call, so it exists only in JSON.
+    "tokens/revoke": _revoke_tokens,
     "user/add": _add_user,
     "user/delete": _delete_user,
     "user/changepw": _change_password,

@@ -16,9 +16,7 @@ from twisted.internet.task import deferLater
 
 from hraftd.common.releases import UNKNOWN, Feature
 from hraftd.etcd_api import wire
-from hraftd.security.users import basic_authorization, digest_in
-from hraftd.server.requests.refusals import Refusal
-from hraftd.web.access.etcd_users import Login
+from hraftd.security.users import basic_authorization
 
 if TYPE_CHECKING:
     from hraftd.etcd_api.auth.changes import AccountChanges
@@ -50,77 +48,39 @@ class LoginService:
     async def _authenticate(
         self, request: AnyRequest, fields: wire.Authenticate
     ) -> wire.Answer:
-        permissions = self._context.permissions
-        if permissions is None or not self._backend.has_users:
-            raise _not_enabled()
-        if permissions.etcd_users is not None:
-            token = await self._issue_for_etcd_user(request, fields, permissions)
-        else:
-            token = await self._issue_for_file_user(request, fields, permissions)
-        return self._backend.respond({"token": token.decode("ascii")})
-
-    async def _issue_for_etcd_user(
-        self, request: AnyRequest, fields: wire.Authenticate, permissions: Permissions
-    ) -> bytes:
-        users = permissions.etcd_users
-        assert users is not None
-        header = Login(fields.name, fields.password.encode()).header
-        # The key may be discarded again while the password is checked.
-        while users.is_enforced:
-            # Even a wrong password creates it, which "hraftd root-token" relies on.
-            if not users.directory.accounts.token_key:
+        permissions, store = self._context.permissions, self._backend.store
+        while permissions is not None and self._backend.has_users:
+            # Even a wrong password creates the key, as "hraftd root-token" needs.
+            if self._lacks_token_key(permissions):
                 await self._changes.apply(self._add_token_key)
-            await self._check_password(request, header, permissions)
-            if users.is_enforced and users.directory.accounts.token_key:
-                return users.directory.token_of(fields.name)
-        raise _not_enabled()
+            token = await _log_in(permissions, request, fields)
+            # The key may have been discarded again while the password was checked.
+            if self._lacks_token_key(permissions):
+                continue
+            # No release has etcd's users but lacks their tokens.
+            if store.accounts is None and await self._has_older_member():
+                token = basic_authorization(f"{fields.name}:{fields.password}")
+            return self._backend.respond({"token": token.decode("ascii")})
+        raise wire.etcd_refusal(412, "etcdserver: authentication is not enabled")
+
+    def _lacks_token_key(self, permissions: Permissions) -> bool:
+        accounts = self._backend.store.accounts
+        return permissions.users.is_replicated and not (accounts and accounts.token_key)
 
     def _add_token_key(self, accounts: Accounts) -> None:
         if accounts.is_enabled and not accounts.token_key:
             accounts.token_key = self._context.gateway.rng.randbytes(_TOKEN_KEY_BYTES)
-
-    async def _issue_for_file_user(
-        self, request: AnyRequest, fields: wire.Authenticate, permissions: Permissions
-    ) -> bytes:
-        assert permissions.file_users is not None
-        # Clients send the token as the whole header.
-        header = basic_authorization(f"{fields.name}:{fields.password}")
-        await self._check_password(request, header, permissions)
-        clock = self._context.clock
-        while self._has_unreached_member() and clock.seconds() < self._connected_by:
-            await deferLater(clock, _POLL_SECONDS)
-        if self._has_older_member():
-            return header
-        return permissions.file_users.tokens.issue(digest_in(header))
-
-    async def _check_password(
-        self, request: AnyRequest, header: bytes, permissions: Permissions
-    ) -> None:
-        """Check the request as if it had come with an ``Authorization`` header."""
-        request.requestHeaders.setRawHeaders(b"Authorization", [header])
-        # The throttle skips a request that already has a user, even an anonymous one.
-        request.as_user = None
-        try:
-            await permissions.prepare(request, self._backend.until_fresh)
-            permissions.check(request)
-        except Refusal as refusal:
-            if refusal.status != 401:
-                raise
-            # Clients expect a 400, which the audit log would skip for a read.
-            request.only_reads = False
-            permissions.record_refusal(request)
-            why = "invalid user ID or password"
-            raise wire.etcd_refusal(
-                400, f"etcdserver: authentication failed, {why}"
-            ) from None
 
     def _has_unreached_member(self) -> bool:
         members = self._context.server.configuration.servers
         gate = self._context.gateway.gate
         return any(gate.member_version(it.id) is UNKNOWN for it in members)
 
-    def _has_older_member(self) -> bool:
+    async def _has_older_member(self) -> bool:
         """Return whether a running member lacks these tokens."""
+        clock = self._context.clock
+        while self._has_unreached_member() and clock.seconds() < self._connected_by:
+            await deferLater(clock, _POLL_SECONDS)
         members = self._context.server.configuration.servers
         versions = {self._context.connected_version(it.id) for it in members}
         return not all(
@@ -128,5 +88,15 @@ class LoginService:
         )
 
 
-def _not_enabled() -> Refusal:
-    return wire.etcd_refusal(412, "etcdserver: authentication is not enabled")
+async def _log_in(
+    permissions: Permissions, request: AnyRequest, fields: wire.Authenticate
+) -> bytes:
+    """Return a token, or raise etcd's error for a wrong password."""
+    try:
+        return await permissions.users.log_in(request, fields.name, fields.password)
+    except LookupError as error:
+        permissions.record_refusal(request, str(error))
+    # Clients expect a 400, which the audit log would skip for a read.
+    request.only_reads = False
+    why = "invalid user ID or password"
+    raise wire.etcd_refusal(400, f"etcdserver: authentication failed, {why}")

@@ -45,7 +45,7 @@ class AuthService:
         context = self._context
         if context.permissions is None:
             return context.urls is not None
-        return context.permissions.etcd_users is not None
+        return context.permissions.users.is_replicated
 
     async def _query(
         self, call: str, request: AnyRequest, fields: AuthFields

@@ -115,7 +115,7 @@ class Shortcuts:
         writes: list[_Call] = []
         # Any earlier change to the users must be known before a call is served.
         permissions = self._backend.find_permissions()
-        needs_lease = permissions is not None and permissions.etcd_users is not None
+        needs_lease = permissions is not None and permissions.users.is_replicated
         must_wait = needs_lease and not self._has_lease()
         for stream_id, part, is_last in parts:
             if isinstance(part, dict):
@@ -182,8 +182,11 @@ class Shortcuts:
             return call
         token = headers.get(b"token", headers.get(b"authorization"))
         certificate = self._connection.channel.certificate
-        call.user = permissions.find_at_once(token, certificate)
-        return call if call.user else None
+        try:
+            call.user = permissions.users.find_at_once(token, certificate)
+        except LookupError:
+            return None
+        return None if permissions.users.insecure_too else call
 
     # Lookups.
 

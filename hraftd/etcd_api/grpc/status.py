@@ -17,6 +17,7 @@ class Code(IntEnum):
     UNIMPLEMENTED = 12
     INTERNAL = 13
     UNAVAILABLE = 14
+    UNAUTHENTICATED = 16
 
 
 class Status(NamedTuple):
@@ -33,4 +34,5 @@ DEADLINE_EXCEEDED = Status(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
 NO_LEADER = Status(Code.UNAVAILABLE, "etcdserver: no leader")
 TIMED_OUT = Status(Code.UNAVAILABLE, "etcdserver: request timed out")
 TOO_MANY_REQUESTS = Status(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
+INVALID_TOKEN = Status(Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
 NO_USER = Status(Code.INVALID_ARGUMENT, "etcdserver: user name is empty")

@@ -12,11 +12,12 @@ from twisted.python.failure import Failure
 
 from hraftd.etcd_api.grpc import messages
 from hraftd.etcd_api.grpc.calls import Call, GrpcRequest, convert, status_of
-from hraftd.etcd_api.grpc.status import Code, Status
+from hraftd.etcd_api.grpc.status import INVALID_TOKEN, Code, Status
 from hraftd.etcd_api.watching import EtcdWatcher
 from hraftd.etcd_api.wire import EMPTY_RANGE, WatchCreation, etcd_refusal
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
+from hraftd.web.access.authentication import authorization_in
 from hraftd.web.connections.backpressure import Output
 
 if TYPE_CHECKING:
@@ -43,6 +44,10 @@ _NO_WATCH = -1
 
 #: Clients then open a new stream, probably to another node, and resume their watches.
 _GO_ELSEWHERE = Status(Code.UNAVAILABLE, "this node has ended the watch; try another")
+
+#: Go's client and jetcd abandon a watch after :data:`.INVALID_TOKEN`. They log in again
+#: when they reopen a stream, or when it refuses a watch.
+_LOG_IN_BY_THEMSELVES = b"grpc-go/", b"grpc-java"
 
 
 def _encode(fields: Response) -> bytes:
@@ -98,6 +103,7 @@ class _Watch(EtcdWatcher):
             self._call.forget(self._id)
             self.write(last_words)
         else:
+            self._call.end_if_logged_out()
             self._call.finish(_GO_ELSEWHERE)
 
     def stopProducing(self) -> None:
@@ -152,6 +158,8 @@ class WatchCall(Call, kw_only=True):
             self._say(
                 watch_id=_NO_WATCH, created=True, canceled=True, cancel_reason=why
             )
+            if refusal.status == 401:
+                self.end_if_logged_out()
             return
         if not watch_id:
             while self._next_id in self._watches:
@@ -161,6 +169,19 @@ class WatchCall(Call, kw_only=True):
         if self.is_over:
             # Its first message did not fit into the budget.
             self.forget(watch_id)
+
+    def end_if_logged_out(self) -> None:
+        """If the stream's token has ended, close it so that its client logs in."""
+        permissions = self.api.backend.find_permissions()
+        agent = self.metadata.get(b"user-agent", b"")
+        if permissions is None or any(it in agent for it in _LOG_IN_BY_THEMSELVES):
+            return
+        request = self._new_request(b"")
+        try:
+            if not permissions.users.must_prepare(request):
+                permissions.users.find_at_once(authorization_in(request))
+        except LookupError:
+            self.finish(INVALID_TOKEN)
 
     def _check_room(self, watch_id: int) -> None:
         """Check that the stream can take another watch; 0 asks for any free id."""

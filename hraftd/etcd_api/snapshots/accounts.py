@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from hraftd.etcd_api.protobuf import CLASSES, PARSE_ERRORS
 from hraftd.etcd_api.snapshots.schema import Damaged
-from hraftd.kv.accounts import ACCESS_TYPES, Account, Accounts, Permission
+from hraftd.kv.accounts import ACCESS_TYPES, Account, Accounts, RangeGrant
 
 if TYPE_CHECKING:
     from hraftd.etcd_api.snapshots.bbolt import Item, Reader
@@ -58,7 +58,7 @@ def accounts_in(database: Reader) -> Accounts | None:
         for _, value in database.descending(b"authRoles"):
             role = CLASSES["StoredRole"].FromString(value)
             accounts.roles[role.name] = [
-                Permission(it.key, it.range_end, _ACCESS_TYPES[it.permType])
+                RangeGrant(it.key, it.range_end, _ACCESS_TYPES[it.permType])
                 for it in role.perm
             ]
     except (*PARSE_ERRORS, KeyError):

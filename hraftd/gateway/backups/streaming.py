@@ -2,7 +2,8 @@
 Backing up and restoring the whole state of a cluster.
 
 A backup is a snapshot in the format of :mod:`hraftd.gateway.backups.backup_file`. This
-node takes it once its state is fresh enough for the requested read level.
+node takes it once its state is fresh enough for the requested read level. It omits the
+key of the users' tokens, so that a backup gives no access to the running cluster.
 
 A restore goes through the log: each chunk of the backup is a command. Clients see no
 effect until the last command replaces the whole state, at the same index on every node.
@@ -28,10 +29,12 @@ quick succession take about two seconds longer.
 from __future__ import annotations
 
 from contextlib import suppress
+from hashlib import blake2b
 from math import inf
 from typing import TYPE_CHECKING
 
-from attrs import frozen
+from attrs import evolve, frozen
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -55,9 +58,10 @@ from hraftd.kv.indexes import (
     seconds_ahead,
 )
 from hraftd.kv.results import BackupRejected
-from hraftd.kv.snapshot import accounts_in
+from hraftd.kv.snapshot import accounts_in, without_token_key
 from hraftd.kv.snapshot_header import snapshot_version
 from hraftd.kv.staged_backup import CANCEL, encode_restore_name
+from hraftd.raft.snapshot_digest import DIGEST_BYTES
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal, invalid, unavailable, unknown
 
@@ -103,10 +107,26 @@ class Backup:
     def __init__(self, header: BackupHeader, reading: SnapshotReading) -> None:
         self.header = header
         self._reading = reading
+        #: What to send in place of the snapshot's first chunk, until that is read.
+        self._first_chunk = b""
+
+    async def omit_token_key(self) -> None:
+        """Remove that key, if any. The header's digest then needs a pass of its own."""
+        original = await self._reading.read()
+        chunk = self._first_chunk = without_token_key(original)
+        if chunk != original:
+            size = self.header.size - len(original) + len(chunk)
+            digest = blake2b(chunk, digest_size=DIGEST_BYTES)
+            while chunk := await self._reading.read():
+                digest.update(chunk)
+            self.header = evolve(self.header, size=size, digest=digest.digest())
+        self._reading.rewind()
 
     async def read(self) -> bytes:
         """Return the next length-prefixed chunk, or empty bytes at the end."""
         chunk = await self._reading.read()
+        if self._first_chunk:
+            chunk, self._first_chunk = self._first_chunk, b""
         return frame(chunk) if chunk else b""
 
     def close(self) -> None:
@@ -156,7 +176,16 @@ class Backups:
             data_bytes=store.snapshot_data_bytes,
             quota_bytes=int(quota) if quota < inf else 0,
         )
-        return Backup(header, reading)
+        backup = Backup(header, reading)
+        if self.gateway.accounts.exist:
+            try:
+                await Deferred.fromCoroutine(backup.omit_token_key()).addErrback(
+                    snapshot_refusal
+                )
+            except BaseException:
+                backup.close()
+                raise
+        return backup
 
     def begin_restore(
         self, on_follower: OnFollower | None, bump_index: int = 0

@@ -585,7 +585,7 @@ class Snapshots:
 @define(eq=False)
 class SnapshotReading:
     """
-    A snapshot that is open to be read once, from beginning to end.
+    A snapshot that is open to be read from beginning to end.
 
     All chunks come from one consistent state. While the snapshot is open, this server
     postpones taking a new one, unless the log grows too long. On a lagging follower, a
@@ -618,6 +618,10 @@ class SnapshotReading:
             ) from error
         self._offset += len(chunk)
         return chunk
+
+    def rewind(self) -> None:
+        """Continue with the first chunk."""
+        self._offset = 0
 
     def close(self) -> None:
         """Close the snapshot so that it can be replaced. Closing twice is harmless."""

@@ -1,77 +1,57 @@
 """
-etcd's users and roles, as a :class:`.permissions.UserSource`.
+etcd's users and roles, as a :class:`.authentication.UserSource`.
 
 A token is of the same kind as a secure cluster's (:mod:`hraftd.security.tokens`). It
 stands for a user's name and password hash, and its key is in the accounts. So every
 node accepts it, until the password is set again, the user is deleted, authentication is
-disabled, or the key is replaced (:meth:`.Accounts.end_tokens_if_root_changed`).
-
-A password is slow to verify. :meth:`EtcdUsers.verify` does that in a thread and
-remembers the result, after which :meth:`EtcdUsers.find` knows the password.
+disabled, or the key is replaced. A backup omits the key.
 """
 
 from __future__ import annotations
 
-import hmac
-from base64 import b64decode, b64encode
-from collections import OrderedDict
+from base64 import b64decode
 from contextlib import suppress
 from functools import cached_property, lru_cache
-from secrets import token_bytes
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
-from attrs import evolve
-
+from hraftd.common.parsing import ReadLevel
 from hraftd.kv.accounts import ROOT, Accounts
-from hraftd.kv.etcd.layout import KEYS, LAST_CHARACTER, bounds_of
-from hraftd.security import passwords
-from hraftd.security.key_ranges import KeyRange, KeyRanges, RoleRights
-from hraftd.security.tokens import token_for
-from hraftd.security.users import ANYONE, User
+from hraftd.security.rights import ALL_RIGHTS
+from hraftd.security.tokens import token_for, token_in
+from hraftd.security.users import ANONYMOUS, User
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
+from hraftd.web.access.authentication import (
+    LOGIN_PATH,
+    authorization_in,
+    certificate_in,
+    is_public,
+    unauthorized,
+)
+from hraftd.web.access.password_checks import Login, PasswordChecks
+from hraftd.web.access.role_rights import RoleRights
 
 if TYPE_CHECKING:
-    from hraftd.kv.accounts import Permission
+    from collections.abc import Awaitable, Callable
+
+    from twisted.internet.interfaces import IReactorTime
+
     from hraftd.kv.store import KeyValueStore
     from hraftd.web.access.hashing_queue import HashingQueue
+    from hraftd.web.any_request import AnyRequest
 
-#: The scheme of :attr:`Login.header`, which a node uses only internally.
-_SCHEME = b"Login"
+#: The requests that reveal no key. They are checked against the etcd users that the
+#: node has, so that a node without a leader can still be inspected.
+_STATUS_REQUESTS = frozenset(
+    {
+        *(b"GET /status", b"GET /nodes", b"GET /leader", b"GET /events"),
+        b"POST /v3/maintenance/status",
+        b"POST /v3/maintenance/alarm",
+        b"POST /v3/cluster/member/list",
+    }
+)
 
-#: How many wrong passwords are remembered. An older one counts as a new guess.
-_MAX_REJECTED = 4096
-
-_ANYONE = User(ANYONE)
 _NO_ACCOUNTS = Accounts()
-_ALL_KEYS = KeyRanges((KeyRange(KEYS, KEYS + LAST_CHARACTER),))
-
-
-class Login(NamedTuple):
-    """A name and a password."""
-
-    name: str
-    password: bytes
-
-    def __repr__(self) -> str:
-        return "<login>"
-
-    @classmethod
-    def of(cls, authorization: bytes | None) -> Login | None:
-        """Parse an ``Authorization`` header; ``None`` unless it has a password."""
-        scheme, _, value = (authorization or b"").strip().partition(b" ")
-        with suppress(ValueError):
-            if scheme.lower() == b"basic":
-                name, _, password = b64decode(value).partition(b":")
-                return cls(name.decode(), password)
-            if scheme == _SCHEME:
-                name, _, password = value.partition(b":")
-                return cls(b64decode(name).decode(), b64decode(password))
-        return None
-
-    @property
-    def header(self) -> bytes:
-        """An equivalent header. Unlike Basic, it can hold a name that has a colon."""
-        name, password = b64encode(self.name.encode()), b64encode(self.password)
-        return b"%b %b:%b" % (_SCHEME, name, password)
 
 
 class UserDirectory:
@@ -107,115 +87,148 @@ class UserDirectory:
 
     def _with_roles(self, name: str, roles: list[str]) -> User:
         if ROOT in roles:
-            everything = RoleRights(_ALL_KEYS, _ALL_KEYS)
-            return User(name, ("",), ("",), is_admin=True, role_rights=everything)
-        granted = [it for role in roles for it in self.accounts.roles.get(role, ())]
-        readable = (_range_of(it) for it in granted if it.access != "WRITE")
-        writable = (_range_of(it) for it in granted if it.access != "READ")
-        rights = RoleRights(KeyRanges.union(readable), KeyRanges.union(writable))
-        return User(name, role_rights=rights)
+            return User(name, ALL_RIGHTS, is_admin=True)
+        grants = [it for role in roles for it in self.accounts.roles.get(role, ())]
+        return User(name, RoleRights(grants))
 
 
 class EtcdUsers:
     """Looks users up in the accounts that this node has applied."""
 
+    is_replicated = True
+    insecure_too = False
+
     def __init__(
-        self, store: KeyValueStore, hashing: HashingQueue, *, uses_common_names: bool
+        self,
+        store: KeyValueStore,
+        hashing: HashingQueue,
+        clock: IReactorTime,
+        *,
+        uses_common_names: bool,
     ) -> None:
         """:param uses_common_names: whether a client's certificate names a user."""
         self._store = store
-        self._hashing = hashing
+        self._passwords = PasswordChecks(self._hash_of, hashing, clock)
         self._uses_common_names = uses_common_names
         self._directory = UserDirectory(_NO_ACCOUNTS)
-        #: For each user, a quick digest of the last correct password and its hash.
-        self._verified: dict[str, bytes] = {}
-        #: The digests of wrong passwords, which outdated clients keep sending, oldest
-        #: first. Each is kept with its address, so that no other can test for it.
-        self._rejected: OrderedDict[tuple[str, bytes], None] = OrderedDict()
-        self._digest_key = token_bytes()
 
     @property
     def directory(self) -> UserDirectory:
         accounts = self._store.accounts or _NO_ACCOUNTS
         if accounts is not self._directory.accounts:
             self._directory = UserDirectory(accounts)
-            for name in self._verified.keys() - accounts.users.keys():
-                del self._verified[name]
+            self._passwords.keep_only(accounts.users)
         return self._directory
 
     @property
     def is_enforced(self) -> bool:
         return self.directory.accounts.is_enabled
 
-    def find(self, authorization: bytes | None) -> User | None:
-        if authorization is None:
-            return _ANYONE
-        directory, token = self.directory, authorization.removeprefix(b"Bearer ")
-        if (name := directory.names_by_token.get(token)) is not None:
-            return directory.user(name)
-        login = Login.of(authorization)
-        return None if login is None else self.find_verified(login)
+    async def prepare(
+        self, request: AnyRequest, until_fresh: Callable[[ReadLevel], Awaitable[None]]
+    ) -> None:
+        """Apply every acknowledged change to the users, and verify any password."""
+        is_exempt = _is_exempt(request)
+        method = b"GET" if request.method == b"HEAD" else request.method
+        is_status = b"%b %b" % (method, request.path) in _STATUS_REQUESTS
+        if request.path == LOGIN_PATH or not (is_exempt or is_status):
+            await until_fresh(ReadLevel.LEASE)
+        login = _login_in(authorization_in(request))
+        if is_exempt or login is None or not self.is_enforced:
+            return
+        if request.as_user is None or not self._passwords.is_verified(login):
+            await self._passwords.verify(login, request.address)
 
-    def find_by_certificate(self, certificate: bytes) -> User | None:
-        name = _common_name(certificate) if self._uses_common_names else None
-        return self.directory.user(name) if name else None
+    def must_prepare(self, request: AnyRequest) -> bool:
+        # If the right password were recognised earlier, guesses would be unlimited.
+        return _login_in(authorization_in(request)) is not None
+
+    def authenticate(self, request: AnyRequest) -> User | None:
+        try:
+            user = self.find_again(request)
+        except LookupError:
+            # Counting a token that has ended would keep its client from logging in.
+            raise unauthorized(request) from None
+        if (
+            user is ANONYMOUS
+            and request.method == b"POST"
+            and request.path.startswith(b"/v3/")
+        ):
+            # The audit log would skip this status for a read.
+            request.as_user, request.only_reads = user, False
+            # etcd's clients log in after this error.
+            message = "etcdserver: user name is empty"
+            raise Refusal(ErrorCode.NOT_AUTHENTICATED, message, status=400)
+        return user
+
+    def find_again(self, request: AnyRequest) -> User | None:
+        if not self.is_enforced or _is_exempt(request):
+            return None
+        authorization, certificate = authorization_in(request), certificate_in(request)
+        login = _login_in(authorization)
+        if login is not None and self._passwords.is_verified(login):
+            return self.directory.user(login.name)
+        user = self.find_at_once(authorization, certificate)
+        is_nameless = user is ANONYMOUS and certificate and self._uses_common_names
+        if is_nameless and request.channel.is_multiplexed:
+            # As in etcd, it has no roles over gRPC, but JSON clients must log in.
+            return User("", RoleRights(()))
+        return user
+
+    def find_at_once(
+        self, authorization: bytes | None, certificate: bytes | None = None
+    ) -> User | None:
+        directory = self.directory
+        if not directory.accounts.is_enabled:
+            return None
+        if authorization is not None:
+            return directory.user(
+                directory.names_by_token[token_in(authorization) or b""]
+            )
+        name = certificate and self._uses_common_names and _common_name(certificate)
+        return directory.user(name) if name else ANONYMOUS
+
+    async def log_in(self, request: AnyRequest, name: str, password: str) -> bytes:
+        """Return a token, which is valid only if the accounts have a key by then."""
+        login = Login(name, password.encode())
+        await self._passwords.verify(login, request.address)
+        if not self._passwords.is_verified(login):
+            raise LookupError(self._describe(login))
+        request.as_user = self.directory.user(name)
+        return self.directory.token_of(name)
 
     def describe(self, authorization: bytes) -> str:
+        return self._describe(_login_in(authorization))
+
+    def _describe(self, login: Login | None) -> str:
         # An unknown name might be a password in the wrong field.
-        login = Login.of(authorization)
         if login is None or login.name not in self.directory.accounts.users:
             return "unknown user"
         return f"wrong password for {self.directory.user(login.name).label}"
-
-    def find_verified(self, login: Login) -> User | None:
-        """Return the user of a password that :meth:`verify` has found to be correct."""
-        digest = self._digest(login, self._hash_of(login.name))
-        if not hmac.compare_digest(digest, self._verified.get(login.name, b"")):
-            return None
-        return evolve(self.directory.user(login.name), is_guessable=True)
-
-    def has_judged(self, login: Login, address: str) -> bool:
-        """Return whether a password from an address needs no hashing."""
-        password_hash = self._hash_of(login.name)
-        return (
-            not password_hash
-            or self.find_verified(login) is not None
-            or (address, self._digest(login, password_hash)) in self._rejected
-        )
-
-    async def verify(self, login: Login, address: str) -> bool:
-        """
-        Return whether a password is correct, and remember the result.
-
-        :raises Refusal: if too many passwords are waiting.
-        """
-        # The password may be set again meanwhile, possibly to the same text.
-        while not self.has_judged(login, address):
-            password_hash = self._hash_of(login.name)
-            digest = self._digest(login, password_hash)
-            if await self._hashing.run(
-                passwords.matches, login.password, password_hash
-            ):
-                self._verified[login.name] = digest
-            else:
-                self._rejected[address, digest] = None
-                if len(self._rejected) > _MAX_REJECTED:
-                    self._rejected.popitem(last=False)
-        return self.find_verified(login) is not None
 
     def _hash_of(self, name: str) -> str:
         account = self.directory.accounts.users.get(name)
         return (account and account.password_hash) or ""
 
-    def _digest(self, login: Login, password_hash: str) -> bytes:
-        text = b"%b %b" % (password_hash.encode(), login.password)
-        return hmac.digest(self._digest_key, text, "sha256")
+
+def _login_in(authorization: bytes | None) -> Login | None:
+    """Parse an ``Authorization`` header; ``None`` unless it has a password."""
+    scheme, _, value = (authorization or b"").strip().partition(b" ")
+    if scheme.lower() == b"basic":
+        with suppress(ValueError):
+            name, _, password = b64decode(value).partition(b":")
+            return Login(name.decode(), password)
+    return None
 
 
-def _range_of(permission: Permission) -> KeyRange:
-    first, end = bounds_of(permission.key, permission.range_end)
-    # No key is empty, so a range from the smallest key begins with the prefix of all.
-    return KeyRange(KEYS if first == KEYS + "\0" else first, end)
+def _is_exempt(request: AnyRequest) -> bool:
+    """Return whether a request needs no user."""
+    # As in etcd, these rely on the network or on certificates: the metrics, and the few
+    # routes of the ports for peers and for probes.
+    channel = getattr(request, "channel", None)
+    is_restricted = channel is not None and channel.restriction is not None
+    is_metrics = request.path == b"/metrics" and request.method in (b"GET", b"HEAD")
+    return is_restricted or is_metrics or is_public(request)
 
 
 @lru_cache(256)

@@ -16,6 +16,9 @@ from __future__ import annotations
 from math import ceil
 from typing import TYPE_CHECKING
 
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -28,7 +31,7 @@ FIRST = 10
 PAUSE_SECONDS = 6.0
 
 #: For how many of etcd's users an address may use up its wrong passwords before all of
-#: its logins are throttled. Otherwise one client could fill the hashing queue.
+#: its logins are throttled. Otherwise one client could keep the node hashing.
 USERS_PER_ADDRESS = 10
 
 #: How many addresses, and users at addresses, are tracked. Any others share one limit.
@@ -50,13 +53,27 @@ class LoginThrottle:
         """Whether any address is currently throttled."""
         return self._clock.seconds() < self._over_at
 
-    def wait(self, address: str, user: str | None = None) -> int:
-        """Return how many seconds an address must wait before its next attempt."""
-        until = max(
-            self._forgotten_at.get(key, 0.0) for key, _ in self._costs(address, user)
+    def wait(self, address: str, user: str | None = None, pending: int = 0) -> int:
+        """
+        Return how many seconds an address must wait before its next attempt.
+
+        :param pending: how many further attempts to count as if they had failed.
+        """
+        now = self._clock.seconds()
+        left = max(
+            max(0.0, self._forgotten_at.get(key, now) - now) + pending * seconds
+            for key, seconds in self._costs(address, user)
         )
-        left = until - self._clock.seconds()
         return max(0, ceil(left - (FIRST - 1) * PAUSE_SECONDS))
+
+    def check(self, address: str, user: str | None = None) -> None:
+        """Raise ``Refusal`` if an address must wait, even with the right password."""
+        if seconds := self.wait(address, user):
+            raise Refusal(
+                ErrorCode.LOGIN_THROTTLED,
+                f"too many wrong passwords from this address; try again in {seconds} s",
+                retry_after=seconds,
+            )
 
     def add(self, address: str, user: str | None = None) -> None:
         """Record a failed login from an address, possibly as one of etcd's users."""
@@ -65,12 +82,6 @@ class LoginThrottle:
             until = max(now, self._forgotten_at.get(key, now)) + seconds
             self._forgotten_at[key] = until
             self._over_at = max(self._over_at, until - (FIRST - 1) * PAUSE_SECONDS)
-
-    def forgive(self, address: str, user: str) -> None:
-        """Undo one :meth:`add`, because the password has turned out to be right."""
-        for key, seconds in self._costs(address, user):
-            if key in self._forgotten_at:
-                self._forgotten_at[key] -= seconds
 
     def _costs(self, address: str, user: str | None) -> Iterator[tuple[str, float]]:
         """Yield each key that a failed login counts against, and for how long."""

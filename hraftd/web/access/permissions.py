@@ -1,15 +1,12 @@
 """
-Authentication and authorisation of requests, on a node that has users.
+Authorisation of requests, on a node that has users.
 
-The users come from a secure cluster's file (:mod:`.file_users`), or else from etcd's
-API (:mod:`.etcd_users`). Both kinds go through the same checks. etcd's users are
-replicated state with slow password hashes, so a request has to wait for
-:meth:`Permissions.prepare` before it is checked.
+A :class:`.authentication.UserSource` identifies the user: from a secure cluster's file
+(:mod:`.file_users`), or else from etcd's API (:mod:`.etcd_users`). Both kinds then go
+through the same checks.
 
-:class:`Permissions` identifies the user from the ``Authorization`` header, or else from
-the connection's client certificate. For most requests, the method, path and query are
-enough to authorise the request, so a forbidden request is rejected before its body is
-read. Only ``POST /key`` and ``POST /txn`` name their keys in the body;
+For most requests, the method, path and query are enough, so a forbidden request is
+rejected before its body is read. ``POST /key`` and ``POST /txn`` name their keys there;
 :meth:`Permissions.check_command` checks those.
 
 The fast path (the shortcut that bypasses twisted.web) serves only permitted requests,
@@ -19,26 +16,23 @@ already been checked by that node.
 
 from __future__ import annotations
 
-from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
-from prometheus_client.metrics_core import CounterMetricFamily
-from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from hraftd.common.log_throttle import LogThrottle
-from hraftd.common.parsing import ReadLevel
 from hraftd.kv.commands import DeletePrefix
 from hraftd.kv.declarations import keys_of
 from hraftd.kv.etcd.layout import KEYS, LEASES, MEMBERS
-from hraftd.security.tokens import is_token
+from hraftd.security.tokens import token_in
 from hraftd.server.requests.error_codes import ErrorCode
-from hraftd.web.access.etcd_users import EtcdUsers, Login
-from hraftd.web.access.file_users import FileUsers
-from hraftd.web.access.login_throttle import LoginThrottle
-from hraftd.web.access.origin_checks import is_browser, is_from_page
-from hraftd.web.monitoring.probe_paths import RAW_PROBE_PATHS
+from hraftd.web.access.authentication import (
+    UserSource,
+    authorization_in,
+    certificate_in,
+    unauthorized,
+)
 from hraftd.web.parsing.target import (
     ELSEWHERE,
     deleted_prefix,
@@ -50,240 +44,36 @@ from hraftd.web.parsing.target import (
 from hraftd.web.responses import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
-    from prometheus_client.metrics_core import Metric
     from twisted.internet.interfaces import IReactorTime
-    from twisted.python.failure import Failure
 
     from hraftd.gateway.limits import Limits
     from hraftd.kv.commands import Write
     from hraftd.security.users import User
     from hraftd.web.any_request import AnyRequest
 
-#: The first segment of the paths that need no authentication: health probes, and paths
-#: whose response is the same on every node of a given version.
-_PUBLIC_PATHS = frozenset(
-    {b"healthz", b"readyz", b"openapi.json", b"", b"page", b"version", b"health"}
-)
-
-_LOGIN_PATH = b"/v3/auth/authenticate"
-
-#: The requests that reveal no key. They are checked against the etcd users that the
-#: node has, so that a node without a leader can still be inspected.
-_STATUS_REQUESTS = frozenset(
-    {
-        *(b"GET /status", b"GET /nodes", b"GET /leader", b"GET /events"),
-        b"POST /v3/maintenance/status",
-        b"POST /v3/maintenance/alarm",
-        b"POST /v3/cluster/member/list",
-    }
-)
-
-_WRONG_PASSWORD = "wrong user name or password"
-
 #: All query parameters of requests that read multiple keys.
 _RANGE_PARAMETERS = ("after", "freshness", "level", "limit", "prefix")
 
-#: The authentication schemes that a 401 offers. Programs such as wget send a password
-#: only if they are offered Basic. Browsers must not be offered it: they would prompt
-#: for the password and then add it to requests from any page.
-_TO_BROWSERS = b'Bearer realm="hraftd"'
-_TO_PROGRAMS = b'Basic realm="hraftd", ' + _TO_BROWSERS
-
-
-class UserSource(Protocol):
-    """Where a node's users come from."""
-
-    @property
-    def is_enforced(self) -> bool:
-        """Whether requests need a user now."""
-
-    def find(self, authorization: bytes | None) -> User | None:
-        """Return a header's user, ``anyone`` without a header, or else ``None``."""
-
-    def find_by_certificate(self, certificate: bytes) -> User | None:
-        """Return the user of a client's certificate, given in DER."""
-
-    def describe(self, authorization: bytes) -> str:
-        """Describe credentials that match no user, in a form that is safe to log."""
-
 
 class Permissions:
-    """
-    Identifies the user of each request, and rejects what that user may not do.
-
-    :ivar insecure_requests: how many unencrypted or anonymous requests were served.
-    :ivar file_users: the source of the users, if it is a secure cluster's file.
-    :ivar etcd_users: the source otherwise.
-    """
+    """Rejects what the user of a request may not do."""
 
     _log = Logger()
 
     def __init__(
         self,
-        source: FileUsers | EtcdUsers,
+        users: UserSource,
         limits: Limits,
         clock: IReactorTime,
         has_route: Callable[[bytes, Sequence[bytes | str]], bool],
     ) -> None:
         """:param has_route: whether a route serves a method and a path's segments."""
-        self._source: UserSource = source
-        self.file_users = source if isinstance(source, FileUsers) else None
-        self.etcd_users = source if isinstance(source, EtcdUsers) else None
+        self.users = users
         self._has_route = has_route
         self._limits = limits
-        self._clock = clock
         self._log_throttle = LogThrottle(clock)
-        self._daily = LogThrottle(clock, pause=86_400.0)
-        self._login_throttle = LoginThrottle(clock)
-        #: The waiters for each address and password that is being hashed.
-        self._verifying: dict[tuple[str, Login], list[Deferred[None]]] = {}
-        #: Called when the fast path must discard its cached authentication results.
-        self.forget_users: Callable[[], object] = lambda: None
-        #: Whether requests without TLS or without a user may do everything.
-        self.insecure_too = (
-            isinstance(source, FileUsers) and source.security.insecure_too
-        )
-        self.insecure_requests = 0
-
-    def find(self, authorization: bytes | None) -> User | None:
-        """
-        Return the user of a request that arrived over TLS.
-
-        :param authorization: the ``Authorization`` header; ``None`` if it is absent.
-        :return: the user, or ``None`` if no access restrictions apply to the request.
-        :raises LookupError: if the password does not belong to any user.
-        """
-        if authorization is None and self.insecure_too:
-            return None
-        user = self._source.find(authorization)
-        if user is None:
-            raise LookupError
-        return user
-
-    @property
-    def requires_users(self) -> bool:
-        """Whether the node identifies the user of every request."""
-        return self._source.is_enforced and not self.insecure_too
-
-    def find_for_any_address(self, authorization: bytes | None) -> User | None:
-        """
-        Look up a request's user without knowing the client's address.
-
-        The fast path uses this, because it does not consider client addresses.
-
-        :raises LookupError: if the password is unknown, or if the user could be locked
-            out at some addresses because of too many wrong passwords.
-        """
-        if self._has_etcd_password(authorization):
-            raise LookupError
-        user = self.find(authorization)
-        if (
-            user is not None
-            and user.is_guessable
-            and self._login_throttle.is_throttling
-        ):
-            raise LookupError
-        return user
-
-    def find_at_once(
-        self, authorization: bytes | None, certificate: bytes | None
-    ) -> User | None:
-        """Return a request's user, or ``None`` if :meth:`check` has more to do."""
-        if not self.requires_users:
-            return None
-        if authorization is None and certificate is not None:
-            return self._source.find_by_certificate(certificate)
-        try:
-            return self.find_for_any_address(authorization)
-        except LookupError:
-            return None
-
-    def _has_etcd_password(self, authorization: bytes | None) -> bool:
-        """
-        Return whether a header has a password for one of etcd's users.
-
-        Such a request must wait for :meth:`prepare`, which counts wrong passwords. If
-        the right password were recognised earlier, a client could guess without limit.
-        """
-        return self.etcd_users is not None and Login.of(authorization) is not None
-
-    def _check_throttle(self, request: AnyRequest) -> None:
-        """
-        Raise a refusal if a request's address has sent too many wrong passwords.
-
-        This applies even if the current request has the right password.
-        """
-        login = Login.of(_authorization(request)) if self.etcd_users else None
-        name = None if login is None else login.name
-        if seconds := self._login_throttle.wait(request.address, name):
-            if is_token(_authorization(request)):
-                # Only this makes a client with an outdated token log in again.
-                raise _unauthorized(request, _WRONG_PASSWORD)
-            raise Refusal(
-                ErrorCode.LOGIN_THROTTLED,
-                f"too many wrong passwords from this address; try again in {seconds} s",
-                retry_after=seconds,
-            )
-
-    def _record_failed_login(self, address: str, name: str | None = None) -> None:
-        was_throttling = self._login_throttle.is_throttling
-        self._login_throttle.add(address, name)
-        if self._login_throttle.is_throttling and not was_throttling:
-            self.forget_users()
-
-    async def prepare(
-        self, request: AnyRequest, until_fresh: Callable[[ReadLevel], Awaitable[None]]
-    ) -> None:
-        """
-        Wait until :meth:`check` can judge a request. Only etcd's users need this.
-
-        This node then has every change to the users that was acknowledged before the
-        request arrived, and has verified the request's password.
-
-        :raises Refusal: if the node has no leader, the address is throttled, or too
-            many passwords are waiting.
-        """
-        if self.etcd_users is None or self._is_exempt(request):
-            return
-        method = b"GET" if request.method == b"HEAD" else request.method
-        if b"%b %b" % (method, request.path) not in _STATUS_REQUESTS:
-            await until_fresh(ReadLevel.LEASE)
-        login = Login.of(_authorization(request))
-        if login is None or not self.etcd_users.is_enforced:
-            return
-        if request.as_user is None:
-            # This comes first, so that not even its timing depends on the password.
-            self._check_throttle(request)
-        if not self.etcd_users.has_judged(login, request.address):
-            await self._verify(request.address, login)
-
-    def _verify(self, address: str, login: Login) -> Deferred[None]:
-        """
-        Hash a password, and count it if it is wrong.
-
-        That a password has to be hashed already shows that it is not the remembered
-        one. So it counts as wrong from now on, even if its client does not wait, until
-        it turns out to be right. Equal attempts that overlap count once.
-        """
-        verified = Deferred[None]()
-        if (address, login) in self._verifying:
-            self._verifying[address, login].append(verified)
-            return verified
-        self._record_failed_login(address, login.name)
-        self._verifying[address, login] = [verified]
-
-        def ended(outcome: bool | Failure) -> None:
-            if outcome is True:
-                self._login_throttle.forgive(address, login.name)
-            for each in self._verifying.pop((address, login)):
-                # A Deferred that was cancelled ignores this.
-                each.callback(None if isinstance(outcome, bool) else outcome)
-
-        assert self.etcd_users is not None
-        Deferred.fromCoroutine(self.etcd_users.verify(login, address)).addBoth(ended)
-        return verified
 
     def check_early(self, request: AnyRequest) -> bool:
         """
@@ -292,28 +82,15 @@ class Permissions:
         :return: false if the verdict has to wait, because the request has a password,
             or because this node may lack the change that allows the request.
         """
-        if self._has_etcd_password(_authorization(request)):
+        if self.users.must_prepare(request):
             return False
         try:
             self.check(request)
         except Refusal:
-            if self.etcd_users is None:
+            if not self.users.is_replicated:
                 raise
             return False
         return True
-
-    def _is_exempt(self, request: AnyRequest) -> bool:
-        """Return whether a request needs no user."""
-        is_read = request.method in (b"GET", b"HEAD")
-        if request.method == b"OPTIONS" or (is_read and _is_public(request.path)):
-            return True
-        if self.etcd_users is None:
-            return False
-        # As in etcd, these rely on the network or on certificates: the metrics, and the
-        # few routes of the ports for peers and for probes.
-        channel = getattr(request, "channel", None)
-        is_restricted = channel is not None and channel.restriction is not None
-        return is_restricted or (is_read and request.path == b"/metrics")
 
     def check(self, request: AnyRequest) -> None:
         """
@@ -321,44 +98,9 @@ class Permissions:
 
         :raises Refusal: 401, 403 or 429 if it is not allowed; 400 if it is malformed.
         """
-        if self.insecure_too and not request.isSecure():
-            request.is_insecure = True
-            if request.requestHeaders.hasHeader(b"Authorization"):
-                self.record_plain_password(request.address)
-            return
-        if self._is_exempt(request) or not self._source.is_enforced:
-            request.as_user = None
-            return
-        if (owner := self._certificate_owner(request)) is not None:
-            request.as_user = owner
-            self._check_rights(request, owner, segments(request.path))
-            return
-        try:
-            user = self.find(_authorization(request))
-        except LookupError:
-            # For etcd's users, _verify counts the passwords. Counting outdated tokens
-            # too would keep their clients from logging in again.
-            if self.etcd_users is None:
-                self._check_throttle(request)
-                self._record_failed_login(request.address)
-            elif request.path == _LOGIN_PATH and not Login.of(_authorization(request)):
-                # Go's client sends along the token that it got from etcd.
-                return
-            raise _unauthorized(request, _WRONG_PASSWORD) from None
-        if user is None:
-            request.is_insecure = True
-            return
-        if user.is_guessable and request.as_user is None:
-            self._check_throttle(request)
-        request.as_user = user
-        self._check_rights(request, user, segments(request.path))
-
-    def _certificate_owner(self, request: AnyRequest) -> User | None:
-        """Return the user of a request's certificate; any other one is ignored."""
-        certificate = _certificate(request)
-        if certificate is None:
-            return None
-        return self._source.find_by_certificate(certificate)
+        user = request.as_user = self.users.authenticate(request)
+        if user is not None:
+            self._check_rights(request, user, segments(request.path))
 
     def check_found(self, request: AnyRequest, parts: Sequence[bytes | str]) -> None:
         """
@@ -366,7 +108,7 @@ class Permissions:
 
         :param parts: the request's path, as split by :func:`.segments`.
         """
-        if self.insecure_too or request.channel.certificate is not None:
+        if self.users.insecure_too or request.channel.certificate is not None:
             # Who the user is, and whether rights apply, depends on the connection.
             request.as_user = None
             self.check(request)
@@ -384,29 +126,15 @@ class Permissions:
             _check_read(request, user, key)
         _check_write(request, user, changed)
 
-    def check_again(self, request: AnyRequest) -> None:
-        """Authorise a request again, in case access rights have changed."""
-        if not self._stays_allowed(request):
-            self.check(request)
-
-    def _stays_allowed(self, request: AnyRequest) -> bool:
-        """Return whether an earlier request is not subject to any user's rights."""
-        # etcd's authentication may have been enabled since the request began.
-        return request.as_user is None and self.etcd_users is None
-
     def still_allows(self, request: AnyRequest) -> bool:
         """Return whether the current access rights still allow an earlier request."""
-        if self._stays_allowed(request) or not self._source.is_enforced:
-            return True
-        authorization = _authorization(request)
-        user = self._certificate_owner(request) or self._source.find(authorization)
         try:
-            if user is not None:
-                self._check_rights(request, user, segments(request.path))
-        except Refusal:
+            if (user := self.users.find_again(request)) is None:
+                return True
+            self._check_rights(request, user, segments(request.path))
+        except (LookupError, Refusal):
             return False
-        may_continue = request.may_continue
-        return user is not None and (may_continue is None or may_continue(user))
+        return request.may_continue is None or request.may_continue(user)
 
     def _check_rights(
         self, request: AnyRequest, user: User, parts: Sequence[bytes | str]
@@ -439,10 +167,10 @@ class Permissions:
                     what = f"is not allowed to write all keys with the prefix {quoted}"
                     raise _refusal(request, user, what)
             case b"POST", b"key":
-                if not user.write:
+                if not user.rights.own_api.write:
                     raise _refusal(request, user, "is not allowed to write any keys")
             case b"POST", b"txn":
-                if not user.read:
+                if not user.rights.own_api.read:
                     raise _refusal(request, user, "is not allowed to read any keys")
             case b"POST", b"call" | b"query", segment:
                 name = unquote(segment)
@@ -462,11 +190,8 @@ class Permissions:
                     )
             case b"POST", bytes(path) if path.startswith(b"v3%2F"):
                 # hraftd.etcd_api checks the keys in the body.
-                if user.read or user.role_rights or request.path == _LOGIN_PATH:
-                    return
-                if self.etcd_users is not None:
-                    raise _no_user_name(request)
-                raise _refusal(request, user, "is not allowed to read any keys")
+                if not user.rights.may_use_etcd:
+                    raise _refusal(request, user, "is not allowed to read any keys")
             case b"GET", b"status" | b"nodes" | b"leader" | b"metrics" | b"events":
                 if not user.is_known:
                     raise _needs_user(request)
@@ -479,36 +204,20 @@ class Permissions:
                 if not user.is_known:
                     raise _needs_user(request)
 
-    def record_insecure(self, address: str, missing: str, requests: int = 1) -> None:
-        """Count unencrypted or anonymous requests; warn once a day per client."""
-        self.insecure_requests += requests
-        text = (
-            "the client at {address} still connects without {missing}, which works "
-            "only with --insecure-too{left_out}"
-        )
-        write = partial(self._log.warn, text, address=address, missing=missing)
-        self._daily.log(address, missing, lambda more: write(left_out=more), first=1)
+    def record_refusal(self, request: AnyRequest, wrong_login: str = "") -> None:
+        """
+        Log that a request was denied access; these messages are throttled.
 
-    def record_plain_password(self, address: str) -> None:
-        """Warn that a client sent a password without TLS; warnings are throttled."""
-        text = (
-            "the client at {address} sent its password unencrypted; switch the "
-            "client to https:// and change the password{left_out}"
-        )
-        write = partial(self._log.warn, text, address=address)
-        kind = "password without TLS"
-        self._log_throttle.log(
-            address, kind, lambda more: write(left_out=more), first=1
-        )
-
-    def record_refusal(self, request: AnyRequest) -> None:
-        """Log that a request was denied access; these messages are throttled."""
+        :param wrong_login: describes the credentials in the request's body, if any.
+        """
         address = request.address
-        user, authorization = request.as_user, _authorization(request)
-        has_token = is_token(authorization)
-        if user is not None and user.is_known:
+        user, authorization = request.as_user, authorization_in(request)
+        has_token = token_in(authorization) is not None
+        if wrong_login:
+            kind = "unknown password"
+        elif user is not None and user.is_known:
             kind = f"permission denied for {user.label}"
-        elif _certificate(request) is not None:
+        elif certificate_in(request) is not None:
             kind = "unknown or removed client certificate"
         elif authorization is None:
             kind = "no credentials provided"
@@ -520,24 +229,17 @@ class Permissions:
         def write(left_out: str) -> None:
             reason = kind
             if user is None and authorization is not None and not has_token:
-                reason = self._source.describe(authorization)
+                reason = self.users.describe(authorization)
             line = b"%b %b" % (request.method, request.path)
             self._log.info(
                 "refused {request} from {address}: {reason}{left_out}",
                 request=quote_briefly(line.decode("ascii", "replace")),
                 address=address,
-                reason=reason,
+                reason=wrong_login or reason,
                 left_out=left_out,
             )
 
         self._log_throttle.log(address, kind, write)
-
-    def metrics(self) -> Iterator[Metric]:
-        yield CounterMetricFamily(
-            "hraftd_insecure_requests",
-            "Unencrypted or anonymous requests that were allowed by --insecure-too.",
-            value=self.insecure_requests,
-        )
 
 
 def _check_read(request: AnyRequest, user: User, key: str) -> None:
@@ -571,53 +273,6 @@ def _refusal(request: AnyRequest, user: User, what: str) -> Refusal:
 
 def _needs_user(request: AnyRequest) -> Refusal:
     message = "authentication required; use -u NAME:PASSWORD"
-    if _certificate(request) is not None:
+    if certificate_in(request) is not None:
         message += " (the client certificate has been removed, or is not a user's)"
-    return _unauthorized(request, message)
-
-
-def _no_user_name(request: AnyRequest) -> Refusal:
-    """Return etcd's error for a request without a user, after which clients log in."""
-    # The audit log would skip this status for a read.
-    request.only_reads = False
-    return Refusal(
-        ErrorCode.NOT_AUTHENTICATED, "etcdserver: user name is empty", status=400
-    )
-
-
-def _unauthorized(request: AnyRequest, message: str) -> Refusal:
-    """Set the ``WWW-Authenticate`` header, and return a 401 refusal to raise."""
-    offer = _TO_BROWSERS if is_browser(request) else _TO_PROGRAMS
-    request.setHeader(b"WWW-Authenticate", offer)
-    return Refusal(ErrorCode.NOT_AUTHENTICATED, message)
-
-
-def _certificate(request: AnyRequest) -> bytes | None:
-    """
-    Return the client certificate that identifies a request's user, if any.
-
-    A password takes precedence, as in etcd. A browser's certificate never counts,
-    because a browser presents it on behalf of any site's pages.
-    """
-    # twisted.web takes the channel from a request that has ended.
-    channel = getattr(request, "channel", None)
-    certificate: bytes | None = None if channel is None else channel.certificate
-    if certificate is None:
-        return None
-    has_header = request.requestHeaders.hasHeader
-    if has_header(b"Authorization") or is_from_page(has_header):
-        return None
-    return certificate
-
-
-def _is_public(path: bytes) -> bool:
-    return path in RAW_PROBE_PATHS or segments(path)[0] in _PUBLIC_PATHS
-
-
-def _authorization(request: AnyRequest) -> bytes | None:
-    values = request.requestHeaders.getRawHeaders(b"Authorization")
-    # Go's client sends its outdated token along when it asks for a new one.
-    if values is None or (request.path == _LOGIN_PATH and any(map(is_token, values))):
-        return None
-    # Joining duplicate headers gives a value that matches no user.
-    return b", ".join(values)
+    return unauthorized(request, message)

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
+    from hraftd.gateway.reads import Freshness
     from hraftd.security.users import User
     from hraftd.web.connections.backpressure import Output
     from hraftd.web.connections.channel import Channel
@@ -71,6 +72,8 @@ class Request(PlainRequest):
     content: BytesIO
     #: The user whose permissions apply, set by the site; ``None`` if unrestricted.
     as_user: User | None = None
+    #: Only the fast path records this, to spare a read its second wait.
+    waited_for: Freshness | None = None
     #: Whether the request is served despite lacking TLS or a user.
     is_insecure = False
     #: Set by the route if the request changes nothing, despite its method.

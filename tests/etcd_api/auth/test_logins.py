@@ -12,16 +12,19 @@ from cryptography.hazmat.primitives.asymmetric import ed25519
 from cryptography.hazmat.primitives.serialization import Encoding
 from twisted.logger import capturedLogs, formatEvent
 
-from hraftd.kv.accounts import MAX_BYTES
+from hraftd.gateway.backups.backup_file import BackupReader
+from hraftd.kv.accounts import MAX_BYTES, Account
 from hraftd.kv.commands import SetAccounts
 from hraftd.kv.snapshot import accounts_in
 from hraftd.security.passwords import MAX_COST, hash_password
 from hraftd.security.users import basic_authorization
+from hraftd.web.access import hashing_queue
 from hraftd.web.access.audit import AuditLog
 from hraftd.web.access.etcd_users import UserDirectory
 from hraftd.web.access.login_throttle import FIRST, PAUSE_SECONDS, USERS_PER_ADDRESS
 from tests.etcd_api import b64
 from tests.etcd_api.auth import SUFFIX, EtcdNode
+from tests.etcd_api.auth.test_staying_closed import backup_of
 from tests.etcd_api.grpc import Client, framed, message
 from tests.tools.grpc_codes import Code
 from tests.web import received
@@ -72,20 +75,64 @@ def test_token_does_not_survive_disabling_or_its_user(node: EtcdNode) -> None:
         ("user/delete", {"name": "ops"}),
         ("user/revoke", {"name": "ops", "role": "root"}),
         ("user/changepw", {"name": "ops", "password": "new"}),
+        ("user/changepw", {"name": "root", "password": "new"}),
     ],
 )
-def test_backup_of_a_former_root_cannot_forge_tokens(
+def test_change_to_an_administrator_ends_no_token_of_another_user(
     node: EtcdNode, method: str, fields: dict
 ) -> None:
     node.add_user("ops")
     node.manage("user/grant", user="ops", role="root")
-    first_chunk, *_ = node.store.snapshot()
-    leaked = accounts_in(first_chunk)
-    forged = UserDirectory(leaked).token_of("root").decode()
-    assert read(node, forged) == 200
+    token = node.login("app")
     node.manage(method, **fields)
-    assert read(node, node.login("app")) == 200
+    assert read(node, token) == 200
+
+
+def test_backup_yields_no_token(node: EtcdNode) -> None:
+    backup, reader = backup_of(node), BackupReader()
+    first_chunk, *_ = reader.feed(backup)
+    reader.end()
+    assert node.store.accounts.token_key not in backup
+    forged = UserDirectory(accounts_in(first_chunk)).token_of("root").decode()
+    assert (read(node, forged), read(node, node.root)) == (401, 200)
+    node.manage("tokens/revoke")
     assert read(node, forged) == 401
+
+
+def test_only_root_replaces_the_key_and_needs_no_password() -> None:
+    node = EtcdNode()
+    node.add_user("app", ("READ", "k", ""))
+    node.manage("user/add", name="root", options={"no_password": True})
+    node.manage("user/grant", user="root", role="root")
+    node.manage("enable")
+    token = node.login("app")
+    node.root = UserDirectory(node.store.accounts).root_token.decode()
+    assert node.call(token, "auth/tokens/revoke").code == 403
+    node.manage("tokens/revoke")
+    assert read(node, node.login("app")) == 200
+    assert read(node, token) == read(node, node.root) == 401
+
+
+@pytest.mark.parametrize(
+    ("agent", "expected"),
+    [("grpc-dotnet/2.70", Code.UNAUTHENTICATED), ("grpc-go/1.59", Code.UNAVAILABLE)],
+)
+def test_watch_ends_with_the_status_on_which_its_client_logs_in(
+    node: EtcdNode, agent: str, expected: Code
+) -> None:
+    client, metadata = Client(node), {"token": node.login("app"), "user-agent": agent}
+    creation = framed(message((1, message((1, b"k")))))
+    watch = client.send(client.begin("Watch/Watch", **metadata), creation)
+    node.manage("user/changepw", name="app", password="new")
+    client.settle()
+    assert watch.status[0] == expected
+
+
+def test_login_ignores_the_password_of_a_proxy(node: EtcdNode) -> None:
+    fields = {"name": "app", "password": "app" + SUFFIX}
+    proxy = basic_authorization("proxy:secret").decode()
+    token = node.call(proxy, "auth/authenticate", **fields).json["token"]
+    assert read(node, f"Bearer {token}") == read(node, f"bearer {token}") == 200
 
 
 @pytest.mark.parametrize("headers", [(), ("Expect: 100-continue", "Content-Length: 1")])
@@ -162,6 +209,46 @@ def test_one_address_cannot_fill_the_hashing_queue(node: EtcdNode) -> None:
     assert set(codes) == {401, 429}
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("users", "addresses"), [(120, 1), (500, 1), (1, 600), (600, 6)]
+)
+def test_correct_passwords_wait_and_are_not_refused(
+    node: EtcdNode, users: int, addresses: int
+) -> None:
+    accounts, before = node.store.accounts.successor(), node.clock.thread_calls
+    account = Account(hash_password(b"right", bytes(16), 4))
+    accounts.users |= {f"user{number}": account for number in range(users)}
+    node.gateway.write(SetAccounts(accounts))
+    node.clock.pump([0.001] * 5)
+    logins = [
+        guess_from(node, f"fd00::{number % addresses}", f"user{number % users}:right")
+        for number in range(max(users, addresses))
+    ]
+    assert set(codes_of(node, logins)) == {200}
+    assert node.clock.thread_calls == before + users
+
+
+def test_remembered_password_waits_behind_guesses_like_any_other(
+    node: EtcdNode,
+) -> None:
+    passwords = [*range(2 * FIRST), "root" + SUFFIX]
+    guesses = [guess_from(node, "10.0.0.1", f"root:{it}") for it in passwords]
+    guesses.pop(FIRST).lose()
+    assert not any(it.transport.value() for it in guesses)
+    guesses.append(guess_from(node, "10.0.0.1", "app:app" + SUFFIX))
+    assert codes_of(node, guesses) == [401] * FIRST + [429] * FIRST + [200]
+
+
+def test_guesses_count_while_the_hashing_queue_is_full(
+    node: EtcdNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hashing_queue, "MAX_WAITING", 0)
+    passwords = [*range(FIRST), "root" + SUFFIX]
+    guesses = [guess_from(node, "10.0.0.1", f"root:{it}") for it in passwords]
+    assert codes_of(node, guesses) == [503] * FIRST + [429]
+
+
 def test_password_that_is_set_while_it_is_hashed_is_hashed_again(
     node: EtcdNode,
 ) -> None:
@@ -210,8 +297,10 @@ def test_user_without_a_usable_hash_cannot_log_in(node: EtcdNode) -> None:
 
 def test_client_may_give_a_hash_that_is_cheap_enough(node: EtcdNode) -> None:
     given = hash_password(b"given", bytes(16), 4)
-    node.manage("user/changepw", name="app", hashedPassword=b64(given))
-    assert log_in(node, "app", "given") == 200
+    # The salt's last digit has spare bits, which some libraries set.
+    for good in (given, given.replace("." * 22, "." * 21 + "A")):
+        node.manage("user/changepw", name="app", hashedPassword=b64(good))
+        assert log_in(node, "app", "given") == 200
     for bad in (b64(given.replace("$04$", f"${MAX_COST + 1}$")), b64("text"), "%"):
         fields = {"name": "app", "hashedPassword": bad}
         assert node.call(node.root, "auth/user/changepw", **fields).code == 400
@@ -267,7 +356,7 @@ def certificate_of(name: str) -> bytes:
     [
         (True, "CN=app", Code.OK),
         (True, "CN=stranger", Code.PERMISSION_DENIED),
-        (True, "O=app", Code.INVALID_ARGUMENT),
+        (True, "O=app", Code.PERMISSION_DENIED),
         (False, "CN=app", Code.INVALID_ARGUMENT),
     ],
 )
