@@ -120,6 +120,24 @@ def _variant(baseline: Load, name: str, title: str, **changes: Any) -> Load:
     )
 
 
+def _with_token(load: Load, title: str) -> Load:
+    """Return an HTTP load whose requests carry a token of one of etcd's users."""
+    features = evolve(load.features, user=True)
+    variant = _variant(load, f"{load.name}-user", title, features=features)
+    return evolve(variant, target=0.7, regression_target=None)
+
+
+_LEASE_GET = evolve(_GET, name="get-lease", kind=Kind.LEASE_READ)
+_GATEWAY_PUT = Load("gateway-put", "/v3/kv/put", _DURABLE, kind=Kind.GATEWAY_PUT)
+_GATEWAY_GET = Load(
+    "gateway-get",
+    "Range through the JSON API",
+    _DURABLE,
+    kind=Kind.GATEWAY_READ,
+    features=Features(etcd_keys=True),
+)
+
+
 def _real_clients(baseline: Load, name: str) -> tuple[Load, ...]:
     """
     Return a load with the headers of a proxy, and with a new connection.
@@ -175,7 +193,7 @@ LOADS: dict[str, tuple[Load, ...]] = {
     ),
     "http": (*_real_clients(_GET, "get"), *_real_clients(_PUT, "put")),
     "gateway": (
-        Load("gateway-put", "/v3/kv/put", _DURABLE, kind=Kind.GATEWAY_PUT),
+        _GATEWAY_PUT,
         Load("gateway-txn", "/v3/kv/txn", _DURABLE, kind=Kind.GATEWAY_TRANSACTION),
     ),
     "grpc": (
@@ -236,13 +254,12 @@ LOADS: dict[str, tuple[Load, ...]] = {
             Kind.WATCH,
             clients=16,
         ),
-        Load(
-            "gateway-get",
-            "Range through the JSON API",
-            _DURABLE,
-            kind=Kind.GATEWAY_READ,
-            features=Features(etcd_keys=True),
-        ),
+        _GATEWAY_GET,
+    ),
+    "tokens": (
+        _with_token(_LEASE_GET, "GET at level lease, as root"),
+        _with_token(_GATEWAY_GET, "Range in JSON"),
+        _with_token(_GATEWAY_PUT, "Put in JSON"),
     ),
     "variants": (
         _variant(_PUT, "tls", "With TLS", features=Features(tls=True)),

@@ -86,6 +86,7 @@ class Kind(Enum):
     LIST = "list"
     #: Reads a key from the node's own state, which may be stale.
     LOCAL_READ = "local read"
+    LEASE_READ = "lease read"
     LINEARIZABLE_READ = "linearizable read"
     #: Requests in etcd's JSON API, which both systems understand: a plain put, a
     #: conditional put, and a linearizable read.

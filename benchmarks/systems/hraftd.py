@@ -212,7 +212,7 @@ class Hraftd(System):
         if self.features.remote_calls and kind is Kind.PUT:
             arguments = f'{{"key": "{KEY}", "value": "{value}"}}'
             request = Request("POST", "/call/put", item=arguments)
-        if self.features.user:
+        if self.features.user and self.features.tls:
             return request.with_headers(f"Authorization: {_AUTHORIZATION}")
         return request
 
@@ -225,6 +225,12 @@ class Hraftd(System):
         if self.features.grpc:
             return run_grpc(port, workload)
         request = self.request(workload.kind, workload.value)
+        if self.features.user and not self.features.tls:
+            # Of etcd's users, only root may use hraftd's own API.
+            name = USER if request.is_base64 else "root"
+            login = {"name": name, "password": PASSWORD}
+            token = ask(port, "POST", "/v3/auth/authenticate", login)["token"]
+            request = request.with_headers(f"Authorization: {token}")
         if not workload.has_idempotency_key:
             return run_wrk(port, request, workload)
         # The Python clients send these two headers in this order.
@@ -259,6 +265,8 @@ def _request(kind: Kind, value: str) -> Request:
             return Request("GET", page, expected='"value"', expected_count=PAGE_KEYS)
         case Kind.LOCAL_READ:
             return Request("GET", path)
+        case Kind.LEASE_READ:
+            return Request("GET", f"{path}?level=lease")
         case Kind.LINEARIZABLE_READ:
             return Request("GET", f"{path}?level=linearizable")
         case Kind.GATEWAY_PUT | Kind.GATEWAY_TRANSACTION | Kind.GATEWAY_READ:
