@@ -240,6 +240,13 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within 30 days"
 
+      - alert: HraftdCredentialsDiffer
+        expr: max by (job) (hraftd_credentials_checksum) != min by (job) (hraftd_credentials_checksum)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The nodes have different users or admin passwords; see hraftd status
+
       - alert: HraftdSecurityOutdated
         expr: hraftd_security_outdated > 0
         for: 5m

@@ -165,6 +165,8 @@ CASES = {
             "process_open_fds{job='hraftd', instance='a'}": "90x40",
             "process_max_fds{job='hraftd', instance='a'}": "100x40",
             "hraftd_certificate_expires_seconds{instance='a'}": "86400x40",
+            "hraftd_credentials_checksum{instance='a'}": "1x40",
+            "hraftd_credentials_checksum{instance='b'}": "2x40",
             "hraftd_security_outdated{instance='a'}": "1x40",
         },
         [
@@ -184,6 +186,7 @@ CASES = {
             "HraftdReplicasDisputed",
             "HraftdFilesRunOut",
             "HraftdCertificateExpires",
+            "HraftdCredentialsDiffer",
             "HraftdSecurityOutdated",
         ],
     ),
@@ -240,6 +243,7 @@ def test_recordings_have_every_metric_that_an_alert_uses() -> None:
     # Only secure nodes have these.
     assert used - recorded == {
         "hraftd_certificate_expires_seconds",
+        "hraftd_credentials_checksum",
         "hraftd_security_outdated",
     }
 
