@@ -17,6 +17,8 @@ from contextlib import suppress
 from struct import Struct
 from typing import TYPE_CHECKING
 
+from hraftd.common.file_identity import file_identity
+
 if sys.platform != "win32":
     import fcntl
 
@@ -26,8 +28,9 @@ if TYPE_CHECKING:
 #: Linux's ``struct flock``. Zeros after the lock's type stand for the whole file.
 _FLOCK = Struct("h30x")
 
-#: The descriptor of each lock that is held, and the process that opened it.
-_held: dict[DirectoryLock, tuple[int, int]] = {}
+#: The descriptor of each lock that is held, its identity, and the process that opened
+#: it. A program that becomes a daemon may close the descriptor, and reuse its number.
+_held: dict[DirectoryLock, tuple[int, object, int]] = {}
 
 
 class DirectoryLock:
@@ -40,7 +43,7 @@ class DirectoryLock:
         """Take the lock where that is supported; return false if it has a holder."""
         with suppress(OSError):
             descriptor = os.open(self._directory, os.O_RDONLY)
-            _held[self] = descriptor, os.getpid()
+            _held[self] = descriptor, file_identity(descriptor), os.getpid()
             if not _lock(descriptor):
                 self.release()
                 return False
@@ -48,8 +51,8 @@ class DirectoryLock:
 
     def release(self) -> None:
         """Release the lock, if this process holds it."""
-        descriptor, process = _held.pop(self, (-1, None))
-        if process == os.getpid():
+        descriptor, identity, process = _held.pop(self, (-1, None, None))
+        if process == os.getpid() and identity == file_identity(descriptor):
             # Closing is not enough if a child was forked without Python's hooks.
             with suppress(OSError):
                 _unlock(descriptor)
@@ -84,8 +87,8 @@ def _unlock(descriptor: int) -> None:
 def _close_inherited() -> None:
     """Close a child's copies, which would keep the locks after the parent is killed."""
     while _held:
-        _, (descriptor, _) = _held.popitem()
-        with suppress(OSError):
+        _, (descriptor, identity, _) = _held.popitem()
+        if identity == file_identity(descriptor):
             os.close(descriptor)
 
 

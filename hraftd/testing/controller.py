@@ -58,6 +58,7 @@ class _HostProcess:
             )
         except OSError as error:
             raise HostError(f"cannot run {sys.executable}: {error}") from error
+        self._owner = os.getpid()
         #: ``None`` marks the end of the output.
         self._responses: SimpleQueue[str | None] = SimpleQueue()
         self._output: deque[str] = deque(maxlen=_OUTPUT_LINES)
@@ -97,7 +98,9 @@ class _HostProcess:
         raise HostError("\n".join([reason, *self._output.copy()]))
 
     def close(self) -> None:
-        """Stop the host process, and wait for it to exit."""
+        """Stop the host process, and wait for it; in a forked child, do nothing."""
+        if self._owner != os.getpid():
+            return
         # Closing the pipe is not enough while a forked child of pytest has it open.
         with suppress(OSError):
             os.write(self._process.stdin.fileno(), b"\n")

@@ -14,11 +14,12 @@ of a lock. A callback, such as a backup's ``write``, is sent to the caller's thr
 :class:`CallbackRequest` instead.
 
 A forked child does not inherit the thread, and shares its sockets with the parent. The
-child therefore creates a new Background, and never touches the inherited one, whose
-sockets the parent still uses. To detect a fork, each Background records its process id;
+child therefore closes its copies (:mod:`hraftd.client.threaded.descriptors`), and
+creates a new Background. To detect a fork, each Background records its process id;
 Python's fork hooks are not enough, because uWSGI does not run them by default. Under
 gevent the thread is a greenlet, which the child does inherit, so the reactor checks its
-process id before it handles any event.
+process id before it handles any event. A Background whose descriptors the program has
+closed is abandoned in the same way.
 
 A signal handler may raise an exception in the caller's thread at any call. Work is
 therefore handed to the reactor inside the ``try`` block that cancels it.
@@ -36,12 +37,14 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from threading import Event, Lock, RLock, Thread, current_thread, get_ident
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from weakref import WeakSet
 
 from attrs import define, field, frozen
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from hraftd.client.errors import Closed, HraftdError, OutcomeUnknown
+from hraftd.client.threaded.descriptors import Descriptors
 from hraftd.client.threaded.private_names import warn_of_missing
 from hraftd.client.threaded.threadless import (
     ThreadlessRunner,
@@ -61,9 +64,9 @@ _T = TypeVar("_T")
 #: the result or a :class:`~twisted.python.failure.Failure`.
 Notify: TypeAlias = Callable[[Any], object]
 
-#: Seconds between checks for signals while a thread waits. Only Windows needs them:
-#: elsewhere a signal interrupts the wait immediately.
-_POLL_SECONDS = 0.2 if os.name == "nt" else None
+#: Seconds between checks for closed descriptors while a thread waits. On Windows, only
+#: these checks let a signal interrupt the wait.
+_POLL_SECONDS = 0.2 if os.name == "nt" else 5.0
 
 #: Seconds to wait for the reactor's thread when the program exits.
 _END_SECONDS = 2.0
@@ -73,6 +76,16 @@ _PATCHED = (
     "imported, so every call would hang. Call gevent.monkey.patch_all() before any "
     "other import; with gunicorn --preload, do so at the top of its configuration "
     "file"
+)
+
+_INHERITED = (
+    "this object belongs to the parent process and cannot be used after a fork; create "
+    "a new one"
+)
+
+_DESCRIPTORS_LOST = (
+    "the program has closed this object's file descriptors; create it after becoming a "
+    "daemon"
 )
 
 #: The reactor methods that register and unregister a connection.
@@ -141,8 +154,12 @@ class Background:
             )
         self.reactor._registerAsIOThread = False
         self._needs_thread = needs_thread
+        self._descriptors = Descriptors(self.reactor)
+        self._has_lost_descriptors = False
         if not needs_thread:
             install_resolver(self.reactor)
+            # Clients are often created at import, long before their first use.
+            self._descriptors.close()
         self._starting = RLock()
         self._is_started = False
         #: Acquired by whatever runs the reactor, and never released.
@@ -155,9 +172,12 @@ class Background:
                 warn_of_missing(name, "it is unsafe to fork under gevent")
             else:
                 setattr(self.reactor, name, partial(self._dispatch, method))
+        reactor: Any = self.reactor
+        reactor.wakeUp = partial(self._wake, reactor.wakeUp)
         #: Creates the error that further calls raise; ``None`` while calls are
         #: accepted.
         self._refusal: Callable[[], Exception] | None = None
+        _instances.add(self)
 
     @property
     def is_usable(self) -> bool:
@@ -253,7 +273,8 @@ class Background:
             try:
                 return inbox.get(timeout=_POLL_SECONDS)
             except Empty:
-                continue
+                if self._process == os.getpid() and self.abandon_if_stale():
+                    raise RuntimeError(_DESCRIPTORS_LOST) from None
 
     def drop(self, close: Callable[[], Any]) -> None:
         """
@@ -261,7 +282,7 @@ class Background:
 
         Does nothing in a forked process that inherited the object.
         """
-        if self.is_usable:
+        if not self.abandon_if_stale() and self.is_usable:
             self.begin(close, lambda _: None)
 
     def ask(
@@ -277,8 +298,14 @@ class Background:
 
         return ask
 
+    def call_soon(self, function: Callable[..., object], *args: object) -> None:
+        """Call a function in the reactor's thread, and ignore its result."""
+        self._prepare()
+        self.reactor.callFromThread(function, *args)
+
     def _prepare(self) -> None:
         """Check that calls are accepted, and start the reactor if necessary."""
+        self.abandon_if_stale()
         self.check_usable()
         if self._is_started:
             return
@@ -287,6 +314,7 @@ class Background:
         with self._starting:
             if self._is_started:
                 return
+            self._descriptors.open()
             try:
                 Thread(target=self._run, name="hraftd.client", daemon=True).start()
             except RuntimeError as error:
@@ -303,15 +331,15 @@ class Background:
             self.reactor.run(installSignalHandlers=False)
 
     def _dispatch(self, method: Callable[..., object], *args: object) -> object:
-        """Call a method of the reactor, or block forever in a forked child."""
-        if self.abandon_if_inherited():
+        """Call a method of the reactor, or block forever once it is abandoned."""
+        if self.abandon_if_stale():
             # Stopping the reactor would shut down the parent's connections.
             Event().wait()
         return method(*args)
 
     def end(self) -> None:
         """Stop the thread when the program exits."""
-        if self.abandon_if_inherited():
+        if self.abandon_if_stale():
             return
         self._refusal = partial(Closed, "the program is exiting")
         if not self._is_started:
@@ -334,14 +362,31 @@ class Background:
         """
         if self._process == os.getpid():
             return False
-        self._refusal = partial(
-            RuntimeError,
-            "this object belongs to the parent process and cannot be used after a "
-            "fork; create a new one",
-        )
-        for name in _REACTOR_METHODS:
-            setattr(self.reactor, name, lambda _: None)
+        self._abandon(_INHERITED)
         return True
+
+    def abandon_if_stale(self) -> bool:
+        """Like :meth:`abandon_if_inherited`, but check for closed descriptors too."""
+        if self._descriptors.are_lost:
+            self._has_lost_descriptors = True
+            self._abandon(_DESCRIPTORS_LOST)
+            self._descriptors.forget()
+        return self.abandon_if_inherited() or self._has_lost_descriptors
+
+    def close_inherited(self) -> None:
+        """Close the descriptors in a forked child, before their numbers are reused."""
+        if self.abandon_if_inherited():
+            self._descriptors.close()
+
+    def _abandon(self, reason: str) -> None:
+        self._refusal = partial(RuntimeError, reason)
+        for name in (*_REACTOR_METHODS, "callFromThread"):
+            setattr(self.reactor, name, lambda *_, **__: None)
+
+    def _wake(self, wake: Callable[[], None]) -> None:
+        """Wake the reactor, unless that would write into one of the program's files."""
+        if not self.abandon_if_stale():
+            wake()
 
 
 def _new_reactor() -> ReactorBase:
@@ -394,13 +439,14 @@ def result_of(message: Any) -> Any:
 
 _creation_lock = RLock()
 _current: Background | None = None
+_instances: WeakSet[Background] = WeakSet()
 
 
 def background() -> Background:
     """Return this process's :class:`Background`, creating it if necessary."""
     global _current
     with _creation_lock:
-        if _current is None or _current.abandon_if_inherited():
+        if _current is None or _current.abandon_if_stale():
             _current = Background(needs_thread=False)
         return _current
 
@@ -409,8 +455,8 @@ def _after_fork() -> None:
     global _creation_lock
     # Another thread of the parent may have held the lock.
     _creation_lock = RLock()
-    if _current is not None:
-        _current.abandon_if_inherited()
+    for instance in _instances:
+        instance.close_inherited()
 
 
 def _at_exit() -> None:

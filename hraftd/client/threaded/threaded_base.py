@@ -105,9 +105,9 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
     def _current_backend(self) -> _Backend:
         """Return the client's per-process state, creating it anew after a fork."""
         backend = self._backend
-        if backend.background.abandon_if_inherited():
-            # The process was forked since the last call. If two threads make a backend
-            # now, both work.
+        if backend.background.abandon_if_stale():
+            # The process has forked or closed its descriptors since the last call. If
+            # two threads make a backend now, both work.
             is_closed = backend.client._session.is_closed
             backend = self._new_backend()
             if is_closed:
@@ -213,6 +213,7 @@ def wraps_mirror(
     """Wrap ``Client.mirror`` so that the mirrors it returns restart after a fork."""
 
     def call(self: ClientWithoutReactor, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+        import_agents()
         return kind(lambda: method(self._twisted(), *args, **kwargs))
 
     return copy_signature(call, method, kind.__name__)
@@ -293,7 +294,7 @@ class BaseMirror(Mirrored):
     def _local(self) -> LocalMirror:
         """Return the mirror's state for the current process."""
         local = self._latest
-        if local.background.abandon_if_inherited():
+        if local.background.abandon_if_stale():
             mirror = self._new_mirror()
             new = LocalMirror(background(), mirror, mirror._inherit(local.mirror))
             local = self._latest = local.successors.setdefault(new.background, new)
@@ -308,7 +309,11 @@ class BaseMirror(Mirrored):
         return local
 
     def _now(self) -> dict[str, str]:
-        return self._running().mirror._now()
+        local = self._latest
+        # Checking the descriptors at each read would give up the GIL.
+        if not (local.is_started and local.background.is_usable):
+            local = self._running()
+        return local.mirror._now()
 
     @property
     def is_current(self) -> bool:

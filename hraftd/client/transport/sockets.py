@@ -57,7 +57,8 @@ async def open_socket(endpoint: IStreamClientEndpoint) -> socket.socket:
         transport.setTcpNoDelay(True)
         handle: socket.socket = transport.getHandle()
         # The reactor decides what kind of socket this is; the simulator has its own.
-        sock = type(handle)(fileno=handle.detach())
+        adopt = getattr(transport.reactor, "adopt_socket", type(handle))
+        sock: socket.socket = adopt(fileno=handle.detach())
     finally:
         # Once the descriptor is detached, this only ends Twisted's bookkeeping.
         transport.abortConnection()

@@ -43,11 +43,21 @@ class _Guard:
     A descriptor that stands in for a command, but only while a query is running.
 
     Other code gets the method itself, which keeps its identity and adds no stack frame.
+    To code that inspects the class's dictionary, such as ``mock.create_autospec``, the
+    guard looks like that method.
     """
+
+    __class__ = FunctionType  # type: ignore[assignment]
 
     def __init__(self, method: Callable[..., Any]) -> None:
         update_wrapper(self, method)
         self.method = method
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.method, name)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return unguarded, (self.method,)
 
     def __get__(self, instance: object, owner: type | None = None) -> object:
         method = self if _being_read.get() else self.method

@@ -39,18 +39,36 @@ logger.addFilter(escape_record)
 
 _GLOBAL_REACTOR = "twisted.internet.reactor"
 
+#: What a node would import in its own thread after it has started. A child that is
+#: forked during an import hangs if it imports any of the same modules.
+_LATE_IMPORTS = (
+    "hraftd.client.transport.agents",
+    "hraftd.node.joining.survey",
+    "hraftd.node.secure_agent",
+    "hraftd.web.access.etcd_users",
+    "hraftd.web.access.permissions",
+    "hraftd.web.connections.request",
+    "hraftd.web.context",
+    "hraftd.web.monitoring.metrics",
+    "hraftd.web.root",
+)
+
 _creating = Lock()
 
 
 def member_thread() -> Background:
     """Return the thread in which the members of this process run."""
     with _creating:
-        return _thread_of(os.getpid())
+        if _shared_thread().abandon_if_stale():
+            _shared_thread.cache_clear()
+        return _shared_thread()
 
 
 @cache
-def _thread_of(process: int) -> Background:
+def _shared_thread() -> Background:
     _import_klein()
+    for name in _LATE_IMPORTS:
+        import_module(name)
     background = Background()
     install_epoll_loop(background.reactor)
     return background

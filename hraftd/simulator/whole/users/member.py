@@ -28,6 +28,7 @@ class _SameThread:
 
     def __init__(self, reactor: Any) -> None:
         self.reactor = reactor
+        self.call_soon = reactor.callFromThread
 
     def begin(
         self, work: Callable[[], Any], notify: Callable[[object], object]
