@@ -48,10 +48,11 @@ from hraftd.client.errors import (
     LockLost,
     NotAcquired,
     OutcomeUnknown,
+    Refused,
     Unavailable,
 )
 from hraftd.client.locking.diagnosis import ExpiryCheck, overwrite_problem
-from hraftd.client.locking.keepalive import Removal, await_at_shutdown, shield
+from hraftd.client.locking.keepalive import Removal
 from hraftd.client.locking.lock_queue import QueueEntry
 from hraftd.client.locking.tasks import caller_in, current_task
 from hraftd.client.log import log_loss
@@ -63,6 +64,7 @@ from hraftd.client.messages.validation import (
     utf8,
 )
 from hraftd.client.responses import VersionedValue
+from hraftd.client.shielding import await_at_shutdown, shield
 from hraftd.client.shutdown import remove_at_shutdown
 from hraftd.client.transactions import Absent, Get, HasValue, Set
 from hraftd.client.transport.waiters import sleep
@@ -87,6 +89,9 @@ _log = getLogger("hraftd.client")
 PAUSE = 0.05
 
 RENEWALS_PER_TTL = 3
+
+#: The statuses if the queue's keys are too long, or outside the user's rights.
+_QUEUE_REFUSALS = 400, 403, 413
 
 _TOO_LATE = "it was not renewed in time, and may have expired"
 
@@ -161,6 +166,8 @@ class Lock:
         self._renewing: Deferred[None] | None = None
         self._poll_timer: IDelayedCall | None = None
         self._queue_entry = QueueEntry(client, name, holder, self._ttl)
+        #: The queue's flag, if the latest request has queued.
+        self._flag: str | None = None
         self._removing: Deferred[Any] = succeed(None)
         self._loss_waiters: list[Deferred[LockLost | None]] = []
         #: Lets one caller at a time use this object, from its request to its release.
@@ -551,7 +558,7 @@ class Lock:
     # Acquiring and renewing the lock.
 
     async def _acquire(self, wait: float) -> None:
-        """Acquire the lock if it is free, and otherwise queue for it."""
+        """Acquire the lock if it is free and has no waiters, and otherwise queue."""
         self._value = f"{self._client._session.random_hex(16)} {self._holder}"
         deadline = self._seconds() + wait
         # The wait limits only the time in the queue, not the time for the cluster to
@@ -561,7 +568,8 @@ class Lock:
         condition: Condition = Absent(self.name)
         #: The other holder's value at the last attempt, and that attempt's index.
         other: VersionedValue | None = None
-        index = 0
+        index: int | None = None
+        self._flag, may_see_queue = None, True
         expiry = ExpiryCheck(self._client, self.name)
         taking: Deferred[Any] = succeed(None)
         try:
@@ -572,10 +580,14 @@ class Lock:
                     left = self._timeout
                 elif left <= 0:
                     raise self._not_acquired(other.value, expiry.problem)
-                elif not entry.key:
+                # A request that cannot wait any longer takes a free lock out of turn.
+                can_wait = began < deadline
+                if can_wait and index is not None and not entry.key:
                     entry.choose(index)
+                    self._flag = entry.flag
+                gives_way = can_wait and may_see_queue and condition != self.condition
                 taking = self._client.transact(
-                    [condition],
+                    [condition, *entry.conditions()] if gives_way else [condition],
                     [Set(self.name, self._value, self._ttl), *entry.removed()],
                     [Get(self.name), *entry.renewed()],
                     timeout=min(self._timeout, left),
@@ -584,8 +596,16 @@ class Lock:
                     # Shielded from cancellation: until the request ends, it may still
                     # set the key, so the cleanup has to wait for it.
                     outcome = await shield(taking)
+                except Refused as error:
+                    if not gives_way or error.status not in _QUEUE_REFUSALS:
+                        raise
+                    # A free lock needs only its own key.
+                    may_see_queue, index = False, None
+                    entry.leave()
+                    continue
                 except (Unavailable, OutcomeUnknown):
-                    if not entry.key:
+                    is_over = other is None and self._seconds() >= deadline
+                    if is_over or not entry.key:
                         raise
                     # A queued program keeps waiting while there is no majority.
                     await sleep(self._reactor, PAUSE)
@@ -607,7 +627,12 @@ class Lock:
                     condition = self.condition
                     continue
                 [found, *_] = cast("tuple[VersionedValue | None]", outcome.results)
-                if found is None:
+                if found is None and gives_way:
+                    other, index = None, outcome.index
+                    if entry.key:
+                        left = deadline - self._seconds()
+                        await entry.wait(index, left, is_free=True)
+                elif found is None:
                     condition = Absent(self.name)
                 elif found.value == self._value:
                     # An earlier attempt has set the key, though its response was lost.
@@ -618,7 +643,8 @@ class Lock:
                     await expiry.record(found, max(left, PAUSE))
                     if entry.key:
                         expiry.log_once()
-                        await entry.wait(index, deadline - self._seconds())
+                        left = deadline - self._seconds()
+                        await entry.wait(index, left, is_free=False)
         except BaseException as error:
             if entry.key or not isinstance(error, Failed):
                 # The key would keep others out until it expires, and the queue entry
@@ -658,7 +684,7 @@ class Lock:
         """
         entry = self._queue_entry.removed()
         self._queue_entry.leave()
-        return Removal(self.condition, entry)
+        return Removal(self.condition, entry, self._flag)
 
     async def _remove(self, removal: Removal) -> str | None:
         return await removal.send(self._client, min(self._timeout, self._ttl))
@@ -673,7 +699,7 @@ class Lock:
         if not self._turn.locked:
             return None
         self._reason = "the reactor has stopped"
-        return Removal(self.condition, self._queue_entry.removed())
+        return Removal(self.condition, self._queue_entry.removed(), self._flag)
 
     def _poll(self) -> None:
         """

@@ -18,9 +18,10 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from hraftd.client.errors import Closed, HraftdError, OutcomeUnknown
 from hraftd.client.failover.retry import Call
-from hraftd.client.locking.keepalive import Removal, await_at_shutdown, shield
+from hraftd.client.locking.keepalive import Removal
 from hraftd.client.messages.validation import in_path, renewable, utf8
 from hraftd.client.responses import VersionedValue
+from hraftd.client.shielding import await_at_shutdown, shield
 from hraftd.client.shutdown import remove_at_shutdown
 from hraftd.client.transactions import (
     Absent,

@@ -141,5 +141,5 @@ async def main(reactor):
 task.react(main)
 """)
         assert [item.key for item in client.items("stop/")] == ["stop/busy"]
-    kept = ["acquired", "busy", "busy's queue entry", "block", "me"]
+    kept = ["acquired", "busy", "busy's queue entry", "its flag", "block", "me"]
     assert (printed.split(), errors) == ([str(len(kept))] * 2, "")

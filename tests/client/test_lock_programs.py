@@ -193,7 +193,7 @@ def test_releasing_a_lock_wakes_only_the_next_waiter(
     """
     many, ttl = 64, 3600
     order: list[int] = []
-    # A waiter that renews its queue entry also tries for the lock, out of turn.
+    # Renewals of queue entries would add to the requests.
     monkeypatch.setattr(lock_queue, "LONGEST_PAUSE", ttl)
 
     def requests() -> int:
@@ -209,7 +209,7 @@ def test_releasing_a_lock_wakes_only_the_next_waiter(
                     order.append(number)
 
             waiting = []
-            async with client.lock("job", ttl), client.watch("job/waiting/") as queue:
+            async with client.lock("job", ttl), client.watch("job/waiting/0") as queue:
                 # Waiters that arrive at the same time have no defined order.
                 for number in range(many):
                     waiting.append(asyncio.create_task(take(number)))

@@ -11,62 +11,30 @@ Like renewals, releases never queue behind a program's ordinary calls.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING
 
 from attrs import frozen
-from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IReactorCore
 
 from hraftd.client.errors import HraftdError
 from hraftd.client.failover.retry import Call
-from hraftd.client.responses import VersionedValue
-from hraftd.client.transactions import Delete, Get, as_body, parse_result
-from hraftd.common.timeouts import with_timeout
+from hraftd.client.messages.request import Request, RequestKind
+from hraftd.client.messages.validation import query
+from hraftd.client.responses import VersionedValue, page
+from hraftd.client.transactions import ChangedAt, Delete, Get, as_body, parse_result
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from twisted.internet.interfaces import IReactorTime
-
     from hraftd.client.keys import KeyIterators
-    from hraftd.client.transactions import HasValue, Operation
+    from hraftd.client.transactions import (
+        Condition,
+        HasValue,
+        Operation,
+        TransactionResult,
+    )
 
-_T = TypeVar("_T")
-
-#: Seconds for which a stopping reactor waits for keys to be removed.
-_END_SECONDS = 1.5
-
-
-def shield(pending: Deferred[_T]) -> Deferred[_T]:
-    """
-    Return a Deferred for the result of ``pending``, like ``asyncio.shield``.
-
-    Cancelling the returned Deferred does not cancel ``pending``.
-    """
-    waiting: Deferred[_T] = Deferred()
-    pending.addBoth(waiting.callback)
-    return waiting
-
-
-def await_at_shutdown(reactor: IReactorTime, pending: Deferred[Any]) -> Deferred[Any]:
-    """Make reactor shutdown wait briefly for ``pending``; return ``pending``."""
-    stopping: Any = reactor
-    if pending.called or not IReactorCore(stopping, None):
-        return pending
-    trigger: Any = None
-
-    def wait() -> Deferred[None]:
-        nonlocal trigger
-        trigger = None
-        return with_timeout(stopping, _END_SECONDS, shield(pending), lambda: None)
-
-    def ended(result: Any) -> Any:
-        if trigger is not None:
-            stopping.removeSystemEventTrigger(trigger)
-        return result
-
-    trigger = stopping.addSystemEventTrigger("before", "shutdown", wait)
-    return pending.addBoth(ended)
+#: In seconds, because a timeout must be positive.
+_SHORTEST_TIMEOUT = 0.01
 
 
 @frozen
@@ -76,6 +44,8 @@ class Removal:
     condition: HasValue
     #: Operations that run whether or not it has, such as leaving a queue.
     also: Sequence[Operation] = ()
+    #: The flag of a queue that the program has been in, to remove if that is empty.
+    flag: str | None = None
 
     async def send(self, client: KeyIterators, timeout: float) -> str | None:
         """
@@ -87,17 +57,47 @@ class Removal:
         """
         session, key = client._session, self.condition.key
         then, otherwise = [Delete(key), *self.also], [Get(key), *self.also]
-        body = as_body([self.condition], then, otherwise)
-        call = Call(
-            client._write("POST", "/txn", body),
-            lambda reply: parse_result(reply, then, otherwise),
-            timeout,
-            is_renewal=True,
-        )
+        call = _transaction(client, self.condition, then, otherwise, timeout)
+        deadline = session.seconds() + timeout
         found = None
         with suppress(HraftdError):
             outcome = await session.attempts(call, session.waiter)
             found = None if outcome.succeeded else outcome.results[0]
+            if self.flag is not None:
+                await _remove_unused_flag(client, self.flag, deadline)
         if session.is_closed:
             await session.connections.close()
         return found.value if isinstance(found, VersionedValue) else None
+
+
+def _transaction(
+    client: KeyIterators,
+    condition: Condition,
+    then: Sequence[Operation],
+    otherwise: Sequence[Operation],
+    timeout: float,
+) -> Call[TransactionResult]:
+    return Call(
+        client._write("POST", "/txn", as_body([condition], then, otherwise)),
+        lambda reply: parse_result(reply, then, otherwise),
+        timeout,
+        is_renewal=True,
+    )
+
+
+async def _remove_unused_flag(client: KeyIterators, flag: str, deadline: float) -> None:
+    """Remove a queue's flag, unless there is a waiter or one arrives meanwhile."""
+    session = client._session
+
+    def left() -> float:
+        return max(deadline - session.seconds(), _SHORTEST_TIMEOUT)
+
+    queue = flag.rpartition("/")[0] + "/"
+    parameters = query(prefix=queue, limit="1", level="linearizable")
+    request = Request(RequestKind.READ, "GET", "/key", parameters)
+    listing = Call(request, page, left(), is_renewal=True)
+    items = (await session.attempts(listing, session.waiter)).items
+    if items and items[0].key == flag:
+        is_unchanged = ChangedAt(flag, items[0].index)
+        removal = _transaction(client, is_unchanged, [Delete(flag)], [], left())
+        await session.attempts(removal, session.waiter)

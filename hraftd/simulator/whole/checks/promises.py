@@ -76,6 +76,9 @@ class Promise(Enum):
     #: No program counts on a lock for longer than its key lives, and a free lock is not
     #: refused.
     LOCKS = "a lock has one holder"
+    #: Whatever the faults, a request that can still wait never passes a waiter that has
+    #: been in the queue since before it began.
+    LOCK_ORDER = "waiters get a lock in order"
     #: This holds for each way of reading, without a level, through a load balancer.
     HOLDERS = "a lock's holder sees the writes of earlier holders"
     #: A watch yields exactly the cluster's changes, also when it is resumed. A mirror

@@ -17,6 +17,9 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.cluster import Cluster
     from hraftd.simulator.whole.users.user import User
 
+#: The part of a wait that has not run out, even on a fast clock.
+_SURELY_WAITING = 0.9
+
 
 class Locks:
     """The lock tasks of all users."""
@@ -64,6 +67,8 @@ class Locks:
                 continue
             else:
                 user.say(who, f"holds {name} with token {lock.token}")
+                if user.now - start.time < wait * _SURELY_WAITING:
+                    self._check_order(user, who, lock, start)
                 await self._hold(user, who, lock, start)
 
     @staticmethod
@@ -73,6 +78,18 @@ class Locks:
         if was_free and not user.history.is_undone_since(start):
             details = f"{who} did not get {name}, although it was free"
             user.verdict.fail(Promise.LOCKS, details)
+
+    @staticmethod
+    def _check_order(user: User, who: str, lock: Lock, start: Start) -> None:
+        """Check that nobody was queued from before a request until it succeeded."""
+        queues = [
+            set(step.state.values(f"{lock.name}/waiting/0"))
+            for step in start.timeline.since(start.time)
+        ]
+        passed = queues[0].intersection(*queues)
+        if passed and not user.history.is_undone_since(start):
+            details = f"{who} got {lock.name} ahead of {min(passed)}"
+            user.verdict.fail(Promise.LOCK_ORDER, details)
 
     async def _hold(self, user: User, who: str, lock: Lock, start: Start) -> None:
         history = user.history

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 #: In seconds.
 _TTL = 1.5
 
-_QUEUE_ATTEMPTS = 3
-
 
 async def coordinate(round_: Round) -> None:
     scene = _Scene(round_)
@@ -55,20 +53,7 @@ class _Scene:
         self._round.require_if_calm(found == expected, details)
 
     async def queue(self) -> None:
-        """Check that waiters get a lock in order, in at least one of a few attempts."""
-        # A waiter tries for the lock whenever it wakes, which may be just after a
-        # release.
-        for _ in range(_QUEUE_ATTEMPTS):
-            if await self._pass_through_queue():
-                return
-        self._round.require_if_calm(False, "waiters keep jumping the queue")
-
-    async def _pass_through_queue(self) -> bool:
-        """
-        Pass a lock along a queue that one waiter leaves.
-
-        :return: whether the other waiters got the lock in the order of their requests.
-        """
+        """Pass a lock along a queue that one waiter leaves, and its holder joins."""
         round_, user = self._round, self._round.user
         first, *waiters = locks = [self._lock(name) for name in "abcd"]
         self._expect("a free lock", await first.acquire(blocking=False), True)
@@ -86,13 +71,17 @@ class _Scene:
         round_.user.count(Situation.ABANDONED_WAIT)
         del waiters[quitter]
         await user.sleep(round_.one_of(0.05, 0.05, _TTL))
-        holder, is_in_order = first, True
+        holder, asks_again = first, round_.one_of(True, False)
         while True:
             held = [lock.is_held for lock in locks]
             self._expect("is_held", held, [lock is holder for lock in locks])
             await holder.release()
             if not waiters:
-                return is_in_order
+                return
+            if asks_again:
+                round_.spawn(_awaiting(first.acquire()))
+                waiters.append(first)
+                asks_again = False
             # A waiter that missed the release would notice at its next renewal.
             await round_.eventually(
                 "take over", lambda: any(one.is_held for one in waiters), 0.25
@@ -102,7 +91,7 @@ class _Scene:
                 successor.token > holder.token,
                 f"{successor.token} follows {holder.token}",
             )
-            is_in_order &= successor is waiters[0]
+            self._expect("the next holder's place", waiters.index(successor), 0)
             waiters.remove(successor)
             holder = successor
 
