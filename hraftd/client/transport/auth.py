@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 _UNKNOWN_AUTHORITY = (18, 19, 20, 21)
 _NAME_MISMATCH = (62, 64)
 
+_ON = "on", "true", "yes", "1"
+_OFF = "off", "false", "no", "0"
+
 
 def choose_access(
     *,
@@ -77,10 +80,13 @@ def certificate_options(environment: Mapping[str, str]) -> dict[str, Any]:
     """
     Return a client's arguments for any certificate, or lack of TLS, in the environment.
 
-    :raises ValueError: if a file is missing or invalid.
+    :raises ValueError: if a file is missing, or a file or variable is invalid.
     """
     environment = client_variables(environment)
-    options: dict[str, Any] = {"tls": False} if environment.get(TLS) == "off" else {}
+    tls = environment.get(TLS, "on").lower()
+    if tls not in (*_ON, *_OFF):
+        raise ValueError(f"{TLS} must be on or off (or true/false, yes/no, 1/0)")
+    options: dict[str, Any] = {"tls": False} if tls in _OFF else {}
     if not (certificate := environment.get(CLIENT_CERT)):
         return options
     from hraftd.security.access import authorization_of
