@@ -6,7 +6,6 @@ import os
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
-from contextlib import suppress
 from inspect import isawaitable
 from logging import getLogger
 from math import inf
@@ -22,7 +21,7 @@ from twisted.internet.defer import (
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hraftd.client.errors import Closed, Unavailable
+from hraftd.client.errors import Closed, NotAuthenticated, Refused, Unavailable
 from hraftd.client.transport.waiters import sleep
 from hraftd.common.timeouts import with_timeout
 
@@ -30,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable
 
     from hraftd.client.messages.validation import Duration
+    from hraftd.client.mirror_cache import MirrorCache
     from hraftd.client.watching import Watch
 
 #: Called with a mirror that has changed. May return an awaitable.
@@ -49,6 +49,15 @@ _FORKED = (
 
 #: Seconds for which a forked process waits for fresh keys before it uses its parent's.
 _RELOAD_SECONDS = 1.0
+
+#: The same for a mirror that has a cache, which leaves time to skip a silent node.
+_CACHE_SECONDS = 2.0
+
+#: It waits only this long if every node has failed by then.
+_ALL_FAILED_SECONDS = 0.5
+
+#: The longest pause in seconds after a refused password. Nodes throttle failed logins.
+_MAX_LOGIN_PAUSE = 30.0
 
 #: How many changes a mirror remembers, in order to recognize its client's last write.
 _RECENT_CHANGES = 256
@@ -119,12 +128,21 @@ class Mirror(Mirrored):
     """
 
     def __init__(
-        self, watch: Watch, on_change: OnChange | None, *, is_required: bool = True
+        self,
+        watch: Watch,
+        on_change: OnChange | None,
+        *,
+        is_required: bool = True,
+        cache: MirrorCache | None = None,
     ) -> None:
         self._watch = watch
         watch.lists_first = True
         self.on_change = on_change
         self._is_required = is_required
+        self._cache = cache
+        #: Set while the password is refused, with the seconds until the next attempt.
+        self._refusal: Refused | None = None
+        self._login_pause = 1.0
         self._values: dict[str, str] = {}
         #: The process that has filled the mirror; ``None`` before that.
         self._pid: int | None = None
@@ -248,6 +266,8 @@ class Mirror(Mirrored):
         self._check_not_ended()
         if self._pid != os.getpid():
             raise RuntimeError(_NOT_STARTED if self._pid is None else _FORKED)
+        if (refusal := self._refusal) is not None:
+            raise refusal.with_traceback(None)
         return self._values
 
     def _check_not_ended(self) -> None:
@@ -302,15 +322,21 @@ class Mirror(Mirrored):
                 await self._load()
                 self._pid = os.getpid()
                 started_mirrors[id(self)] = self
+                if self._cache is not None and self._inherited is None:
+                    await self._cache.flush()
             elif self._pid != os.getpid():
                 raise RuntimeError(_FORKED)
 
     async def _load(self) -> None:
         session = self._watch._session
         asked = session.tick()
+        cache = self._cache
+        cached = cache.load() if cache and self._inherited is None else None
         arrived = self._watch.arrived()
         if self._inherited is not None:
             arrived.addTimeout(_RELOAD_SECONDS, session.reactor)
+        elif cached is not None:
+            arrived = self._with_cache_timeout(arrived)
         elif not self._is_required:
             # Loading takes several requests, and an outage may begin between them.
             arrived.addTimeout(session.timeout, session.reactor)
@@ -322,6 +348,9 @@ class Mirror(Mirrored):
             if self._inherited is not None:
                 # A running mirror keeps its keys during an outage, even across a fork.
                 self._values = self._inherited
+            elif cache and cached is not None:
+                self._values = cached
+                cache.log_use(error)
             elif self._is_required:
                 raise
             else:
@@ -333,6 +362,21 @@ class Mirror(Mirrored):
         else:
             self._update()
             self._confirmed = asked
+
+    def _with_cache_timeout(self, arrived: Deferred[None]) -> Deferred[None]:
+        session = self._watch._session
+
+        def timeout() -> float:
+            healthy, _ = session.endpoints.suspects.split(session.endpoints.given)
+            return _CACHE_SECONDS if healthy else _ALL_FAILED_SECONDS
+
+        def timed_out() -> Failure:
+            # The watch must be idle by the time that the mirror follows it.
+            arrived.cancel()
+            return Failure(Unavailable("the cluster has not responded in time"))
+
+        first = _ALL_FAILED_SECONDS
+        return with_timeout(session.reactor, first, arrived, timed_out, timeout)
 
     async def follow(self, notify: Callable[[OnChange], Awaitable[object]]) -> None:
         """
@@ -357,11 +401,7 @@ class Mirror(Mirrored):
             while True:
                 if has_changed and self.on_change is not None:
                     await notify(self.on_change)
-                # A watch gives up only on its first listing, which happens here if the
-                # mirror has started during an outage.
-                self._watch._feed.keep_trying()
-                with suppress(Unavailable):
-                    await self._watch.advance()
+                await self._advance()
                 has_changed = self._update()
         except (StopAsyncIteration, CancelledError, Closed):
             self.close()
@@ -369,9 +409,38 @@ class Mirror(Mirrored):
             self._end(error)
             raise
 
+    async def _advance(self) -> None:
+        """Wait for news from the cluster, or pause if it refuses the password."""
+        # A watch gives up only on its first listing, which happens here if the mirror
+        # has started during an outage.
+        self._watch._feed.keep_trying()
+        try:
+            await self._watch.advance()
+        except Unavailable:
+            pass
+        except Refused as error:
+            is_throttled = error.code == "login_throttled"
+            if not (isinstance(error, NotAuthenticated) or is_throttled):
+                raise
+            if self._refusal is None:
+                text = "the mirror of %r cannot log in, and keeps trying: %s"
+                getLogger("hraftd.client").warning(text, self._watch._prefix, error)
+            self._refusal = error
+            self._current_until = self._watch.current_until = -inf
+            await self._watch._one_at_a_time(self._back_off())
+        else:
+            self._refusal, self._login_pause = None, 1.0
+
+    async def _back_off(self) -> None:
+        await sleep(self._watch._session.reactor, self._login_pause)
+        self._login_pause = min(2 * self._login_pause, _MAX_LOGIN_PAUSE)
+
     def close(self) -> Deferred[None]:
         """Stop following changes. Reading a key then raises ``Closed``."""
-        return self._end(Closed("the mirror is closed"))
+        closed = self._end(Closed("the mirror is closed"))
+        if (cache := self._cache) is not None:
+            closed.addCallback(lambda _: cache.flush())
+        return closed
 
     def _end(self, error: Exception) -> Deferred[None]:
         self._error = error
@@ -389,6 +458,7 @@ class Mirror(Mirrored):
     def _update(self) -> bool:
         """Apply all changes that have arrived; return whether any value changed."""
         before = values = self._values
+        is_first = self._index is None
         tick = self._watch._session.tick()
         while (event := self._watch.take()) is not None:
             if values is before:
@@ -406,8 +476,13 @@ class Mirror(Mirrored):
         if self._cluster != self._watch.cluster:
             self._cluster, self._confirmed = self._watch.cluster, 0
             self._arrivals.clear()
+        has_changed = values is not before and values != before
+        cache = self._cache
+        is_unsaved = has_changed or is_first or (cache and cache.has_failed)
+        if cache and is_unsaved and self._index is not None:
+            cache.save(values, self._cluster, self._index)
         self._wake_waiters()
-        return values is not before and values != before
+        return has_changed
 
     async def _notify(self, on_change: OnChange) -> None:
         """Call ``on_change``, and log any exception as an unhandled error."""

@@ -44,6 +44,12 @@ STRICT = {"PYTHONWARNINGS": "error", "PYTHONUNBUFFERED": "1"}
 _CSRF = {"Cookie": f"csrftoken={'a' * 32}", "X-CSRFToken": "a" * 32}
 
 
+@pytest.fixture(autouse=True)
+def _home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the recipes' caches out of the real home directory."""
+    monkeypatch.setitem(STRICT, "HOME", str(tmp_path))
+
+
 def needs(*modules: str) -> None:
     for module in modules:
         pytest.importorskip(module, reason='pip install ".[slow]"')
@@ -158,6 +164,42 @@ def test_django_site_boots_in_an_outage_and_survives_a_killed_leader(
             check_invoices_while_the_leader_dies([port], trio)
             client.delete("flags/new-checkout", timeout=DEADLINE)
             until(lambda: shows("old"), "the flag is off")
+
+
+@pytest.mark.parametrize("preload", [[], ["--preload"]], ids=["plain", "preload"])
+def test_django_site_keeps_its_settings_and_flags_when_workers_are_replaced(
+    shop: Path, trio: list[Node], preload: list[str]
+) -> None:
+    needs("gunicorn")
+    with (shop / "shop/settings.py").open("a") as settings:
+        settings.writelines(blocks(RECIPES["Settings for Django"], "python"))
+    port = free_port()
+    options = f"--bind=127.0.0.1:{port}", "--workers=2", "--max-requests=1", *preload
+    # gunicorn's synchronous workers exit without closing their listening socket.
+    lenient = {"PYTHONWARNINGS": "error,ignore::ResourceWarning"}
+    site = partial(server, shop, trio, "gunicorn", *options, "shop.wsgi", **lenient)
+    checkout = partial(request, port, "GET", "/checkout")
+
+    with Client([node.http for node in trio], timeout=DEADLINE) as client:
+        client.delete_prefix("site/")
+        with site() as program:
+            program.ended()
+        assert "KeyError: 'site/secret_key'" in program.log
+
+        client.set_all({"site/secret_key": "secret", "site/hosts": "127.0.0.1"})
+        client.set("flags/new-checkout", "on")
+        with site() as program:
+            assert until(checkout, "the site listens") == (200, "new")
+            for node in trio:
+                node.kill()
+            assert [checkout() for _ in range(5)] == [(200, "new")] * 5
+            assert "is not current" in program.log
+        with site():
+            assert until(checkout, "the site boots in the outage") == (200, "new")
+            for node in trio:
+                node.launch()
+            client.delete("flags/new-checkout")
+            until(lambda: checkout() == (200, "old"), "the site catches up")
 
 
 #: Two more test cases, which pass only if they run at once and have separate stores.
@@ -281,6 +323,25 @@ def test_celery_task_runs_once_at_a_time_and_survives_kills(
                 break
         until(lambda: set(writers(2, name)) - {holder}, "another process repeats it")
     assert tokens(worker) == sorted(tokens(worker))
+
+
+#: Runs the task in this process, and takes its lock away during each attempt.
+ALWAYS_LOST = """
+import tasks, unittest.mock
+tasks.app.conf.task_always_eager = True
+with unittest.mock.patch("hraftd.Lock.check", side_effect=tasks.LockLost) as check:
+    tasks.write_report.delay("a")
+print(check.call_count, "attempts")
+"""
+
+
+def test_celery_task_that_always_loses_its_lock_gives_up(
+    tmp_path: Path, trio: list[Node]
+) -> None:
+    needs("celery")
+    project = copy_of("celery_app", tmp_path)
+    output = python(project, "-c", ALWAYS_LOST, HRAFTD_ENDPOINTS=trio[0].http)
+    assert output.splitlines()[-1] == "3 attempts"
 
 
 def test_examples_pass_mypy(shop: Path, tmp_path: Path) -> None:

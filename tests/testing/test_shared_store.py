@@ -54,7 +54,7 @@ def developer(real_cluster: str) -> Iterator[dict[str, str]]:
 def project(tmp_path: Path) -> Path:
     """Return a folder with the recipes as modules, and the documented setting."""
     for name, source in MODULES.items():
-        (tmp_path / f"{name}.py").write_text(source)
+        (tmp_path / f"{name}.py").write_text(source.replace("~/.cache", "cache"))
     [setting] = blocks(RECIPES, "toml")
     (tmp_path / "pyproject.toml").write_text(setting)
     return tmp_path

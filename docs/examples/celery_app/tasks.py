@@ -2,7 +2,7 @@ import time
 
 from celery import Celery
 
-from hraftd import Client, HraftdError
+from hraftd import Client, HraftdError, LockLost
 
 app = Celery("tasks")  # Reads CELERY_BROKER_URL.
 client = Client.from_env()
@@ -10,15 +10,21 @@ client = Client.from_env()
 
 @app.task(
     autoretry_for=(HraftdError,),
+    dont_autoretry_for=(LockLost,),
     max_retries=None,
     default_retry_delay=2,
     # Deliver the task again if its process is killed.
     acks_late=True,
     reject_on_worker_lost=True,
 )
-def write_report(name: str) -> None:
-    with client.lock("locks/report", ttl=15, wait=0) as lock:
-        for page in range(3):
-            lock.check()
-            print(f"page {page} of {name} with token {lock.token}")
-            time.sleep(0.5)  # Your work.
+def write_report(name: str, losses: int = 0) -> None:
+    try:
+        with client.lock("locks/report", ttl=15, wait=0) as lock:
+            for page in range(3):
+                lock.check()
+                print(f"page {page} of {name} with token {lock.token}")
+                time.sleep(0.5)  # Your work.
+    except LockLost:
+        if losses == 2:
+            raise
+        write_report.delay(name, losses + 1)

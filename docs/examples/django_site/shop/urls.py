@@ -5,7 +5,7 @@ from django.views.decorators.http import require_POST
 from hraftd import Client, HraftdError, LockLost, Set
 
 client = Client.from_env()
-flags = client.mirror("flags/", required=False).start()
+flags = client.mirror("flags/", required=False, cache="~/.cache/shop/flags").start()
 
 
 def checkout(request: HttpRequest) -> HttpResponse:
