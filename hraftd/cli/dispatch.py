@@ -127,6 +127,10 @@ async def ask(
             return await action(cluster, options, screen)
     except HraftdError as error:
         status, line = _describe_error(error, options)
+        is_refused_backup = name == "backup" and error.code in ("no_leader", "stale")
+        # With etcd's users, the node has said that no level helps.
+        if is_refused_backup and options.level != "none" and "read level" not in line:
+            line += ". To back up one node's data as it is, add --level none"
         # The usual statuses could be mistaken for the program's own.
         raise CommandError(
             NOT_RUN if name in ("lock", "run") else status, line

@@ -467,9 +467,15 @@ class DatabaseFile:
         )
 
     def _explain_failure(self, error: Exception, verb: str) -> StorageError:
+        advice = "check the disk, then restart the node"
+        if not os.path.exists(self.path):
+            advice = (
+                "the file is gone, so move its directory back or mount its disk before "
+                "you restart the node, which would otherwise start empty"
+            )
         return StorageError(
             f"{self.path} could not be {verb} ({error}); the node has stopped writing "
-            "to it; check the disk, then restart the node"
+            f"to it; {advice}"
         )
 
     def _damaged(self, error: Exception) -> StorageError | None:

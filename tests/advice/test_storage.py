@@ -33,6 +33,16 @@ def test_check_the_disk_and_restart_the_node(hosts: Hosts, size: int) -> None:
     hosts.until_healthy(*nodes)
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="open files cannot be moved")
+def test_move_a_renamed_directory_back(hosts: Hosts) -> None:
+    [node] = hosts.cluster("a")
+    moved = node.data_dir.rename(hosts.directory / "moved")
+    node.ask("POST", "/key", {"unknown": "1"})
+    node.refuses("move its directory back")
+    moved.rename(node.data_dir)
+    hosts.until_healthy(node.start())
+
+
 def test_restore_an_intact_copy(hosts: Hosts) -> None:
     [node] = hosts.cluster("a")
     node.kill()

@@ -366,6 +366,15 @@ def test_backup_goes_on_whatever_the_reason_for_a_refusal(tmp_path: Path) -> Non
     assert shell.run(f"backup {tmp_path / 'a'} --endpoint {THREE}").status == 0
 
 
+@pytest.mark.medium
+def test_backup_without_a_leader_names_the_level_that_works(tmp_path: Path) -> None:
+    shell = Shell()
+    shell.group.cut("node0")
+    shell.group.until(lambda: shell.group.servers["node0"].status().leader is None)
+    assert "add --level none" in shell.run(f"backup {tmp_path / 'a'}").err
+    assert shell.run(f"backup {tmp_path / 'a'} --level none").status == 0
+
+
 def test_backup_does_not_go_on_to_a_node_whose_data_may_be_old(tmp_path: Path) -> None:
     shell = Shell()
     shell.group.cut("node2")
@@ -404,4 +413,5 @@ def test_node_that_lacks_a_majority_has_the_last_word(
     server.health.record_leaderless(Leaderless("do this", cause=cause))
     level = " --level linearizable" if command.startswith(("get", "backup")) else ""
     ran = shell.run(f"{command.format(tmp_path.as_posix())}{level} --timeout 9s")
-    assert ran.err.endswith("do this" if cause else "with --endpoint")
+    reason, _, _ = ran.err.partition(". To back up one node")
+    assert reason.endswith("do this" if cause else "with --endpoint")
