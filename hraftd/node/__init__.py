@@ -18,7 +18,7 @@ A good order in which to read the modules:
    ``--secure``.
 6. :mod:`~hraftd.node.recovery` replaces the membership of a stopped node whose cluster
    has lost its majority; :mod:`hraftd.cli.offline.recover` is the command-line
-   interface for it.
+   interface for it. :mod:`~hraftd.node.recovery_source` refuses an older copy.
 
 :mod:`~hraftd.node.memory` and :mod:`~hraftd.node.budgets` adapt a node to its memory,
 and :mod:`~hraftd.node.system` is what it takes from the operating system.

@@ -25,13 +25,13 @@ from hraftd.raft.messages import (
     RequestVote,
     RequestVoteResponse,
 )
-from hraftd.server.identity.floors import describe_outdated
+from hraftd.server.identity.floors import describe_old_directory
 
 if TYPE_CHECKING:
     from hraftd.peers.outbound import OutboundPeer
     from hraftd.raft.configuration import Server
     from hraftd.raft.consensus import ConsensusModule
-    from hraftd.server.identity.floors import Floors
+    from hraftd.server.identity.floors import VoterFloors
 
 #: A term that is higher than any server's.
 _LAST_TERM = 2**62
@@ -40,18 +40,18 @@ _LAST_TERM = 2**62
 _SLOW_SECONDS = 10.0
 
 
-class BelowFloor(OutdatedServer):
+class OldDirectory(OutdatedServer):
     """A server's log lacks the floor of the voter whose name it has."""
 
 
 async def check_floor(
-    peer: OutboundPeer, server: Server, floors: Floors, leader_term: int
+    peer: OutboundPeer, server: Server, floors: VoterFloors, leader_term: int
 ) -> OutboundPeer:
     """
     Check a connection to a server, and return it; close it if the check fails.
 
     :param leader_term: the term in which this server speaks as the leader, or 0.
-    :raises BelowFloor: if the server is not the voter that it claims to be.
+    :raises OldDirectory: if the server is not the voter that it claims to be.
     :raises NotConnected: if it does not respond.
     """
     peer.checked = floors.revision
@@ -60,14 +60,17 @@ async def check_floor(
         has_floors = peer.version.supports(Feature.FLOORS)
         if has_floors and (leader_term or floor != NO_POSITION):
             sent = floors.for_follower(server.id) if leader_term else {server.id: floor}
-            response = await peer.check_floor(FloorsRequest(sent, leader_term))
+            starts = floors.lineage.starts_to_send()
+            response = await peer.check_floor(FloorsRequest(sent, leader_term, starts))
             is_reached = response.has_floor or floor == NO_POSITION
         else:
             is_reached = floor == NO_POSITION or await _ask_earlier_release(
                 peer, floors.core, floor
             )
         if not is_reached:
-            raise BelowFloor(describe_outdated(server.id, f"the node at {server.raft}"))
+            raise OldDirectory(
+                describe_old_directory(server.id, f"the node at {server.raft}")
+            )
     except BaseException as error:
         peer.end(str(error))
         raise
@@ -81,7 +84,16 @@ async def _ask_earlier_release(
     term, index = floor
     if core.led_term is None:
         # It gives itself away if it would vote for a log that lacks the entry.
-        question = RequestVote(_LAST_TERM, core.server_id, index - 1, term, True, True)
+        question = RequestVote(
+            term=_LAST_TERM,
+            candidate_id=core.server_id,
+            last_log_index=index - 1,
+            last_log_term=term,
+            # Only a pre-vote leaves the server's term as it is.
+            pre_vote=True,
+            # This gets an answer even while the server has a leader.
+            leadership_transfer=True,
+        )
         vote = await peer.call(question, _SLOW_SECONDS)
         return isinstance(vote, RequestVoteResponse) and not vote.vote_granted
     heartbeat = AppendEntries(

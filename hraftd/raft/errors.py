@@ -47,3 +47,7 @@ class ProtocolViolation(Exception):
 
     This server's log has not been changed.
     """
+
+
+class ConflictingHistory(ProtocolViolation):
+    """A leader's log lacks an entry that this server knows to be committed."""

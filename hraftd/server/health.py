@@ -16,6 +16,7 @@ from hraftd.errors import DiskStalled
 from hraftd.raft.lag import Lag
 from hraftd.raft.log import size_of
 from hraftd.raft.messages import Unfitness
+from hraftd.server.identity.lineage import FORKED, LineageGuard
 from hraftd.server.monitoring.slowness import Problem
 from hraftd.server.monitoring.status import Leaderless, removed
 from hraftd.server.timers import TICK
@@ -58,6 +59,7 @@ class Health:
     _identity: ClusterIdentity
     _driver: Driver
     _tick_ages: TickAges
+    lineage: LineageGuard
     _is_running: Callable[[], bool]
     #: The space left on a nearly full disk, or ``None`` if it has room.
     free_disk_bytes: int | None = field(default=None, init=False)
@@ -95,8 +97,8 @@ class Health:
 
     @property
     def is_outvoted(self) -> bool:
-        """Whether this server's data differs from the majority's."""
-        return self._driver.replica_checks.is_outvoted
+        """Whether this server's data, or its history, differs from the majority's."""
+        return self._driver.replica_checks.is_outvoted or self.lineage.is_withdrawn
 
     @property
     def is_former_member(self) -> bool:
@@ -220,6 +222,8 @@ class Health:
         if self._identity.pending is not None:
             return Leaderless(self._identity.pending.reason)
         diagnosis = self._leaderless
+        if self.lineage.is_withdrawn:
+            return diagnosis or Leaderless(FORKED, others_lead=True)
         if diagnosis is None or self._core.leader_id is not None:
             return None
         if not diagnosis.others_lead and (forming := self.forming):

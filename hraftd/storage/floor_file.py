@@ -19,7 +19,7 @@ from zlib import crc32
 
 import msgspec
 
-from hraftd.interfaces import StorageError
+from hraftd.interfaces import Lineage, StorageError
 from hraftd.raft.messages import Position  # noqa: TC001
 from hraftd.storage.database_file import sync_directory
 from hraftd.storage.wal_mark import BINARY
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-#: The size of a slot, which is enough for a hundred of the longest names.
+#: The size of a slot, which is enough for the lineage and 80 of the longest names.
 _SLOT_BYTES = 16 << 10
 
 
@@ -38,6 +38,8 @@ class _Slot(msgspec.Struct, frozen=True):
     number: int
     cluster: str | None
     floors: dict[str, Position]
+    #: 1.0.0 ignores this field, and drops it at its next write.
+    lineage: Lineage | None = None
 
 
 def _line(content: bytes) -> bytes:
@@ -50,6 +52,8 @@ class FloorFile:
     def __init__(self, database: Path) -> None:
         """Store the file's path, without touching the disk."""
         self.path = database.with_name(database.name + "-floors")
+        #: What :meth:`read` has found beside the floors.
+        self.lineage = Lineage()
         self._next_number = 0
         self._is_name_synced = False
 
@@ -83,15 +87,23 @@ class FloorFile:
             return {}
         latest = max(slots, key=lambda slot: slot.number)
         self._next_number = latest.number + 1
-        return latest.floors if latest.cluster == cluster_id else {}
+        if latest.cluster != cluster_id:
+            return {}
+        self.lineage = latest.lineage or Lineage()
+        return latest.floors
 
-    def write(self, cluster_id: str | None, floors: Mapping[str, Position]) -> None:
+    def write(
+        self,
+        cluster_id: str | None,
+        floors: Mapping[str, Position],
+        lineage: Lineage | None = None,
+    ) -> None:
         """
         Store the floors, and sync them.
 
         :raises OSError: if that fails. One slot is still intact.
         """
-        slot = _Slot(1, self._next_number, cluster_id, dict(floors))
+        slot = _Slot(1, self._next_number, cluster_id, dict(floors), lineage)
         line = _line(msgspec.json.encode(slot)) + b"\n"
         descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT | BINARY, 0o600)
         with open(descriptor, "wb") as file:

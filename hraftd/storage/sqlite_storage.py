@@ -35,7 +35,7 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.interfaces import IStorage, PersistentState, StorageError
+from hraftd.interfaces import IFloorStorage, IStorage, PersistentState, StorageError
 from hraftd.storage.database import Database
 
 if TYPE_CHECKING:
@@ -99,7 +99,7 @@ def _on_thread(
     return submit
 
 
-@implementer(IStorage)
+@implementer(IStorage, IFloorStorage)
 class SqliteStorage:
     """
     An :class:`~hraftd.interfaces.IStorage` in one file in the node's data directory.

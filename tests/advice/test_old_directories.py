@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.interfaces import ReadConfirmation, ReadIndex
-from hraftd.server.identity.floors import MAX_FORMER, RAISE_SECONDS
+from hraftd.server.identity.floor_raising import RAISE_SECONDS
+from hraftd.server.identity.floor_table import MAX_FORMER
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -83,7 +84,7 @@ def test_start_the_other_voters_whose_leader_repairs_the_node(hosts: Hosts) -> N
     assert_no_election(hosts, a.start(), c.start())
     a.reports(f"the node at the address of c {OLD}")
     c.reports(f"the node that calls itself c {OLD}")
-    a.logs("start the other voters: their leader repairs a node at the address")
+    a.logs("First start b if you can")
     assert_write_survives(hosts, a, b.start(), c)
 
 
@@ -155,9 +156,9 @@ def test_two_old_copies_do_not_outvote_a_member_that_knows_better(
     let_pass(hosts, 2)
     b.data_dir, c.data_dir = copies
     assert_no_election(hosts, b.start(), c.start())
-    # The operator may have restored them on purpose, and merely missed this node.
     a.kill()
-    hosts.write(b, again="1")
+    assert_no_election(hosts, b, c)
+    assert_no_election(hosts, b.start(), c.start())
 
 
 @pytest.mark.parametrize("restarts", [1, 3])
@@ -278,5 +279,5 @@ def test_only_the_latest_floors_of_former_members_are_kept(hosts: Hosts) -> None
     a, _ = hosts.cluster("ab")
     core = a.node.server.consensus
     former = {f"n{number}": core.log.end._replace(term=number) for number in range(99)}
-    a.node.server.floors.receive(former, leader_term=1)
+    a.node.server.voter_floors.receive(former, leader_term=1)
     assert core.floors.keys() == {"a", "b", *[*former][-MAX_FORMER:]}

@@ -364,7 +364,7 @@ def test_recover_refuses_until_a_frozen_member_is_stopped(
     monkeypatch: pytest.MonkeyPatch,
     closed: str,
 ) -> None:
-    monkeypatch.setattr("hraftd.cli.offline.recover._PROBE_TIMEOUT", 0.1)
+    monkeypatch.setattr("hraftd.cli.offline.member_probe._PROBE_TIMEOUT", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as frozen:
         operator.knows(Server("node1", closed, f"127.0.0.1:{frozen.getsockname()[1]}"))
         assert operator.recovers("--yes") == FAILED

@@ -320,6 +320,16 @@ def test_table_has_every_route_and_method() -> None:
     assert {path for _, path in listed} >= GRPC_NAMES.keys()
 
 
+@pytest.mark.medium
+def test_node_that_is_far_behind_names_the_parameter_that_gets_an_answer() -> None:
+    node = Node("b", has_fast_paths=True)
+    node.fill_disk_for_long()
+    targets = "GET /key/k", "GET /key/k?level=local&freshness=1h"
+    refused, served = node.outcomes([node.send(it, "") for it in targets])
+    assert "set freshness" in refused.text
+    assert not served.is_refused
+
+
 def test_every_obstacle_has_a_condition() -> None:
     covered = {name for *_, names in CONDITIONS.values() for name in names.split()}
     assert {

@@ -46,6 +46,7 @@ _MEASURED = re.compile(
     r"\d+(?= ms ago| bytes| +(?:-|\d+ ms ago)  )"
     r'|(?<="last_contact_ms": )\d+|(?<="bytes": )\d+|(?<="quota_bytes": )\d+'
     r"|\b\d{13,14}\b"
+    r'|(?<="log": )\{[^}]*\}'
     r'|(?:(?<=Version: )|(?<="version": "))\d+\.\d+\.\d+(?:\.dev0)?'
 )
 

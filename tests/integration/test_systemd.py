@@ -48,7 +48,6 @@ _GUIDE = text_of("docs/guide/production.rst")
 [_VARIABLES] = blocks(_GUIDE, "sh")
 [_PROGRAM] = blocks(_GUIDE, "python")
 _RECOVERY = text_of("docs/guide/troubleshooting.rst")
-[_MEMBERS] = blocks(_RECOVERY, "json")
 
 #: Steps that the guide describes only in prose, keyed by the start of the next command.
 _MEANWHILE = {
@@ -79,7 +78,6 @@ _MEANWHILE = {
             cp -rlu "$each" "../hraftd-1.1.0/${each%/*}"
         done""",
     "systemctl stop hraftd@node0": "systemctl stop hraftd@node1 hraftd@node2",
-    "runuser": f"echo '{_MEMBERS}' >/etc/hraftd/node0.json",
 }
 
 

@@ -59,7 +59,7 @@ RACE_MUTANTS = (
     Mutant(
         "entries are saved ahead of the floors that came before them",
         "hraftd.server.driver",
-        "            self.floors.save()\n            saving = ",
+        "            self.floor_table.save()\n            saving = ",
         "            saving = ",
         "hraftd",
         test=_SAVES,

@@ -17,7 +17,7 @@ from zope.interface.verify import verifyObject
 
 from hraftd.common.releases import CURRENT, UNKNOWN
 from hraftd.errors import OutdatedServer
-from hraftd.interfaces import IPeers
+from hraftd.interfaces import IFloorChecks, IPeers
 from hraftd.peers.arguments import MAX_PACKED
 from hraftd.peers.boxes import MAX_FIRST_BOX
 from hraftd.peers.hello import Versions
@@ -163,7 +163,8 @@ class CallTests(LinksTestCase):
     """Requests on an open link, and without one."""
 
     def test_peer_links_implement_the_ipeers_interface(self) -> None:
-        assert verifyObject(IPeers, PeerLinks("n1", self.network.reactor))
+        for interface in IPeers, IFloorChecks:
+            assert verifyObject(interface, PeerLinks("n1", self.network.reactor))
 
     def test_rpcs_deliver_large_values_and_batches(self) -> None:
         """The values have 1 MiB, and the batches 8 MiB."""

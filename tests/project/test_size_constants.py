@@ -98,7 +98,7 @@ NOT_TUNED = {
         gateway.etcd.roster.MAX_REMOVED
         gateway.timeline.KEPT
         server.membership.address_book.MAX_REPORTS
-        server.identity.floors.MAX_FORMER
+        server.identity.floor_table.MAX_FORMER server.identity.lineage.MAX_TERMS
         server.timers.MAX_PAUSES
     """,
 }

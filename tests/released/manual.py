@@ -72,6 +72,13 @@ CORRECTIONS: tuple[Correction, ...] = (
         '"users": null, "etcd_auth": null,',
         "the status has a new field, which a response may always gain",
     ),
+    Correction(
+        "1.0.0",
+        "docs/reference/cluster-api.rst",
+        '"other_clusters": []}',
+        '"other_clusters": [], "log": {...}}',
+        "the status has another new field",
+    ),
 )
 
 

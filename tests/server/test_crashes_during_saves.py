@@ -20,8 +20,10 @@ import pytest
 from attrs import define, evolve
 from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.internet.task import Clock
+from zope.interface import implementer
 
 from hraftd.errors import DiskStalled, Stopped
+from hraftd.interfaces import IFloorChecks
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import (
     AppendEntries,
@@ -117,6 +119,7 @@ class Restoration:
         self.commands.data = self.data
 
 
+@implementer(IFloorChecks)
 class NoPeers:
     """Links that never open. The test passes the leaders' requests in directly."""
 
@@ -258,7 +261,7 @@ class Follower:
     def send_floors(self, entries: Sequence[Entry]) -> None:
         if self.rng.random() < 0.2:
             self.floor = Position(self.log[self.committed - 1].term, self.committed)
-        self.server.floors.receive({"b": self.floor}, self.term)
+        self.server.voter_floors.receive({"b": self.floor}, self.term)
         for entry in entries:
             self.floors.setdefault(entry, self.floor)
 

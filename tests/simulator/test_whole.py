@@ -184,6 +184,7 @@ def test_each_fault_and_action_happens_and_is_survived(kind: str) -> None:
         ("overlaps", "REQUESTS_DURING_"),
         ("interrupted saves", "CRASH_DURING_"),
         ("old disks", "OLD_DISK_"),
+        ("restored volumes", "RESTORED_"),
         ("impaired nodes", "IMPAIRED_"),
     ],
 )

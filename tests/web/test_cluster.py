@@ -95,6 +95,13 @@ class StatusTests(ScriptedServerTestCase):
             "etcd_auth": None,
             "weaknesses": [],
             "other_clusters": [],
+            "log": {
+                "end": [0, 0],
+                "committed": [0, 0],
+                "starts": [],
+                "is_old": False,
+                "is_withdrawn": False,
+            },
         }
 
     def test_status_without_a_leader_lists_all_members_as_followers(self) -> None:

@@ -385,14 +385,17 @@ def recover_options(parser: ArgumentParser) -> None:
     parser.epilog = _NO_CLUSTER_EPILOG
     _argument(parser, "DATA_DIR", "the data directory of the node", path)
     about = (
-        "a JSON list of the new members, ideally only this node: "
+        "a JSON list of the new members (default: only this node, at its "
+        "recorded addresses): "
         '[{"id": "node0", "raft": "HOST:PORT", "http": "HOST:PORT", "voter": true}, '
         "...]; http and voter are optional"
     )
-    _argument(parser, "MEMBERS_FILE", about, path)
+    _argument(parser, "MEMBERS_FILE", about, path, nargs="?")
     _flag(parser, "--yes", about="do not ask for confirmation")
-    about = "continue even if the other members may have a leader"
+    about = "continue even if the other members may have a leader, or newer data"
     _flag(parser, "--despite-leader", about=about)
+    about = "continue even if this node lacks writes that another has, or had"
+    _flag(parser, "--despite-newer", about=about)
     _bump_index(parser)
     parser.add_argument("--version", action="version", version=version_line())
 

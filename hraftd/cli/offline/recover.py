@@ -4,26 +4,22 @@ The ``hraftd recover`` command: its checks, its prompt and its output.
 The command replaces the cluster membership stored by a stopped node;
 :mod:`hraftd.node.recovery` does the work. The command first checks whether the
 cluster's other members still have a leader. If they do, the cluster has not lost its
-majority, and recovering the node would create a second cluster. A member whose port
-accepts a connection may have a leader until it shows otherwise.
+majority, and recovering the node would create a second cluster. It also refuses
+a node whose data is older than theirs.
 """
 
 from __future__ import annotations
 
-import json
-import os
-import ssl
 import time
-from contextlib import closing, suppress
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from functools import cache
 from typing import TYPE_CHECKING
 
 from hraftd.cli.exit_codes import DONE, FAILED, CommandError
-from hraftd.client.transport.auth import certificate_options
-from hraftd.common.addresses import parse_address
+from hraftd.cli.offline.member_probe import probe
 from hraftd.common.spelling import EITHER
 from hraftd.interfaces import StorageError
 from hraftd.node.recovery import CannotRecover, read_members, source_of, stopped_node
+from hraftd.node.recovery_source import check_newest, check_no_restored_leader
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -44,10 +40,11 @@ Before you continue:
   get beyond any that clients have seen.
 - If the cluster is still running, at different addresses or without this node,
   do not recover this node. Let it join that cluster instead.
-- The data comes from only one node: of those that are left, choose the one whose last
+- The data comes from only one node, and only running nodes are compared with this one.
+  Choose the node that hraftd status names as the newest, or else the one whose last
   entry (see above) has the highest term, and among equal terms the highest index.
   Recover that node, and let the others join it with empty data directories. Or list it
-  first in the file, and recover each of the others with this same file.
+  first in a members file, and recover each of the others with that same file.
 - To join, start hraftd with --join and the address of a member. Start hraftd-etcd with
   all members in --initial-cluster, and --initial-cluster-state existing. Without that,
   empty nodes can form a new cluster.
@@ -67,27 +64,23 @@ _HAS_WRITES = """\
   a mistake, the node may lack older writes, even though its log ends last. Only one
   node's data can be kept: recover that node with a file that lists no other."""
 
-_MAY_HAVE_LEADER = (
-    "cannot tell whether {id} has a leader: {doubt}. If the cluster still works, do "
-    "not recover this node; start it with {joining}. If {id} requires a client "
-    "certificate, set HRAFTD_CLIENT_CERT and HRAFTD_CLIENT_KEY. If the majority is "
-    "lost, stop {id}, and run this command again. If the port belongs to another "
-    "program, add --despite-leader, which skips this check for all members"
+_UNKNOWN_HISTORY = """\
+- Warning: the running members do not show their history. If they were restored from old
+  copies, do not let this node join them: stop them, and run this command again."""
+
+_NOT_COMPARED = (
+    "the data of {names} cannot be compared without a login, and may be newer. Set "
+    "HRAFTD_SECURE to the security directory. Or find the newest node with `hraftd "
+    "status`, and stop all nodes before you recover it"
 )
-
-#: The most that is read of a member's status, in bytes.
-_MAX_STATUS_BYTES = 1 << 20
-
-#: Timeout in seconds for probing a member, slightly longer than a member takes to
-#: respond.
-_PROBE_TIMEOUT = 1.0
 
 
 def recover(options: Namespace, screen: Screen) -> int:
     """Show what will change, ask for confirmation, and recover the node."""
     try:
-        members = read_members(options.members_file)
+        listed = options.members_file and read_members(options.members_file)
         with stopped_node(options.data_dir) as node:
+            members = listed or node.as_only_member()
             node.check_is_member(members)
             warnings = node.index_warnings(members, time.time(), options.bump_index)
             for line in _plan(node, members):
@@ -95,7 +88,7 @@ def recover(options: Namespace, screen: Screen) -> int:
             for warning in (*node.storage_warnings, *warnings):
                 screen.line(f"- Warning: {warning}.")
             if not options.despite_leader:
-                node.check_leaderless(members, _cluster_with_leader)
+                _check_others(node, members, options, screen)
             if not options.yes and not screen.confirm(""):
                 raise CannotRecover("nothing was changed")
             node.replace_members(members, time.time(), bump_index=options.bump_index)
@@ -115,76 +108,41 @@ def recover(options: Namespace, screen: Screen) -> int:
             "Start it, and then start the other nodes with empty data directories and "
             f"with {EITHER.joining()}."
         )
+        if node.store.accounts is not None and node.store.accounts.is_enabled:
+            screen.line(
+                "Before you start each of them, run as etcd's root user: etcdctl "
+                "member add NAME --peer-urls=URL"
+            )
     return DONE
 
 
-def _cluster_with_leader(server: Server) -> str | None:
-    """
-    Return a member's cluster id if it has a leader, and otherwise ``None``.
+def _check_others(
+    node: StoppedNode, members: Sequence[Server], options: Namespace, screen: Screen
+) -> None:
+    """Raise :exc:`CannotRecover` if the other members have a leader or newer data."""
+    ask = cache(probe)
 
-    The id is an empty string if the member does not reveal it.
+    def cluster_with_leader(server: Server) -> str | None:
+        found = ask(server)
+        return found.cluster_id if found and found.has_leader else None
 
-    :raises CannotRecover: if the member may be running, but does not say.
-    """
-    doubt = ""
-    # The Raft port of hraftd-etcd serves the status too, and is never shared.
-    for address in filter(None, (server.http, server.raft)):
-        try:
-            match _get(address, "/status"):
-                case None:
-                    continue
-                case 200, {"leader": {"id": _}, "cluster": str(cluster_id)}:
-                    return cluster_id
-                case 200, {"leader": None, "me": {"id": responder}}:
-                    if responder == server.id:
-                        return None
-                    continue
-            # Unlike the status, this never requires authentication.
-            match _get(address, "/readyz"):
-                case 200, _:
-                    return ""
-                case 503, {"code": "no_leader" | "not_member"}:
-                    return None
-            problem = "its response does not say"
-        except (OSError, HTTPException, ValueError) as error:
-            problem = f"the request failed: {error}"
-        doubt = doubt or f"{address} accepts connections, but {problem}"
-    if doubt:
-        raise CannotRecover(
-            _MAY_HAVE_LEADER.format(id=server.id, doubt=doubt, joining=EITHER.joining())
-        )
-    return None
-
-
-def _get(address: str, path: str) -> tuple[int, object] | None:
-    """Return a response's status and JSON; ``None`` if no connection is accepted."""
-    to = parse_address(address)
-    plain = HTTPConnection(to.host, to.port, timeout=_PROBE_TIMEOUT)
-    try:
-        plain.connect()
-    except OSError:
-        return None
-    # A port that requires TLS responds with 400, or closes the connection.
-    with suppress(ConnectionError, HTTPException):
-        if (response := _request(plain, path))[0] != 400:
-            return response
-    access = certificate_options(os.environ).get("secure")
-    tls = access().ways[0][0] if access else ssl.create_default_context()
-    # The request contains no secrets, so the certificate need not be verified.
-    tls.check_hostname = False
-    tls.verify_mode = ssl.CERT_NONE
-    secure = HTTPSConnection(to.host, to.port, timeout=_PROBE_TIMEOUT, context=tls)
-    return _request(secure, path)
-
-
-def _request(connection: HTTPConnection, path: str) -> tuple[int, object]:
-    with closing(connection):
-        connection.request("GET", path)
-        with connection.getresponse() as response:
-            try:
-                return response.status, json.loads(response.read(_MAX_STATUS_BYTES))
-            except (ValueError, RecursionError):
-                return response.status, None
+    if source_of(members) != node.id:
+        node.check_leaderless(members, cluster_with_leader)
+        return
+    others = [it for it in node.configuration.servers if it.id != node.id]
+    running = {it.id: found for it in others if (found := ask(it))}
+    check_no_restored_leader(node, running)
+    if hidden := [name for name, it in running.items() if not it.cluster_id]:
+        doubt = _NOT_COMPARED.format(names=", ".join(hidden))
+        # Scripts for earlier releases pass a file, and have no login.
+        if not (options.members_file or options.despite_newer):
+            raise CannotRecover(doubt)
+        screen.line(f"- Warning: {doubt}.")
+    if any(it.has_leader and not (it.log and it.log.starts) for it in running.values()):
+        screen.line(_UNKNOWN_HISTORY)
+    node.check_leaderless(members, cluster_with_leader)
+    if not options.despite_newer:
+        check_newest(node, running)
 
 
 def _plan(node: StoppedNode, members: Sequence[Server]) -> Iterator[str]:

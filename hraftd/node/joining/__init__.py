@@ -5,7 +5,8 @@ Three services act on what :mod:`.joining.survey` learns from other nodes:
 
 - :mod:`.joining.joiner` repeats :mod:`.joining.attempts` until the node is a member,
   unless a place has been kept for it (:mod:`.joining.unstarted`).
-- :mod:`.joining.leaderless` diagnoses why the node has no leader.
+- :mod:`.joining.leaderless` diagnoses why the node has no leader, with the help of
+  :mod:`.joining.restore_advice`.
 - :mod:`.joining.other_clusters` notices a second cluster.
 
 The survey loads the whole client, so a node imports it only when it has to ask.

@@ -16,6 +16,7 @@ from hraftd.common.addresses import Address, is_loopback, parse_address
 from hraftd.common.hosts import Host
 from hraftd.common.resolver import resolve
 from hraftd.common.spelling import NATIVE, Spelling
+from hraftd.server.identity.lineage import LogSummary
 from hraftd.web.restricted import OTHER_TOKEN
 
 if TYPE_CHECKING:
@@ -107,6 +108,7 @@ class NodeStatus:
     has_quota: bool = False
     term: int = 0
     version: str | None = None
+    log: LogSummary | None = None
 
     @classmethod
     def parse(cls, status: Mapping[str, object]) -> NodeStatus:
@@ -133,6 +135,7 @@ class NodeStatus:
             has_quota=status.get("quota_bytes") is not None,
             term=_number(status, "term"),
             version=_text(status, "version"),
+            log=LogSummary.from_status(status),
         )
 
 

@@ -116,11 +116,11 @@ class VoterManager:
         silence = core.ticks_since_contact(member.id)
         return silence is not None and silence < core.timing.election_timeout
 
-    def poll(self, outdated: Sequence[str] = ()) -> bool:
+    def poll(self, old_directories: Sequence[str] = ()) -> bool:
         """
         Start a membership change if one is due.
 
-        :param outdated: the voters that run from old data directories.
+        :param old_directories: the voters that run from old data directories.
         :return: whether a change was started, in which case the driver has work to do.
         """
         if self._core.led_term is None:
@@ -131,12 +131,12 @@ class VoterManager:
         except (ChangeInProgress, TransferInProgress):
             return False
         return (
-            any(map(self._demote_outdated, outdated))
+            any(map(self._demote_old_directory, old_directories))
             or self._demote_voter(leader)
             or self._forget(leader)
         )
 
-    def _demote_outdated(self, name: str) -> bool:
+    def _demote_old_directory(self, name: str) -> bool:
         """Demote a voter, if the others that respond can commit that."""
         after = self._core.configuration.without_vote(name)
         # A closed connection reveals a crash before a response is overdue.

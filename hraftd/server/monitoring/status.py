@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, assert_never
 
-from attrs import frozen
+from attrs import field, frozen
 
 from hraftd.raft.leader import Leader
 from hraftd.raft.roles import Candidate, Follower, PreCandidate
+from hraftd.server.identity.lineage import LogSummary
 from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:
@@ -130,6 +131,8 @@ class Status:
     slow: tuple[SlowPart, ...] = ()
     #: The clusters that respond where this server expects its own.
     other_clusters: tuple[OtherCluster, ...] = ()
+    #: For hraftd's own use, in finding the node with the newest data.
+    log: LogSummary = field(factory=LogSummary, repr=False)
 
 
 def seconds_of(ticks: int | None) -> float | None:

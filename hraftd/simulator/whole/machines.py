@@ -194,6 +194,8 @@ class Machine:
     applied: Step | None = field(default=None, repr=False)
     #: The last log entry of that timeline that it has applied and reported as saved.
     saved: int = 0
+    #: Whether its states are compared with that timeline.
+    is_observed: bool = True
     #: Earlier runs. If they were collected, their coroutines would run once more.
     _ended: list[RunningNode] = field(factory=list, repr=False)
 
@@ -335,6 +337,11 @@ class Machine:
     def move_to(self, timeline: Timeline) -> None:
         """Record that the node's data was erased or recovered."""
         self.timeline, self.applied, self.saved = timeline, None, 0
+        self.is_observed = True
+
+    def stop_observing(self) -> None:
+        """Let the node leave its timeline, until its data is erased or recovered."""
+        self.is_observed, self.applied, self.saved = False, None, 0
 
     def check_state(self) -> None:
         """Check the state that the node has loaded against the timeline."""
@@ -639,6 +646,8 @@ class _ObservedStore(KeyValueStore):
     def _record(self, log_index: int, cause: Cause, command: bytes) -> None:
         is_upload = kind_of(command) is BackupChunk
         machine = self._machine
+        if not machine.is_observed:
+            return
         cluster, timeline = machine.cluster, machine.timeline
         index, now = self.client_index(log_index), cluster.network.world.now
         latest = timeline.latest

@@ -86,7 +86,7 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
     :param only: a theme, or the only faults and actions; ``None`` for a random theme.
     """
     # These take most of a schedule, so only some themes add them.
-    lengthy = *SLIPS, *RETIREMENTS, "start old disk", *IMPAIRMENTS
+    lengthy = *SLIPS, *RETIREMENTS, "start old disk", "restore volumes", *IMPAIRMENTS
     by_the_book = [action for action in ACTIONS if action not in lengthy]
     # An older backup or copy would need an older version of the class.
     by_the_book.remove("upgrade class")
@@ -123,6 +123,8 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
         kinds = tuple(kind for kind in KINDS if kind in only)
         actions = tuple(action for action in ACTIONS if action in only)
         plan = evolve(plan, faults=evolve(plan.faults, kinds=kinds), actions=actions)
+        if "restore volumes" in actions:
+            return _restored_volumes(plan, rng)
         is_drill = actions and not kinds and set(actions) <= set(IMPAIRMENTS)
         return _impaired_nodes(plan, rng, actions) if is_drill else plan
     narrow, _ = THEMES[theme]
@@ -165,6 +167,19 @@ def _old_disks(plan: Plan, rng: Random) -> Plan:
         actions=(*rng.sample(list(RETIREMENTS), 2), "start old disk"),
         operator_pause=0.2,
         tasks=plan.tasks[:2],
+    )
+
+
+def _restored_volumes(plan: Plan, rng: Random) -> Plan:
+    """Roll any disks back, without faults or users, so that their content is known."""
+    return evolve(
+        plan,
+        size=rng.choice((2, 3, 3, 3, 4, 5)),
+        faults=evolve(plan.faults, kinds=()),
+        actions=("restore volumes",),
+        operator_pause=0.2,
+        class_chance=0,
+        has_users=False,
     )
 
 
@@ -505,6 +520,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "one bad node": (_one_bad_node, 3),
     "disasters": (_disasters, 4),
     "old disks": (_old_disks, 8),
+    "restored volumes": (_restored_volumes, 3),
     "failovers": (_failovers, 4),
     "forwarded lists": (_forwarded_lists, 1),
     "lagging nodes": (_lagging_nodes, 2),

@@ -65,6 +65,10 @@ class Situation(Enum):
     OLD_DISK_WITH_MINORITY = "a minority that lacks a write, and meets an old disk"
     SLEPT_THROUGH_REPLACEMENT = "a member that sleeps through a replacement"
     OLD_DISK_ASKS_TO_MOVE = "an old disk that asks to move while its successor is down"
+    RESTORED_MAJORITY = "a cluster that stays down after its volumes are restored"
+    RESTORED_LEADER = (
+        "restored volumes that have elected a leader without the newest data"
+    )
 
     # Leaders.
     READ_AT_DEPOSED_LEADER = "a read at a deposed leader"

@@ -108,7 +108,8 @@ class Flaws:
 
         def judge() -> None:
             nonlocal was_outvoted
-            if server.health.is_outvoted and not was_outvoted:
+            # A node may withdraw only after volumes have been restored.
+            if server.health.is_outvoted and not was_outvoted and machine.is_observed:
                 Situation.OUTVOTED.count(self._cluster.transcript, machine.id)
                 if not scanned_flaw:
                     details = f"{machine.id} is outvoted, although its data is correct"

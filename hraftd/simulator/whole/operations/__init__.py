@@ -6,6 +6,7 @@ and :mod:`.disasters`, which are built from the steps in :mod:`.upkeep`. Each pr
 returns whether it was carried out.
 
 :mod:`.old_disks` reuses names, and starts the disks that had them before.
+:mod:`.restored_volumes` rolls back any number of disks at once.
 
 :mod:`.drills`, :mod:`.quota` and :mod:`.divergence` fill disks, fill the quota and
 damage a replica, and :mod:`.impairments` calls a node that has such a fault for long.

@@ -40,7 +40,9 @@ class Monitoring:
             machine, applied = user.rng.choice(cluster.members), dict(self._applied)
             period = cluster.availability.current
             was_calm = self.is_idle and cluster.availability.has_been_calm(_QUIET)
-            if not (replies := await get(user, machine, *_PATHS)):
+            replies = await get(user, machine, *_PATHS)
+            # Restored volumes may repeat terms, and lack what was applied.
+            if not replies or not machine.is_observed:
                 continue
             by_path = dict(zip(_PATHS, replies, strict=True))
             errors = list(self._errors(by_path, applied))

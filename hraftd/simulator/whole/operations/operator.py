@@ -18,6 +18,7 @@ from hraftd.simulator.whole.operations.members import Members
 from hraftd.simulator.whole.operations.monitoring import Monitoring
 from hraftd.simulator.whole.operations.old_disks import OldDisks
 from hraftd.simulator.whole.operations.quota import QuotaDrill
+from hraftd.simulator.whole.operations.restored_volumes import RestoredVolumes
 from hraftd.simulator.whole.operations.upgrades import Upgrades
 from hraftd.simulator.whole.operations.upkeep import POLL, Upkeep
 from hraftd.simulator.whole.operations.wrong_starts import WrongStarts
@@ -65,6 +66,7 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "hurry replacements": lambda operator: operator.disasters.hurry_replacements(),
     "start wrongly": lambda operator: operator.start_wrongly(),
     "start old disk": lambda operator: operator.old_disks.start_old_disk(),
+    "restore volumes": lambda operator: operator.restore_volumes(),
     **RETIREMENTS,
     **{kind: methodcaller("impair", kind) for kind in IMPAIRMENTS},
 }
@@ -177,6 +179,9 @@ class Operator:
 
     async def start_wrongly(self) -> bool:
         return await WrongStarts(self._user).make()
+
+    async def restore_volumes(self) -> bool:
+        return await RestoredVolumes(self._user, self._upkeep).run()
 
     async def restore(self) -> bool:
         return await self.backups.ensure() and await self.backups.restore()

@@ -1,0 +1,125 @@
+"""
+What to tell the operator when nodes run from restored data directories.
+
+The cluster stays down on purpose, so the advice has to lead to the newest data. It
+never deletes a directory, and mentions a step that needs a leader only if there is one.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hraftd.server.identity.floors import describe_lone_copy, describe_old_directory
+from hraftd.server.identity.lineage import are_apart, newest
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from hraftd.node.joining.survey import NodeStatus
+    from hraftd.server.raft_server import RaftServer
+
+
+class RestoreAdvice:
+    """The advice of a node without a leader, given the statuses of the others."""
+
+    def __init__(self, server: RaftServer, answers: Mapping[str, NodeStatus]) -> None:
+        self._server, self._me = server, server.server_id
+        self._logs = {name: it.log for name, it in answers.items() if it.log}
+        self._logs[self._me] = server.lineage.summary()
+        self._source = newest(self._logs)
+        self._with_leader = {name for name, it in answers.items() if it.leader}
+        listed = {*server.configuration.by_id}
+        if self._source in answers:
+            # An old copy may not know all members.
+            listed |= answers[self._source].members.keys()
+        self._silent = sorted(listed - self._logs.keys())
+
+    def about_fork(self) -> str | None:
+        """Return the advice if the nodes have different histories."""
+        logs, source, me = self._logs, self._source, self._me
+        if self._server.voter_floors.is_lone_copy:
+            return describe_lone_copy(me)
+        others = {
+            name: log
+            for name, log in logs.items()
+            if name != source and are_apart(logs[source], log)
+        }
+        if not others and not logs[me].is_withdrawn:
+            return None
+        rejoin = (
+            f"stop {me}, run `hraftd remove {me}` on another member, and move the data "
+            f"directory of {me} aside; {self._server.spelling.rejoining()}"
+        )
+        if source != me and source in self._with_leader:
+            if me not in others:
+                return None
+            return (
+                f"{me} has another history than {source}, which has the newest data "
+                f"and a leader. To give up the writes that only {me} has, {rejoin}"
+            )
+        advice = (
+            f"entries that {source} knows to be committed are missing on "
+            f"{', '.join(sorted(others)) or 'the last leader'}, as happens after a "
+            f"restore from old copies. {self._steps()}. That undoes any writes since "
+            "the restore"
+        )
+        if not others:
+            return advice
+        if self._with_leader & others.keys():
+            return f"{advice}. To keep those instead, {rejoin}"
+        return f"{advice}. To keep those instead, recover {newest(others)}"
+
+    def about_old_directories(self) -> str | None:
+        """Return the advice if voters lack entries that they have acknowledged."""
+        server, logs, me = self._server, self._logs, self._me
+        old = {name for name, log in logs.items() if log.is_old}
+        old.update(server.voter_floors.old_directories)
+        old &= server.configuration.voter_ids
+        if me in old:
+            name, where = me, f"the node that calls itself {me}"
+        elif old and not self._with_leader:
+            name, where = min(old), f"the node at the address of {min(old)}"
+        else:
+            return None
+        advice = (
+            f"{describe_old_directory(name, where)}. Start {name} from its latest data "
+            "directory, unless that is lost. "
+        )
+        if self._with_leader:
+            advice += (
+                f"The leader repairs a node at the address of {name}, and `hraftd "
+                f"remove {name}` lets one at another address join"
+            )
+        elif server.configuration.is_majority(logs.keys() - old):
+            advice += (
+                "The other voters can elect a leader; if they fail, see their logs"
+            )
+        else:
+            advice += self._steps()
+        if self._source in old and not self._with_leader:
+            advice += (
+                ". But if you have unpacked a backup over the data directories, "
+                "hraftd.sqlite3-floors may be left over: stop all nodes, delete that "
+                "file on each, and start them"
+            )
+        if server.consensus.has_client_urls:
+            advice += (
+                ". If you meant to go back to a snapshot, stop all members, and "
+                "restore it with a new --initial-cluster-token"
+            )
+        return advice
+
+    def _steps(self) -> str:
+        """Name the node with the newest data, and say how to recover from it."""
+        source, first = self._source, ""
+        if self._silent:
+            first = (
+                f"First start {', '.join(self._silent)} if you can, and check the "
+                "status there: a node that does not respond may have newer data. "
+            )
+        return (
+            f"{first}Of the nodes that respond, {source} has the newest data. To "
+            "continue from it: (1) stop all nodes; (2) run `hraftd recover DATA_DIR` "
+            f"on {source}; (3) start {source}; (4) for each other node in turn, move "
+            f"its data directory aside and, {self._server.spelling.rejoining()}"
+        )

@@ -1,0 +1,220 @@
+"""
+Keeps a server from replacing committed entries with a history that lacks them.
+
+If a majority is restored from old copies while the other servers are down, it elects a
+leader, and the history *forks*. Raft's own check may never notice: the leader may have
+compacted the entries that differ, or may reuse their very terms and indexes.
+
+So each leader records where its term begins, with a random number, once that entry is
+committed. These :class:`~hraftd.interfaces.TermStart` records travel and are saved with
+the floors, which outlast compaction. They describe only committed entries, so within
+one history they never contradict each other, however stale their sender is.
+
+A server refuses any peer whose records contradict its own log. If that peer is a
+leader, and there is no other, the server *withdraws*: it serves no requests and accepts
+no snapshot until it finds a leader with its own history.
+
+This is not in the paper.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hraftd.interfaces import TermStart
+from hraftd.raft.errors import ProtocolViolation
+from hraftd.raft.messages import NO_POSITION, Position
+from hraftd.server.identity.floor_raising import is_established
+from hraftd.server.identity.floor_table import LED_ALONE, last_committed
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from random import Random
+
+    from hraftd.interfaces import Lineage
+    from hraftd.raft.consensus import ConsensusModule
+    from hraftd.raft.log import Log
+    from hraftd.server.identity.floor_table import FloorTable
+
+#: How many of the latest terms are recorded. An earlier fork may go unnoticed.
+MAX_TERMS = 32
+
+FORKED = (
+    "another node lacks entries that this node knows to be committed, as happens after "
+    "a restore from old copies. This node keeps its data; see hraftd status"
+)
+
+
+class LogSummary(msgspec.Struct, frozen=True):
+    """What is needed to compare two nodes' data. ``/status`` has it as ``log``."""
+
+    end: Position = NO_POSITION
+    committed: Position = NO_POSITION
+    starts: tuple[TermStart, ...] = ()
+    #: Whether the log lacks its floor.
+    is_old: bool = False
+    is_withdrawn: bool = False
+
+    @classmethod
+    def of(
+        cls, log: Log, committed: Position, floor: Position, lineage: Lineage
+    ) -> LogSummary:
+        if floor == LED_ALONE:
+            # Its terms and indexes say nothing about the cluster's data.
+            return cls(is_old=True)
+        return cls(
+            log.end,
+            committed,
+            # A leader's records arrive before its entries.
+            tuple(start for start in lineage.starts if log.contains(start.first)),
+            is_old=not log.contains(max(floor, lineage.demanded)),
+            is_withdrawn=lineage.withdrawn_at is not None,
+        )
+
+    @classmethod
+    def from_status(cls, status: Mapping[str, object]) -> LogSummary | None:
+        """Read a status. An earlier release's has no last term, which is then 0."""
+        fields = status.get("log", {"end": (0, status.get("last_log_index"))})
+        try:
+            return msgspec.convert(fields, cls)
+        except msgspec.ValidationError:
+            return None
+
+    @property
+    def _committed_entries(self) -> list[Position]:
+        edges = (entry for it in self.starts for entry in (it.previous, it.first))
+        return [self.committed, *edges]
+
+    def contradicts(self, starts: Sequence[TermStart]) -> bool:
+        """Whether a log in which terms begin like this has another history."""
+        terms, entries = {it.term for it in self.starts}, self._committed_entries
+        return any(
+            start.term in terms or not all(map(start.allows, entries))
+            for start in starts
+            if start not in self.starts
+        )
+
+    def has_forked_from(self, other: LogSummary) -> bool:
+        return self.contradicts(other.starts) or other.contradicts(self.starts)
+
+    def was_rolled_back_from(self, other: LogSummary) -> bool:
+        """Whether a term ends in this log before entries that the other committed."""
+        return any(
+            term == start.previous_term and index >= start.first_index
+            for start in self.starts
+            for term, index in other._committed_entries
+        )
+
+    def is_behind(self, other: LogSummary) -> bool:
+        """Whether this log ends before another of the same history (Raft 5.4.1)."""
+        if self.end.term and other.end.term:
+            return self.end < other.end
+        return self.end.last_index < other.end.last_index
+
+
+def newest(logs: Mapping[str, LogSummary]) -> str:
+    """
+    Return the node with the newest data; among equals, the first by name.
+
+    After a fork, it is on the side that was not restored, even if the copies have
+    outgrown it since.
+    """
+
+    def originality(name: str) -> tuple[bool, bool, Position]:
+        log = logs[name]
+        is_copy = any(map(log.was_rolled_back_from, logs.values()))
+        is_side = any(map(log.has_forked_from, logs.values()))
+        return not is_copy and (is_side or log.is_withdrawn), log.is_withdrawn, log.end
+
+    best = max(sorted(logs), key=originality)
+    for name in sorted(logs):
+        if logs[best].is_behind(logs[name]) and not are_apart(logs[best], logs[name]):
+            best = name
+    return best
+
+
+def are_apart(ours: LogSummary, theirs: LogSummary) -> bool:
+    """Whether two logs have forked, or ours has withdrawn from what may be theirs."""
+    is_unproven = ours.is_withdrawn and not _continues(
+        ours, theirs.starts, theirs.end.term
+    )
+    return is_unproven or ours.has_forked_from(theirs)
+
+
+def _continues(log: LogSummary, starts: Sequence[TermStart], last_term: int) -> bool:
+    """Whether another log's records cover the last committed term of this one."""
+    term = log.committed.term
+    is_known = all(it in starts for it in log.starts if it.term == term)
+    covered = {last_term, *(it.previous_term for it in starts)}
+    return bool(starts) and is_known and term in covered
+
+
+class LineageGuard:
+    """Records one server's terms, and compares them with those of its peers."""
+
+    def __init__(self, core: ConsensusModule, table: FloorTable, rng: Random) -> None:
+        self._core, self._table, self._rng = core, table, rng
+        #: Every read asks, so this is not a property.
+        self.is_withdrawn = table.lineage.withdrawn_at is not None
+
+    def summary(self) -> LogSummary:
+        core, table = self._core, self._table
+        floor = table.floor_of(core.server_id)
+        return LogSummary.of(core.log, last_committed(core), floor, table.lineage)
+
+    def starts_to_send(self) -> tuple[TermStart, ...]:
+        """Return this log's records, after adding the one for a term that it leads."""
+        core, starts = self._core, self.summary().starts
+        term, first = core.current_term, core.term_start or 0
+        is_new = is_established(core) and all(it.term != term for it in starts)
+        if is_new and first >= core.log.first_index:
+            previous = core.log.term_at(first - 1) or 0
+            return self._add(
+                [TermStart(term, first, previous, self._rng.getrandbits(31))]
+            )
+        return starts
+
+    def _add(self, starts: Sequence[TermStart]) -> tuple[TermStart, ...]:
+        latest = tuple(sorted({*self.summary().starts, *starts})[-MAX_TERMS:])
+        self._table.update_lineage(starts=latest)
+        return latest
+
+    def check_peer(self, starts: Sequence[TermStart]) -> None:
+        """Raise :exc:`ProtocolViolation` if a peer has another history."""
+        if self.summary().contradicts(starts):
+            raise ProtocolViolation(FORKED)
+
+    def check_leader(self, starts: Sequence[TermStart], term: int) -> None:
+        """Adopt a leader's records, or withdraw and raise :exc:`ProtocolViolation`."""
+        own = self.summary()
+        if own.contradicts(starts):
+            self.withdraw()
+            raise ProtocolViolation(FORKED)
+        if self.is_withdrawn:
+            if not _continues(own, starts, term):
+                return
+            self._set_withdrawn(None)
+        self._add(starts)
+
+    def check_snapshot(self) -> None:
+        """Raise :exc:`ProtocolViolation` if no snapshot may replace the data."""
+        if self.is_withdrawn:
+            raise ProtocolViolation(FORKED)
+
+    def withdraw(self) -> None:
+        """Withdraw, unless there is a leader; one that is refused is soon forgotten."""
+        if self._core.leader_id is None:
+            self._set_withdrawn(self._core.commit_index)
+
+    def poll(self) -> None:
+        """Serve again if a leader has continued this log."""
+        core, index = self._core, self._table.lineage.withdrawn_at
+        if index is not None and core.leader_id and core.commit_index > index:
+            self._set_withdrawn(None)
+
+    def _set_withdrawn(self, index: int | None) -> None:
+        self.is_withdrawn = index is not None
+        self._table.update_lineage(withdrawn_at=index)
+        self._table.save_if_idle()

@@ -1,0 +1,242 @@
+"""Volumes are restored, and the advice has to lead to the newest data."""
+
+from __future__ import annotations
+
+import re
+from shutil import copytree
+from typing import TYPE_CHECKING
+
+import pytest
+from zope.interface.verify import verifyObject
+
+from hraftd.cli.exit_codes import DONE
+from hraftd.cli.process import run_command
+from hraftd.interfaces import IFloorStorage
+from hraftd.node.recovery_source import RunningMember
+from hraftd.server.identity.floor_raising import RAISE_SECONDS
+from hraftd.server.identity.lineage import LineageGuard
+from hraftd.storage.floor_file import FloorFile
+from tests.advice.test_old_directories import assert_write_survives, copy_of, let_pass
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from hraftd.raft.configuration import Server
+    from tests.advice.hosts import Host, Hosts
+
+pytestmark = pytest.mark.medium
+
+
+@pytest.fixture
+def recover(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> Callable[..., str]:
+    """Return a function that stops a node, recovers it, and returns any error."""
+
+    def probe(server: Server) -> RunningMember | None:
+        [host] = (it for it in hosts.all if it.http == server.http)
+        return RunningMember.from_status(host.status()) if host.is_running else None
+
+    def run(host: Host, *options: str) -> str:
+        host.kill()
+        status = run_command("recover", [str(host.data_dir), "--yes", *options])
+        error = capsys.readouterr().err
+        assert (status == DONE) == (error == "")
+        return error
+
+    monkeypatch.setattr("hraftd.cli.offline.recover.probe", probe)
+    return run
+
+
+def test_nodes_storage_declares_that_it_keeps_floors(hosts: Hosts) -> None:
+    assert verifyObject(IFloorStorage, hosts.new("a").start().storage)
+
+
+def stop(*hosts: Host) -> None:
+    for host in hosts:
+        host.kill()
+
+
+def follow_steps(hosts: Hosts, adviser: Host, recover: Callable[..., str]) -> None:
+    advice = adviser.logs("(1) stop all nodes")
+    [name] = re.findall(r"`hraftd recover DATA_DIR` on (\w+)", advice)
+    [source] = (it for it in hosts.all if it.id == name)
+    stop(*hosts.all)
+    assert recover(source) == ""
+    source.start()
+    for host in hosts.all:
+        if host is not source:
+            host.empty().join = [source]
+            host.start()
+    assert_write_survives(hosts, *hosts.all)
+
+
+def restore_all_but_the_last(hosts: Hosts, ids: str) -> list[Host]:
+    """Return running nodes, each with newer data than the one before."""
+    nodes, copies = hosts.cluster(ids), []
+    for node in nodes[:-1]:
+        copies.append(copy_of(node))
+        hosts.write(node, late="acknowledged" if node is nodes[-2] else "older")
+        let_pass(hosts, RAISE_SECONDS + 1)
+    stop(*nodes)
+    for node, copy in zip(nodes, copies, strict=False):
+        node.data_dir = copy
+    return [node.start() for node in nodes]
+
+
+@pytest.mark.parametrize("ids", ["ab", "abc"])
+def test_every_node_names_the_newest_of_staggered_snapshots(
+    hosts: Hosts, recover: Callable[..., str], ids: str
+) -> None:
+    oldest, *_, newest = nodes = restore_all_but_the_last(hosts, ids)
+    for node in nodes:
+        advice = node.logs(f"{newest.id} has the newest data")
+        assert "hraftd remove" not in advice
+        assert node.ask("GET", "/key/late?level=linearizable")["error"] in advice
+    assert f"{newest.id} has newer data than a" in recover(oldest)
+    follow_steps(hosts, oldest, recover)
+
+
+def test_old_copy_is_recovered_only_on_request_even_if_nobody_responds(
+    hosts: Hosts, recover: Callable[..., str]
+) -> None:
+    a, b = restore_all_but_the_last(hosts, "ab")
+    a.logs("b has the newest data")
+    b.kill()
+    a.logs("First start b if you can")
+    assert "add --despite-newer" in recover(a)
+    assert recover(a, "--despite-newer") == ""
+    hosts.until_healthy(a.start())
+
+
+def fork(
+    hosts: Hosts, *, reuses_term: bool = False, compacts: bool = True
+) -> list[Path]:
+    """Let copies of a and b outgrow c, which is down; return their real directories."""
+    a, b, c = hosts.cluster(options=["--snapshot-trailing", "0"])
+    let_pass(hosts, 2)
+    copies = copy_of(a), copy_of(b)
+    if reuses_term:
+        hosts.change(a, "POST", "/leader", {"id": "b"})
+    hosts.write(a, late="acknowledged")
+    let_pass(hosts, 2)
+    stop(a, b, c)
+    originals = [a.data_dir, b.data_dir]
+    a.data_dir, b.data_dir = copies
+    a.start()
+    b.start()
+    for number in range(8):
+        hosts.write(a, since=str(number))
+    if reuses_term:
+        assert a.node.server.consensus.log.contains(c.node.server.consensus.log.end)
+    if compacts:
+        compact(hosts, a, b)
+    return originals
+
+
+def compact(hosts: Hosts, a: Host, b: Host) -> None:
+    let_pass(hosts, 1)
+    for host in a, b:
+        index = host.ask("POST", "/snapshot")["index"]
+        assert host.start().status()["first_log_index"] >= index
+    hosts.write(a, since="the snapshot")
+
+
+def assert_withdrawn(c: Host) -> None:
+    c.logs("entries that c knows to be committed are missing on a, b")
+    assert "c has the newest data" in c.ask("GET", "/key/late")["error"]
+    assert c.ask("GET", "/key/late?level=none") == {"late": "acknowledged"}
+
+
+@pytest.mark.parametrize("reuses_term", [False, True])
+@pytest.mark.parametrize("compacts", [False, True])
+def test_survivor_keeps_its_data_from_a_leader_that_lacks_it(
+    hosts: Hosts, recover: Callable[..., str], reuses_term: bool, compacts: bool
+) -> None:
+    fork(hosts, reuses_term=reuses_term, compacts=compacts)
+    a, b, c = hosts.all
+    refusal = recover(c)
+    assert "lacks entries which c knows to be committed" in refusal
+    assert "join" not in refusal
+    assert_withdrawn(c.start())
+    hosts.write(a, still="available")
+    b.kill()
+    assert "c has newer data than a" in recover(a)
+    follow_steps(hosts, c, recover)
+
+
+def test_replace_the_survivor_of_a_deliberate_rollback(hosts: Hosts) -> None:
+    fork(hosts)
+    a, b, c = hosts.all
+    c.start().logs("To keep those instead, stop c, run `hraftd remove c`")
+    c.kill()
+    hosts.change(a, "DELETE", "/nodes/c")
+    hosts.until_healthy(a, b, c.empty().start())
+
+
+def test_survivor_serves_again_once_a_real_directory_is_back(hosts: Hosts) -> None:
+    originals = fork(hosts)
+    a, b, c = hosts.all
+    assert_withdrawn(c.start())
+    stop(a, b)
+    a.data_dir, b.data_dir = originals
+    hosts.write(a.start(), without="b")
+    assert_write_survives(hosts, a, b.start(), c)
+
+
+def test_conflict_with_a_leader_of_1_0_0_is_remembered_until_its_snapshot_comes(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(LineageGuard, "starts_to_send", lambda _: None)
+    fork(hosts, compacts=False)
+    a, b, c = hosts.all
+    assert_withdrawn(c.start())
+    c.kill()
+    compact(hosts, a, b)
+    c.start()
+    let_pass(hosts, 5)
+    assert_withdrawn(c)
+
+
+def test_follower_that_has_missed_more_terms_than_are_recorded_catches_up(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("hraftd.server.identity.lineage.MAX_TERMS", 2)
+    a, b, c = hosts.cluster(options=["--snapshot-trailing", "0"])
+    c.kill()
+    for name in "bab":
+        hosts.change(a, "POST", "/leader", {"id": name})
+        hosts.write(a, late="acknowledged")
+    compact(hosts, a, b)
+    assert_write_survives(hosts, a, b, c.start())
+    assert len(c.status()["log"]["starts"]) == 2
+
+
+@pytest.mark.parametrize("is_from_1_0_0", [False, True])
+def test_leftover_floors_file_is_ignored_or_named(
+    hosts: Hosts, is_from_1_0_0: bool
+) -> None:
+    nodes = hosts.cluster()
+    let_pass(hosts, 1)
+    copies, cluster_id = [*map(copy_of, nodes)], nodes[0].status()["cluster"]
+    hosts.write(nodes[0], after="the backup")
+    let_pass(hosts, RAISE_SECONDS + 1)
+    stop(*nodes)
+    files = [FloorFile(it.data_dir / "hraftd.sqlite3") for it in nodes]
+    for node, copy, file in zip(nodes, copies, files, strict=True):
+        (copy / file.path.name).unlink()
+        copytree(copy, node.data_dir, dirs_exist_ok=True)
+        if is_from_1_0_0:
+            file.write(cluster_id, file.read(cluster_id))
+        node.start()
+    if is_from_1_0_0:
+        for node in nodes:
+            node.logs("-floors may be left over: stop all nodes, delete that file")
+        stop(*nodes)
+        for node, file in zip(nodes, files, strict=True):
+            file.path.unlink()
+            node.start()
+    else:
+        nodes[0].logs("-floors is left over from a later database")
+    hosts.until_healthy(*nodes)
