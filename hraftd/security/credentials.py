@@ -4,7 +4,7 @@ The credentials of one node: its certificates, and the users that it knows.
 :class:`NodeSecurity` reads the credentials from the security directory when the node
 starts, and again every few seconds, so changes take effect without a restart. If a
 changed file is invalid, the node keeps using the previous version, and
-:attr:`NodeSecurity.outdated` says why.
+:attr:`NodeSecurity.load_error` says why.
 """
 
 from __future__ import annotations
@@ -215,7 +215,7 @@ class NodeSecurity(Service):
 
     :ivar current: the most recent valid credentials.
     :ivar insecure_too: whether clients and peers without TLS get full access.
-    :ivar outdated: a message that says why some files in the security directory could
+    :ivar load_error: a message that says why some files in the security directory could
         not be loaded; empty if all were loaded.
     """
 
@@ -250,7 +250,7 @@ class NodeSecurity(Service):
             part: self._seen.only(files) for part, (files, _) in _PARTS.items()
         }
         self.current = Credentials.of(self._seen, self._names)
-        self.outdated = self.current.certificates.trouble
+        self.load_error = self.current.certificates.trouble
         self._listeners: list[Callable[[], object]] = []
         self._poller = Periodic(reactor, POLL_SECONDS, self._poll)
 
@@ -261,9 +261,10 @@ class NodeSecurity(Service):
     @property
     def weaknesses(self) -> Iterator[str]:
         """Messages about security problems that an administrator should fix."""
-        if self.outdated:
+        if self.load_error:
             yield (
-                f"some files in {self._directory} could not be loaded: {self.outdated}"
+                f"some files in {self._directory} could not be loaded: "
+                f"{self.load_error}"
             )
         if self.short_password:
             yield self.short_password
@@ -318,7 +319,7 @@ class NodeSecurity(Service):
         seen, self._seen = self._seen, contents
         if contents != seen:
             # The files may still be being copied.
-            return self.current, self.outdated
+            return self.current, self.load_error
         contents, refused = _reject_short_password(contents, self._used["users"])
         found, errors = self.current, [refused]
         for part, (files, make) in _PARTS.items():
@@ -340,14 +341,14 @@ class NodeSecurity(Service):
         return found, "; ".join(dict.fromkeys(filter(None, errors)))
 
     def _apply(self, found: tuple[Credentials, str]) -> None:
-        credentials, outdated = found
-        if outdated and outdated != self.outdated:
+        credentials, load_error = found
+        if load_error and load_error != self.load_error:
             self._log.warn(
                 "some files in {directory} could not be loaded: {reason}",
                 directory=str(self._directory),
-                reason=outdated,
+                reason=load_error,
             )
-        self.outdated = outdated
+        self.load_error = load_error
         if credentials is not self.current:
             self.current = credentials
             self._log.info(

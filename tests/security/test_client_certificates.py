@@ -303,7 +303,7 @@ def test_file_with_a_damaged_certificate_changes_nothing(tmp_path: Path) -> None
     # A new name makes the node renew its own certificate, and so its TLS contexts.
     (node.directory / "names").write_text("db.example\n")
     node.reload()
-    assert "certificate is damaged" in node.security.outdated
+    assert "certificate is damaged" in node.security.load_error
     assert node.connect(files, "db.example").status("PUT /key/app/x", None, "1") == 200
 
 

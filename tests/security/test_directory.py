@@ -259,11 +259,11 @@ def test_invalid_edit_to_the_users_file_is_ignored_and_logged_once(
     assert "line 1 of the users file" in line
     assert poll(node) == []
     assert node.current is before
-    assert "line 1 of the users file" in node.outdated
+    assert "line 1 of the users file" in node.load_error
     (directory / "users").write_text("# nobody\n")
     (line,) = poll(node)
     assert "loaded new certificates" in line
-    assert node.outdated == ""
+    assert node.load_error == ""
     (directory / "users").write_text("app\n")
     assert len(poll(node)) == 1, "the file was valid in between"
 
@@ -276,14 +276,14 @@ def test_short_admin_password_is_ignored_but_other_changes_take_effect(
     (directory / "admin.password").write_text("admin\n")
     password = add_user(directory, "app", [])
     poll(node)
-    assert "admin.password must have at least 16" in node.outdated
+    assert "admin.password must have at least 16" in node.load_error
     assert node.short_password == ""
     assert node.current.access.authorization == authorization
     assert node.current.users.find(f"Bearer {password}".encode()) is not None
     (directory / "admin.password").write_text("a longer password\n")
     poll(node)
     assert node.current.access.authorization != authorization
-    assert node.outdated == ""
+    assert node.load_error == ""
 
 
 @pytest.mark.parametrize(
@@ -312,7 +312,7 @@ def test_user_removal_takes_effect_despite_broken_certificates(
     remove_user(directory, "app")
     poll(node)
     assert node.current.users.find(header) is None
-    assert node.outdated != ""
+    assert node.load_error != ""
 
 
 def test_node_certificate_is_used_if_the_http_certificate_expired(
@@ -326,12 +326,12 @@ def test_node_certificate_is_used_if_the_http_certificate_expired(
         patch.setattr(certificates.Certificate, "seconds_left", -1.0)
         node = NodeSecurity(directory, [], Reactor())
         assert node.current.certificates.of_http is None
-    assert "http.pem expired" in node.outdated
+    assert "http.pem expired" in node.load_error
     node.startService()
     (directory / "http.pem").write_bytes(pem + b"\n")
     poll(node)
     assert node.current.certificates.of_http is not None
-    assert node.outdated == ""
+    assert node.load_error == ""
 
 
 def test_failing_listener_is_logged_and_does_not_block_later_changes(

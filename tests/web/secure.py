@@ -34,7 +34,7 @@ class Directory:
 
     def __init__(self, *, insecure_too: bool = False, **rights: str) -> None:
         self.insecure_too = insecure_too
-        self.outdated: list[str] = []
+        self.load_error: list[str] = []
         self._listeners: list[Callable[[], object]] = []
         self.change(**rights)
 
