@@ -5,14 +5,16 @@ import socket
 import subprocess
 import sys
 from contextlib import closing, suppress
+from unittest.mock import Mock
 
 import pytest
 from attrs import evolve
+from twisted.internet.testing import MemoryReactorClock
 
 from hraftd.course.host import Configuration, Saved, Snapshot
-from hraftd.course.node import FOUNDERS, NAMES
+from hraftd.course.node import FOUNDERS, NAMES, Node
 from hraftd.course.storage import Storage
-from hraftd.raft.messages import Entry
+from hraftd.raft.messages import AppendEntries, Entry
 from tests.course.later_mistakes import FULL_SOLUTION, with_edits
 from tests.course.mistakes import OTHER, SOLUTION, edited, with_mistake
 from tests.tools.nodes import Connection
@@ -22,14 +24,14 @@ from tests.tools.processes import DEADLINE, Program, environment, until
 COURSE = (sys.executable, "-m", "hraftd.course")
 
 
-def course(*words, typed="", status=None):
+def course(*words, typed="", status=None, timeout=DEADLINE):
     done = subprocess.run(
         [*COURSE, *words],
         input=typed,
         capture_output=True,
         text=True,
         env=environment({}),
-        timeout=DEADLINE,
+        timeout=timeout,
     )
     assert "Traceback" not in done.stderr
     assert status in (None, done.returncode)
@@ -188,6 +190,18 @@ def test_fourth_node_joins_from_a_snapshot_and_replaces_a_founder(tmp_path):
         for node in nodes:
             node.kill()
             print(node.log)
+
+
+def test_removed_leader_does_not_name_itself(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    node = Node(MemoryReactorClock(), Mock(), 0, 0)
+    node.start(Mock())
+    monkeypatch.setattr(node, "call", Mock())
+    node.send("node1", AppendEntries(1, "node0", 0, 0, (), 0))
+    node.apply(Entry(1, 1, Configuration(NAMES)))
+    assert node.leader == "node0"
+    node.apply(Entry(2, 1, Configuration(NAMES[1:])))
+    assert node.leader == ""
 
 
 _SNAPSHOT = Snapshot(5, 1, b"{}", FOUNDERS)
