@@ -161,11 +161,7 @@ class Faults:
         ]
 
     def _is_electable(self, name: str) -> bool:
-        """Return whether a server's log is as up-to-date as a majority's (5.4.1)."""
-        disks = self._judge.disks
-        end = log_end(disks[name])
-        voters = [voter for voter, disk in disks.items() if log_end(disk) <= end]
-        return disks[name].rosters[-1].has_majority(voters)
+        return self._judge.is_electable(name, self._names)
 
     def _elect(self, candidate: str) -> None:
         """Hold elections, with more voters each time, until a candidate leads."""

@@ -11,7 +11,7 @@ from itertools import filterfalse
 from hraftd.course.commits import Commits
 from hraftd.course.host import InstallSnapshot, Saved, Snapshot
 from hraftd.course.membership import MembershipRules
-from hraftd.course.rules import MEMBERSHIP_STEP, SNAPSHOT_STEP, Broken
+from hraftd.course.rules import MEMBERSHIP_STEP, SNAPSHOT_STEP, Broken, Remark
 from hraftd.course.snapshots import SnapshotRules
 from hraftd.course.turns import (
     LEADER_REQUESTS,
@@ -65,7 +65,7 @@ class Judge:
         #: By index and term: the entry, and the term of the entry before it.
         self._entries: dict[tuple[int, int], tuple[Entry, int]] = {}
         #: Mistakes that only slow a cluster down.
-        self.remarks: set[str] = set()
+        self.remarks: set[Remark] = set()
         #: Whether a timer has fired without effect, so that its resets mean little.
         self.counts_ticks = False
 
@@ -91,6 +91,12 @@ class Judge:
         voters = self._voters[election]
         # A candidate votes for itself, which counts only if it is a member.
         return bool(voters) and self._electorate(election).has_majority([name, *voters])
+
+    def is_electable(self, name: str, voters: list[str]) -> bool:
+        """Return whether a server's log would get it a majority from these (5.4.1)."""
+        end = log_end(self.disks[name])
+        willing = [voter for voter in voters if log_end(self.disks[voter]) <= end]
+        return self.disks[name].rosters[-1].has_majority(willing)
 
     def _electorate(self, election: tuple[str, int]) -> Roster:
         return self._electorates.get(election) or self.disks[election[0]].rosters[-1]
@@ -141,30 +147,35 @@ class Judge:
         elif message and message.response and not _is_pre_vote(message):
             self._record_response(me, message)
 
-    def _remark(self, me: str, turn: Turn, message: Message, old: Disk) -> str | None:
+    def _remark(
+        self, me: str, turn: Turn, message: Message, old: Disk
+    ) -> Remark | None:
         """Return a mistake that is safe, but delays or disturbs elections (5.2)."""
         request, is_new_term = message.request, turn.disk.current_term > self.terms[me]
         if is_new_term and self.has_won(me):
             if not turn.timer and me in old.members:
-                return "a deposed leader keeps its heartbeat timer (observe_term)"
+                return "a deposed leader keeps its heartbeat timer", "observe_term"
         elif turn.event.kind == "RequestVote" and not request.pre_vote:
             is_granted = turn.reply.is_yes
             is_up_to_date = candidate_log_end(request) >= log_end(old)
             if is_new_term and is_up_to_date and not is_granted:
-                return "an up-to-date candidate is refused (on_request_vote)"
+                return "an up-to-date candidate is refused", "on_request_vote"
             if turn.timer and not is_granted:
-                return "a refused vote resets the timer (on_request_vote)"
+                return "a refused vote resets the timer", "on_request_vote"
             if is_granted and not turn.timer and turn.disk != old:
-                return "a granted vote does not reset the timer (on_request_vote)"
+                return "a granted vote does not reset the timer", "on_request_vote"
         elif turn.event.kind == "AppendEntries":
             if turn.timer and request.term < old.current_term:
-                return "an old leader resets the timer (on_append_entries)"
+                return "an old leader resets the timer", "on_append_entries"
             if not turn.timer and request.term == turn.reply.response.term:
-                return "a heartbeat does not always reset the timer (on_append_entries)"
+                return (
+                    "a heartbeat does not always reset the timer",
+                    "on_append_entries",
+                )
         elif turn.event.kind == "InstallSnapshot":
             is_current = request.term == turn.reply.response.term
             if is_current and not turn.timer:
-                return "a snapshot does not reset the timer (on_install_snapshot)"
+                return "a snapshot does not reset the timer", "on_install_snapshot"
         return None
 
     def _record_response(self, me: str, message: Message) -> None:

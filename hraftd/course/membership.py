@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from hraftd.course.commits import Commits
-from hraftd.course.rules import Broken
+from hraftd.course.rules import Broken, Remark
 from hraftd.course.snapshots import snapshots_in
 from hraftd.course.turns import (
     LEADER_REQUESTS,
@@ -55,6 +55,8 @@ _NOT_A_MEMBER = """{} is not a member. It may lead until its removal is committe
 _PROGRESS = """A leader replicates to a new member as soon as it appends the change. A
     server votes and accepts entries whatever its own configuration says, since that may
     be out of date (dissertation 4.1)."""
+_LEAVING = """A server starts elections until it knows that its removal is committed,
+    since it may have the only log that can win (dissertation 4.2.2)."""
 
 
 class MembershipRules:
@@ -114,7 +116,7 @@ class MembershipRules:
             if not roster.members or not roster.members <= self._commits.proven.keys():
                 raise Broken("error", f"{action}, which must name existing servers.")
 
-    def remark(self, turn: Turn) -> str | None:
+    def remark(self, turn: Turn) -> Remark | None:
         """Return a safe mistake of a server that has removed itself (4.2.2)."""
         me, rosters = turn.event.server, turn.disk.rosters
         is_leaving = (
@@ -122,17 +124,17 @@ class MembershipRules:
         )
         if turn.event.kind != "timer" or not is_leaving:
             return None
-        if not turn.sent and rosters[-1].index > self._commits.proven[me]:
-            return "a server gives up before its removal is committed (on_timer)"
         is_leading = any(sent.kind in LEADER_REQUESTS for sent in turn.sent)
         if is_leading and rosters[-1].index <= self._commits.last_applied[me]:
-            return "a leader stays after its removal is committed (count_replicas)"
+            return "a leader stays after its removal is committed", "count_replicas"
         return None
 
     def reminders(self, rule: str, disks: dict[str, Disk]) -> Iterator[str]:
         """Yield what to remember about a broken rule, given the culprits' disks."""
         if rule == "progress" and self._changes:
             yield f"{_LATEST} {_PROGRESS}"
+            if any(name in self.committed() - disks[name].members for name in disks):
+                yield _LEAVING
             if any(map(_has_members_in_snapshot, disks.values())):
                 yield _IN_SNAPSHOT
             deleted = [(it, self.deleted[it]) for it in disks if it in self.deleted]

@@ -1,17 +1,20 @@
 """Loads a student's file, and explains what keeps it from running."""
 
 import ast
-import os
+import faulthandler
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from io import StringIO
+from os import _exit
 from pathlib import Path
 from threading import Event, Thread, get_ident
 from traceback import StackSummary, extract_stack, extract_tb
 from types import ModuleType
-from typing import Any
+from typing import Any, TextIO
 from unittest.mock import patch
+
+from hraftd.raft import messages
 
 _NO_WAITING = "a server must not wait or start threads; call host.set_timer, and return"
 _DEBUGGING = "To use a debugger, call breakpoint() in your code, and add --debug."
@@ -25,6 +28,19 @@ _STUCK = f"""The marker waits only {_STUCK_SECONDS} s for a call. Is this loop e
 {_DEBUGGING}
 """
 
+#: A call into C may keep all threads from running. It ends after this many seconds.
+_FROZEN_SECONDS = 15
+
+#: How many characters are kept of what servers print.
+_MAX_OUTPUT = 100_000
+
+_MODELS = ("hraftd.course.solution", "hraftd.course.full_solution")
+
+#: The course's classes that have namesakes in hraftd's own Raft.
+_NAMESAKES = ("Snapshot", "InstallSnapshot", "InstallSnapshotResponse", "Configuration")
+_WRONG_IMPORT = """Import {} from hraftd.course.host.
+hraftd.raft.messages has other classes with the same names, which do not work here."""
+
 _ASYNC = """defines {} with async def, but the host has no event loop and awaits
     nothing. Use a plain def, and host.set_timer to act later."""
 _CLOCK = """imports {}, but the marker's time is simulated, and real clocks do not
@@ -34,6 +50,18 @@ _CLOCK = """imports {}, but the marker's time is simulated, and real clocks do n
 def say(text: str) -> None:
     sys.stdout.write(text)
     sys.stdout.flush()
+
+
+def imported_model() -> bool:
+    """Return whether anything in this process has imported a model solution."""
+    return any(name in sys.modules for name in _MODELS)
+
+
+class _Output(StringIO):
+    """Drops what a server prints without end."""
+
+    def write(self, text: str) -> int:
+        return super().write(text) if self.tell() < _MAX_OUTPUT else len(text)
 
 
 class Program:
@@ -47,9 +75,11 @@ class Program:
         self._tree = ast.parse(source, path.name)
         self._code = compile(self._tree, self.path, "exec")
         #: Takes what the servers print. Log handlers keep it, so it is never replaced.
-        self._output = StringIO()
+        self._output = _Output()
         #: The turn that a server is in, if any.
         self.running: object = None
+        #: The variables of the latest copy of the module.
+        self._globals: dict[str, object] = {}
         sys.path.append(str(self.path.parent))
 
     def start(self, me: str, *arguments: object) -> Any:
@@ -58,7 +88,8 @@ class Program:
         module = ModuleType(f"student_{me}")
         module.__file__ = str(self.path)
         sys.modules[module.__name__] = module
-        exec(self._code, vars(module))
+        self._globals = vars(module)
+        exec(self._code, self._globals)
         if not hasattr(module, "Server"):
             raise NameError(f"the class in {self.path.name} must be named Server")
         return module.Server(me, *arguments)
@@ -96,7 +127,24 @@ class Program:
     def explain(self, error: BaseException) -> str:
         """Describe an exception, after the student's lines that led to it."""
         lines = self._own_lines(extract_tb(error.__traceback__))
-        return f"{lines}{type(error).__name__}: {error}"
+        text = f"{lines}{type(error).__name__}: {error}"
+        if names := ", ".join(sorted(set(self._wrong_classes()))):
+            text += f"\n\n{_WRONG_IMPORT.format(names)}"
+        return text
+
+    def _wrong_classes(self) -> Iterator[str]:
+        """Yield the namesakes that the file uses. Merely importing one does no harm."""
+        for node in ast.walk(self._tree):
+            match node:
+                case ast.Name(id=name):
+                    used = self._globals.get(name)
+                case ast.Attribute(value=ast.Name(id=module), attr=name) if (
+                    self._globals.get(module) is messages
+                ):
+                    used = getattr(messages, name, None)
+                case _:
+                    continue
+            yield from (it for it in _NAMESAKES if used is getattr(messages, it))
 
     def _own_lines(self, stack: StackSummary) -> str:
         """Return the innermost lines of a stack that the student has written."""
@@ -116,21 +164,29 @@ class Program:
             yield self._output
 
     @contextmanager
-    def supervised(self) -> Iterator[None]:
-        """Skip breakpoints, refuse to wait, and end the process if a method hangs."""
-        done, marker_thread, terminal = Event(), get_ident(), sys.stdout
+    def supervised(self, report: TextIO) -> Iterator[None]:
+        """
+        Skip breakpoints, refuse to wait, and end the process if a method hangs.
+
+        :param report: the file that is told where it hangs.
+        """
+        done, marker_thread = Event(), get_ident()
+
+        def postpone_exit() -> None:
+            faulthandler.dump_traceback_later(_FROZEN_SECONDS, file=report, exit=True)
 
         def exit_if_stuck() -> None:
             turn, seconds = None, 0
             while not done.wait(1):
+                postpone_exit()
                 is_same_turn = turn is not None and turn is self.running
                 seconds = seconds + 1 if is_same_turn else 0
                 turn = self.running
                 if seconds == _STUCK_SECONDS:
                     stack = extract_stack(sys._current_frames()[marker_thread])
-                    terminal.write(f"stuck.\n\n{self._own_lines(stack)}{_STUCK}")
-                    terminal.flush()
-                    os._exit(1)
+                    report.write(f"stuck.\n\n{self._own_lines(stack)}{_STUCK}")
+                    report.flush()
+                    _exit(1)
 
         def refuse(*_: object) -> None:
             raise RuntimeError(_NO_WAITING)
@@ -138,14 +194,20 @@ class Program:
         def refuse_input(*_: object) -> None:
             raise RuntimeError(f"a server must not wait for input. {_DEBUGGING}")
 
+        def refuse_exit(*_: object) -> None:
+            raise RuntimeError("a server must not end the process")
+
         def skip(*_: object, **__: object) -> None:
             pass
 
-        Thread(target=exit_if_stuck, daemon=True).start()
+        postpone_exit()
+        watchdog = Thread(target=exit_if_stuck, daemon=True)
+        watchdog.start()
         try:
             with (
                 patch("sys.breakpointhook", skip),
                 patch("pdb.Pdb.set_trace", skip),
+                patch("os._exit", refuse_exit),
                 patch("time.sleep", refuse),
                 patch("builtins.input", refuse_input),
                 patch("threading.Thread.start", refuse),
@@ -153,3 +215,5 @@ class Program:
                 yield
         finally:
             done.set()
+            watchdog.join()
+            faulthandler.cancel_dump_traceback_later()

@@ -13,7 +13,7 @@ from hraftd.course.turns import Event, Message, log_end, term_at
 _LATENCY = 0.002
 
 #: A wait fails after this many of the longest timeouts, however many turns that takes.
-_MAX_TIMEOUTS = 40
+PATIENCE = 40
 
 #: The longest timeout is taken to be at least this many seconds.
 _MIN_TIMEOUT = 0.3
@@ -26,9 +26,9 @@ _REPAIR_MESSAGES, _MESSAGES_PER_TIMER, _BACKLOG = 5000, 20, 20
 class Calm:
     """The end of a history, in which a clock orders the events, and nothing is lost."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, patience: int) -> None:
         self._cluster, self._judge, turns = cluster, cluster.judge, cluster.turns
-        self._first_turn = len(turns)
+        self._first_turn, self._patience = len(turns), patience
         self._away = {turn.event.server for turn in turns if turn.event.kind == "leave"}
         timers = [(turn.event.server, turn.timer) for turn in turns if turn.timer]
         #: When each server's timer fires.
@@ -50,10 +50,14 @@ class Calm:
         if self._cluster.step < MEMBERSHIP_STEP:
             self._expect_service()
             return
+        if self._away and not self._has_every_majority():
+            return
         # A leader that is removing itself cannot last, so let it finish. If this fails,
         # what follows finds the reason.
         self._wait(self._is_settled, prompt=self._begin_term)
         self._expect_service()
+        if self._away:
+            return  # A further change might cost the majority.
         membership = self._judge.membership
         if outsiders := set(self._cluster.names) - membership.committed():
             self._expect_change("add", min(outsiders))
@@ -63,6 +67,11 @@ class Calm:
         if len(membership.committed()) > MIN_MEMBERS:
             self._cut_off(min(membership.committed()))
         self._expect_service()
+
+    def _has_every_majority(self) -> bool:
+        """Return whether the running servers suffice, whichever configuration wins."""
+        rosters = [roster for it in self._judge.disks.values() for roster in it.rosters]
+        return all(roster.has_majority(self._running) for roster in rosters)
 
     def _is_settled(self) -> bool:
         """Return whether the leader has committed its members, and in its own term."""
@@ -148,7 +157,7 @@ class Calm:
                 raise self._failure(reason, "on_append_response")
             # The timers of a server that counts ticks do not reveal its timeout.
             timeout = MAX_TIMER if self._judge.counts_ticks else self._longest_timeout
-            if self._now > started + _MAX_TIMEOUTS * timeout:
+            if self._now > started + self._patience * timeout:
                 return False
         return True
 
@@ -210,10 +219,19 @@ class Calm:
         if any(self._judge.has_won(vote.receiver, vote.request.term) for vote in votes):
             reason = "the winner of an election does not lead"
             return self._failure(reason, "on_vote_response")
-        if len({turn.timer for turn in turns if turn.timer}) == 1:
+        running = self._running
+        electable = [it for it in running if self._judge.is_electable(it, running)]
+        if electable and not any(vote.receiver in electable for vote in votes):
+            reason = f"only {' or '.join(electable)} can win, but starts no election"
+            return self._failure(reason, "on_timer")
+        # Ticks are all equal, whatever the timeouts. Then only the votes show a split.
+        may_split = not (self._judge.counts_ticks and any(it.is_yes for it in votes))
+        if may_split and len({turn.timer for turn in turns if turn.timer}) == 1:
             reason = "equal timeouts keep splitting the vote"
             return self._failure(reason, "reset_election_timer")
         reason = "every candidate is refused"
+        if electable:
+            reason += f", even {electable[0]}, whose log is up-to-date for a majority"
         return self._failure(reason, "on_request_vote", "observe_term")
 
     def _diagnose_command(self, command: bytes) -> Broken:

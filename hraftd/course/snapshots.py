@@ -42,11 +42,13 @@ _POSITIONS = """After a compaction, log[0] has the index last_index + 1, and onl
 _LOADING = """After a crash, the state machine is empty until the snapshot is loaded.
     After any load, the next entry to apply is last_index + 1 (7)."""
 
+_AFFECTED_BY_LOADING = ("snapshot", "install", "late snapshot", "error", "progress")
+
 #: What a snapshot means for the rules of the earlier steps.
 _REMINDERS = {
     "up-to-date": """If the log is empty, its last entry is the snapshot's last_index
         and last_term (7).""",
-    "order": _LOADING,
+    **dict.fromkeys(("order", "follow"), _LOADING),
     "progress": f"""A follower that needs a discarded entry gets the snapshot, and then
         the entries after it (7). {_POSITIONS}""",
     **dict.fromkeys(("request", "prev", "conflict", "error"), _POSITIONS),
@@ -64,7 +66,7 @@ def reminders(rule: str, disks: dict[str, Disk], has_crash: bool) -> Iterator[st
         return
     if rule in _REMINDERS:
         yield _REMINDERS[rule]
-    if has_crash and rule in ("snapshot", "install", "late snapshot", "error"):
+    if has_crash and rule in _AFFECTED_BY_LOADING:
         yield _LOADING
 
 

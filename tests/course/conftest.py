@@ -12,8 +12,8 @@ from hraftd.course.program import Program
 def marker_of(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "path", [*sys.path])
 
-    def marker(source, step):
+    def marker(source, step, seed=0):
         (file := tmp_path / "raft.py").write_text(source, "utf-8")
-        return Marker(Program(file), step)
+        return Marker(Program(file), step, seed)
 
     return marker

@@ -36,6 +36,8 @@ MISTAKES = {
     "never sends the snapshot": (7, "needs a discarded entry", ("replicate", "self.host.send(peer, install)", "pass")),
     "ignores the snapshot's response": (7, "needs a discarded entry", ("on_snapshot_response", "self.record_match(", "(")),
     "snapshot's response confirms the log": (7, "commits what a majority has confirmed", ("on_snapshot_response", "request.snapshot.last_index", "self.last_index()")),
+    "snapshot's response confirms the present snapshot": (7, "still says no", ("on_snapshot_response", "request.snapshot", "self.snapshot"), ("on_append_response", "self.next_index[peer] - 1:", "self.next_index[peer] - 1 > self.match_index[peer]:")),
+    "installs without skipping entries": (7, "next entry to apply|After a compaction", ("on_install_snapshot", "self.load_snapshot()", "self.host.load(self.snapshot)")),
     "installs any snapshot": (7, "may arrive late", ("on_install_snapshot", _IS_NEW, "True")),
     "compares with its own snapshot only": (7, "may arrive late", ("on_install_snapshot", "self.last_applied", "self.snapshot.last_index")),
     "installs an old leader's snapshot": (7, "Terms only grow", ("on_install_snapshot", "self.follow(request.term) and", "(self.follow(request.term) or True) and")),
@@ -63,6 +65,10 @@ MISTAKES = {
     "counts a removed peer": (8, "counts only its members", ("count_replicas", "for name in self.members()", "for name in reached"), ("count_replicas", "len(matched)", "len(self.members())")),
     "removes two servers at once": (8, "by a single server", ("on_remove_server", "self.members() -", "self.members() - {min(self.peers())} -")),
     "never adds": (8, "has not been committed", ("on_add_server", "self.may_change()", "False")),
+    "leaving leader never campaigns": (8, "only a can win, but starts no election", ("on_timer", "not self.is_needed()", "self.me not in self.members()")),
+    "votes only for members": (8, "every candidate is refused, even d", ("on_request_vote", "and self.voted_for", "and request.candidate_id in self.members() and self.voted_for")),
+    "outsider does not vote": (8, "every candidate is refused", ("on_request_vote", "and self.voted_for", "and self.me in self.members() and self.voted_for")),
+    "follows only members": (8, "whatever its own configuration says", ("on_append_entries", "if not self.follow(request.term)", "if not self.follow(request.term) or request.leader_id not in self.members()")),
     "outsider refuses entries": (8, "whatever its own configuration says", ("on_append_entries", "if not self.follow(request.term)", "if not self.follow(request.term) or self.me not in self.members()")),
 }
 
@@ -76,13 +82,14 @@ VARIANTS = {
     "campaigns even as an outsider": (8, ("on_timer", "not self.is_needed()", "False")),
     "has no timer as an outsider": (8, ("reset_election_timer", "self.host.set_timer(", "self.is_needed() and self.host.set_timer("), ("on_append_entries", "self.commit(", "self.reset_election_timer()\n        self.commit("), ("load_snapshot", "self.reads.clear()", "self.reset_election_timer()")),
     "commits as soon as it has removed a server": (8, ("on_remove_server", "{name}))", "{name}))\n            self.count_replicas()")),
+    "ignores candidates while it has a leader": (8, ("follow", "return True", "self.heard = True\n        return True"), ("on_timer", "if self.role", "self.heard = False\n        if self.role"), ("on_request_vote", "self.observe_term(", 'if getattr(self, "heard", False) or self.role == "leader":\n            return RequestVoteResponse(self.current_term, False)\n        self.observe_term(')),
+    "resets its timer in each new term": (8, ("observe_term", 'self.role == "leader"', "True")),
     "ignores a removed peer": (8, ("on_append_response", "self.observe_term(", "if peer not in self.members():\n            return\n        self.observe_term(")),
 }
 
 #: Safe mistakes, by the words of their remarks.
 REMARKS = {
     "snapshot does not reset": (7, ("on_install_snapshot", "if self.follow(request.term)", "self.observe_term(request.term)\n        if request.term == self.current_term")),
-    "gives up before": (8, ("on_timer", "not self.is_needed()", "self.me not in self.members()")),
     "stays after its removal": (8, ("count_replicas", "not self.is_needed()", "False")),
 }
 # fmt: on

@@ -5,8 +5,10 @@ import re
 
 import pytest
 
-from hraftd.course.marker import STEPS
+from hraftd.course.marker import STEPS, Run
+from hraftd.course.program import Program
 from hraftd.course.rules import MissingMethods
+from hraftd.course.scripts import Script
 from hraftd.course.story import draw, tell
 from tests.course.later_mistakes import (
     FULL_SOLUTION,
@@ -15,7 +17,7 @@ from tests.course.later_mistakes import (
     VARIANTS,
     with_edits,
 )
-from tests.course.mistakes import SOLUTION
+from tests.course.mistakes import SOLUTION, with_mistake
 
 
 @pytest.mark.slow
@@ -47,6 +49,9 @@ def test_mistake_is_told_with_its_rule(marker_of, name):
     story = " ".join(tell(run).split())
     assert any(phrase in story for phrase in words.split("|")), tell(run)
     assert len(run.events) < 40
+    method, advice = edits[0][0], tell(run).splitlines()[-1]
+    if method in ("on_install_snapshot", "on_snapshot_response"):
+        assert advice.startswith(f"Look at {method}"), tell(run)
 
 
 @pytest.mark.slow
@@ -58,10 +63,35 @@ def test_safe_mistake_gets_its_remark(marker_of, words):
     assert any(words in remark for remark in marker.remarks)
 
 
+@pytest.mark.medium
 def test_page_shows_snapshots_and_configurations(marker_of):
     step, _, *edits = MISTAKES["snapshot has the latest configuration"]
     page = draw(marker_of(with_edits(edits), step).mark())
     assert re.search(r"<i>snapshot through \dt\d</i> <span[^>]*>\dt\d{a,b", page)
+    assert re.search(r"(?s)<h1>a saves a snapshot.*<th>Members.*<td>{a,b,c,d}", page)
+
+
+@pytest.mark.slow
+def test_long_story_points_out_its_key_events(marker_of):
+    step, _, *edits = MISTAKES["votes only for members"]
+    story = tell(marker_of(with_edits(edits), step).mark())
+    numbers = re.search(r"Key events: (.*)[.]", story)[1].split(", ")
+    assert len(numbers) <= 5
+    assert f"{numbers[-1]}  a is cut off" in story
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "name", ["Snapshot", "InstallSnapshot", "InstallSnapshotResponse", "Configuration"]
+)
+def test_wrong_import_is_explained(marker_of, name):
+    source = f"{with_edits([])}from hraftd.raft.messages import {name}"
+    assert f"Import {name} from hraftd.course.host" in tell(marker_of(source, 8).mark())
+
+
+def test_unused_namesake_is_not_blamed(marker_of):
+    source = f"{with_mistake('exception')}from hraftd.raft.messages import *"
+    assert "hraftd.course.host" not in tell(marker_of(source, 1).mark())
 
 
 @pytest.mark.parametrize("step", [7, 8])
@@ -76,3 +106,14 @@ def test_assignment_has_the_methods_that_the_marker_needs(marker_of, step):
     without = re.sub(f"def ({'|'.join(names)})", r"def not_\1", with_edits([]))
     with pytest.raises(MissingMethods, match=f"lacks {', '.join(names)}[.]"):
         marker_of(without, step).mark()
+
+
+@pytest.mark.usefixtures("marker_of")  # It restores sys.path.
+def test_cluster_without_a_majority_is_not_blamed():
+    def strand(director):
+        director.play("remove", "a", subject="b")
+        director.replicate("a", "c")
+        director.play("leave", "c")
+
+    run = Run(Program(FULL_SOLUTION), 8, seed=0, is_strict=True)
+    assert not run.play(Script(8, False, strand, {}).play, has_calm=True).broken

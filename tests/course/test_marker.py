@@ -55,6 +55,21 @@ def test_safe_mistake_gets_its_remark(marker_of, words):
     assert words in remark
 
 
+def test_remark_names_only_a_method_that_exists(marker_of):
+    source = edited(SOLUTION.read_text("utf-8"), *REMARKS["keeps its heartbeat timer"])
+    for name, ending in ("observe_term", " (observe_term)"), ("step_down", ""):
+        marker = marker_of(source.replace("observe_term", name), 3)
+        marker.mark(1)
+        assert marker.remarks == {f"a deposed leader keeps its heartbeat timer{ending}"}
+
+
+def test_seed_chooses_the_histories(marker_of):
+    source = with_mistake("vote not saved")
+    stories = [tell(marker_of(source, 1, seed).mark()) for seed in (1, 2, 3, 1)]
+    assert stories[0] == stories[-1]
+    assert len(set(stories)) > 1
+
+
 def test_story_has_the_students_output_and_is_the_one_in_the_manual(marker_of):
     source = with_mistake("counts late votes")
     story, _, what, *rest = tell(marker_of(source, 1).mark()).split("\n\n")
