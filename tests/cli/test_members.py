@@ -211,6 +211,16 @@ def test_status_reports_problems_that_an_administrator_should_fix() -> None:
     assert "users" not in shell.run("status").out
 
 
+@pytest.mark.parametrize(("counts", "warnings"), [((1, 2, 1), 1), ((2, 2, None), 0)])
+def test_status_reports_a_leftover_admin_password(counts: tuple, warnings: int) -> None:
+    members = [
+        {"id": name, "status": {"admin_passwords": count}, "error": None}
+        for name, count in zip("abc", counts, strict=True)
+    ]
+    found = [line.partition(";")[0] for line in _member_warnings(members)]
+    assert found == warnings * ["b and a, c have different admin passwords"]
+
+
 def test_status_waits_only_two_seconds_for_a_hanging_member() -> None:
     shell = Shell()
     shell.network.sites["localhost:11001"] = Factory.forProtocol(Protocol)

@@ -92,6 +92,7 @@ class StatusTests(ScriptedServerTestCase):
             "quota_bytes": None,
             "tokens": 0,
             "users": None,
+            "admin_passwords": None,
             "etcd_auth": None,
             "weaknesses": [],
             "other_clusters": [],

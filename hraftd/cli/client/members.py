@@ -286,28 +286,37 @@ def _slow_parts(
     return list(lines.values())
 
 
-def _member_warnings(members: Iterable[Mapping[str, Any]]) -> list[str]:
+def _member_warnings(members: Sequence[Mapping[str, Any]]) -> list[str]:
     """
     Return warnings about members that are unreachable or have insecure settings.
 
-    A further warning is added if the members' users files differ.
+    Further warnings are added if the members' credentials differ.
     """
     lines = []
-    members_by_users: dict[str, list[str]] = {}
     for member in members:
         # Older nodes report neither weaknesses nor users.
         own = member["status"] or {}
         reported = filter(None, (member["error"], *own.get("weaknesses", ())))
         lines += [f"{member['id']}: {problem}" for problem in reported]
-        if own.get("users"):
-            members_by_users.setdefault(own["users"], []).append(member["id"])
-    if len(members_by_users) > 1:
-        *few, most = sorted(members_by_users.values(), key=len)
+    if names := _differing(members, "users"):
+        lines.append(f"{names} have different users; copy the users file to every node")
+    if names := _differing(members, "admin_passwords"):
         lines.append(
-            f"{', '.join(name for names in few for name in names)} and "
-            f"{', '.join(most)} have different users; copy the users file to every node"
+            f"{names} have different admin passwords; copy admin.password to every node"
         )
     return lines
+
+
+def _differing(members: Iterable[Mapping[str, Any]], field: str) -> str:
+    """Name the members, the largest group last, if a field of their status differs."""
+    groups: dict[object, list[str]] = {}
+    for member in members:
+        if (value := (member["status"] or {}).get(field)) is not None:
+            groups.setdefault(value, []).append(member["id"])
+    if len(groups) <= 1:
+        return ""
+    *few, most = sorted(groups.values(), key=len)
+    return f"{', '.join(name for names in few for name in names)} and {', '.join(most)}"
 
 
 def _explain_no_tolerance(leader: Mapping[str, Any]) -> str:
