@@ -195,6 +195,9 @@ LOADS: dict[str, tuple[Load, ...]] = {
     "gateway": (
         _GATEWAY_PUT,
         Load("gateway-txn", "/v3/kv/txn", _DURABLE, kind=Kind.GATEWAY_TRANSACTION),
+        _with_token(_LEASE_GET, "GET at level lease, as root"),
+        _with_token(_GATEWAY_GET, "Range in JSON"),
+        _with_token(_GATEWAY_PUT, "Put in JSON"),
     ),
     "grpc": (
         _GRPC_PUT,
@@ -255,11 +258,6 @@ LOADS: dict[str, tuple[Load, ...]] = {
             clients=16,
         ),
         _GATEWAY_GET,
-    ),
-    "tokens": (
-        _with_token(_LEASE_GET, "GET at level lease, as root"),
-        _with_token(_GATEWAY_GET, "Range in JSON"),
-        _with_token(_GATEWAY_PUT, "Put in JSON"),
     ),
     "variants": (
         _variant(_PUT, "tls", "With TLS", features=Features(tls=True)),

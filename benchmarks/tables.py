@@ -172,7 +172,7 @@ def _beside_post(results: Results) -> Table:
 
 def _with_etcd_users(results: Results) -> Table:
     rows = [["Request", "Requests/s", "Share without users", _TARGET]]
-    for load, ratio in _compared(results, LOADS["grpc"] + LOADS["tokens"], BASELINE):
+    for load, ratio in _compared(results, LOADS["grpc"] + LOADS["gateway"], BASELINE):
         rate = _medians(results, load.name, "hraftd", "rate")
         rows.append([load.title, *rate, _range(ratio), _at_least(load.target, ratio)])
     return Table("The cost of etcd's users", rows)

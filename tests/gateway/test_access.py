@@ -59,7 +59,7 @@ LEAST_USER = {
         POST /v3/auth/user/add /v3/auth/user/get /v3/auth/user/list /v3/auth/user/delete
         POST /v3/auth/user/changepw /v3/auth/user/grant /v3/auth/user/revoke
         POST /v3/auth/role/add /v3/auth/role/get /v3/auth/role/list /v3/auth/role/delete
-        POST /v3/auth/role/grant /v3/auth/role/revoke
+        POST /v3/auth/role/grant /v3/auth/role/revoke /v3/auth/tokens/revoke
     """,
 }
 
@@ -77,7 +77,7 @@ ACCOUNTS = Accounts(
 )
 
 #: These come last, since they would disturb the other requests.
-_LAST = "POST /restore", "POST /v3/auth/disable"
+_LAST = "POST /restore", "POST /v3/auth/tokens/revoke", "POST /v3/auth/disable"
 
 
 def least_user(request: str) -> str:
@@ -127,6 +127,9 @@ def test_user_may_make_exactly_the_listed_requests(
         node.token = UserDirectory(ACCOUNTS).token_of(user).decode()
     outcomes = ask(node, f"^(?!{'|'.join(_LAST)})")
     for request in _LAST:
+        # An earlier one may have ended the tokens.
+        revision = node.group.machines[name].running.gateway.store.accounts.revision
+        store(node, replace(ACCOUNTS, revision=revision + 1))
         outcomes |= ask(node, request)
     surprises = [
         f"{request} by {protocol}: {outcome}"

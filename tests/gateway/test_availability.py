@@ -196,6 +196,7 @@ TABLE = """
 .. .. ... . .. ... .. ...
     POST /v3/auth/enable {}
     POST /v3/auth/disable {}
+    POST /v3/auth/tokens/revoke {}
     POST /v3/auth/user/add {}
     POST /v3/auth/user/get {}
     POST /v3/auth/user/list {}

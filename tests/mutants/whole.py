@@ -668,7 +668,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a node checks a request against the users that it happens to have",
-        "web.access.permissions",
+        "web.access.etcd_users",
         "await until_fresh(ReadLevel.LEASE)",
         "pass",
         only="etcd users",
@@ -695,9 +695,16 @@ WHOLE_MUTANTS = (
         only="etcd users",
     ),
     _bug(
+        "the fast path checks a request against the users that it happens to have",
+        "web.fast_path.dispatch",
+        "if self._needs_lease and not self._has_lease():",
+        "if False:",
+        only="etcd users",
+    ),
+    _bug(
         "a watch outlasts a revocation",
         "web.access.permissions",
-        "(may_continue is None or may_continue(user))",
+        "request.may_continue is None or request.may_continue(user)",
         "True",
         only="etcd users",
     ),

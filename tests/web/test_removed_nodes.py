@@ -123,7 +123,7 @@ def test_every_route_refuses_unless_it_may_be_stale(
     statuses = {route: cluster.wait(answer).code for route, answer in asked.items()}
     expected = {route: 200 if route in MAY_RESPOND else 503 for route in asked}
     # Only a node that runs as hraftd-etcd manages users.
-    managing = re.compile("POST /v3/auth/(user|role|enable|disable)")
+    managing = re.compile("POST /v3/auth/(user|role|tokens|enable|disable)")
     expected |= dict.fromkeys(filter(managing.match, asked), 501)
     # Serializable reads need a token, so a node that still serves them hands it out.
     assert statuses.pop("POST /v3/auth/authenticate") in (412, 503)

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from attrs import define
+import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -48,8 +48,7 @@ _QUEUE_SECONDS = 30.0
 _MAX_BATCH = 16
 
 
-@define(eq=False)
-class _Change:
+class _Change(msgspec.Struct, eq=False):
     edit: Callable[[Accounts], None]
     deadline: float
     #: Fires early if the client gives up.

@@ -360,6 +360,7 @@ _ETCD_PATHS = (
     "auth/status",
     "auth/enable",
     "auth/disable",
+    "auth/tokens/revoke",
     "auth/user/add",
     "auth/user/get",
     "auth/user/list",

@@ -54,3 +54,15 @@ def test_fast_path_serves_a_token_until_it_ends() -> None:
         assert node.ask(*read).code == 200
     node.manage("tokens/revoke")
     assert node.ask(*read).code == 401
+
+
+def test_cached_response_needs_a_lease_even_at_level_none() -> None:
+    node = EtcdNode()
+    node.ask("PUT /key/k", "v")
+    node.enable()
+    read = request("GET /key/k?level=none", None, "", f"Authorization: {node.root}")
+    for has_lease in (True, False):
+        connection = Connection(node)
+        with patch.object(node.server, "is_fresh", return_value=has_lease):
+            connection.channel.dataReceived(read)
+        assert bool(connection.transport.value()) == has_lease
