@@ -42,7 +42,7 @@ REDIRECT_SECONDS = 0.1
 FORWARDING_SECONDS = 0.5
 
 #: The longest that a node keeps serving, in seconds from the start of the stop.
-SERVING_SECONDS = 0.7
+SERVING_SECONDS = 3.0
 
 #: Timeout in seconds for committing the writes that remain after that.
 COMMIT_SECONDS = 0.5

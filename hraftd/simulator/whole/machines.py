@@ -136,7 +136,7 @@ class NodeOptions:
     def stop_seconds(self) -> float:
         """The seconds within which a node stops, as the manual promises."""
         # A member has three seconds to encode its object, and three to write it.
-        return 2.0 if self.application is None else 8.0
+        return 5.0 if self.application is None else 11.0
 
 
 class Surroundings(Protocol):

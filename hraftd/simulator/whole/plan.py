@@ -98,6 +98,9 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
     by_the_book.remove("damage replica")
     # Its values would fit into any snapshot unless a limit is small.
     by_the_book.remove("exhaust disk")
+    # Faults and other actions do the same.
+    by_the_book.remove("restart")
+    by_the_book.remove("renew member")
     plan = Plan(
         theme="anything",
         size=rng.choice((1, 3, 3, 3, 3, 3, 3, 5)),
@@ -485,6 +488,19 @@ def _in_memory(plan: Plan, rng: Random) -> Plan:
     )
 
 
+def _planned_work(plan: Plan, rng: Random) -> Plan:
+    """Do routine work without any fault, beside clients that never retry."""
+    others = "transfer", "take snapshot", "back up", "renew member"
+    return evolve(
+        plan,
+        size=max(plan.size, 3),
+        faults=evolve(plan.faults, kinds=()),
+        actions=("restart", "restart", *_some(rng, others, 0.6)),
+        operator_pause=0.3,
+        tasks=_with_tasks(plan, ["http without retries", "grpc without retries"]),
+    )
+
+
 def _wrong_starts(plan: Plan, _: Random) -> Plan:
     """Start nodes that must be refused, beside a healthy cluster."""
     faults = evolve(plan.faults, kinds=())
@@ -541,5 +557,6 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "damaged replicas": (_damaged_replicas, 2),
     "in memory": (_in_memory, 1),
     "wrong starts": (_wrong_starts, 1),
+    "planned work": (_planned_work, 0),
     "etcd users": (_etcd_users, 0),
 }

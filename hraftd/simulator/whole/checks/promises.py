@@ -106,6 +106,9 @@ class Promise(Enum):
     #: the same. If they have not changed at all, it must succeed, as must a raw request
     #: to a healthy node. A second split vote in a row counts as a change.
     AVAILABLE = "with a healthy majority, every call succeeds in time"
+    #: If nodes only restart, hand over, take snapshots and backups, or are added and
+    #: removed, every call succeeds at its first attempt, in all three APIs.
+    PLANNED_WORK = "planned work fails no call"
     #: While the faults stay the same, a client waits at most twice for a node that is
     #: unreachable.
     ONE_DELAY = "a bad node costs a client one delay"
@@ -134,8 +137,8 @@ class Promise(Enum):
     #: node that knows it is no longer a member does not claim to be current. A node
     #: with wrong options says why it cannot start, or else does not join.
     OPERATIONS = "an operator's procedures work"
-    #: No exception is logged, every call ends by its timeout, a node stops within two
-    #: seconds (eight with a replicated class) if its disk is healthy, and a closed
+    #: No exception is logged, every call ends by its timeout, a node stops within five
+    #: seconds (eleven with a replicated class) if its disk is healthy, and a closed
     #: client leaves no connection open.
     CLEAN = "nothing crashes, hangs or leaks"
 

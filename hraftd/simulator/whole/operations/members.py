@@ -56,6 +56,18 @@ class Members:
         await self._upkeep.until_whole()
         return True
 
+    async def restart(self) -> bool:
+        machine = self._rng.choice(self._cluster.members)
+        async with self._upkeep.working_on(machine):
+            await self._upkeep.stop(machine)
+            machine.start()
+            await self._upkeep.until_whole()
+        return True
+
+    async def renew(self) -> bool:
+        """Replace a healthy member: add one, and then remove another."""
+        return await self.add() and await self.remove()
+
     async def replace(self) -> bool:
         """Let a member die, and start a new one, which takes its vote after a while."""
         cluster = self._cluster

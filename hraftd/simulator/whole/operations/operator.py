@@ -53,6 +53,8 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "demote": lambda operator: operator.members.demote(),
     "remove": lambda operator: operator.members.remove(),
     "replace": lambda operator: operator.members.replace(),
+    "restart": lambda operator: operator.members.restart(),
+    "renew member": lambda operator: operator.members.renew(),
     "move": lambda operator: operator.members.move(),
     "move all": lambda operator: operator.members.move_all(),
     "back up": lambda operator: operator.backups.take(),
