@@ -9,11 +9,12 @@ from twisted.python.failure import Failure
 
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.reads import Consistency, ReadLevel
+from hraftd.gateway.reads import STARTUP_SECONDS, Consistency, ReadLevel
 from hraftd.interfaces import Applied, ClientRequest
 from hraftd.kv.commands import Set
 from hraftd.raft.messages import TimeoutNow
 from hraftd.raft.ready import RESPONSE_TICKS, Timing
+from hraftd.server.timers import TICK
 from tests.tools.servers import Group
 
 if TYPE_CHECKING:
@@ -179,3 +180,15 @@ def test_transfer_succeeds_just_after_the_third_node_has_restarted() -> None:
     group.disk("a").hold()
     assert not group.machines["c"].running.peers.is_linked("b")
     assert outcome(group, gateway(group, "a").changes.transfer("c"), 5)[0] == NEXT_TERM
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_local_read_waits_briefly_for_a_restarted_node_to_catch_up(is_cut_off) -> None:
+    group = cluster()
+    outcome(group, gateway(group, "a").write(SET), SOON)
+    if is_cut_off:
+        group.cut("b")
+    group.start("b")
+    read = gateway(group, "b").read("foo", Consistency(ReadLevel.LOCAL))
+    found = outcome(group, read, round(STARTUP_SECONDS / TICK) + SOON)
+    assert found.status == 503 if is_cut_off else found.value == "bar"

@@ -7,7 +7,11 @@ import re
 import shutil
 import sys
 from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
 from http.client import HTTPConnection, HTTPSConnection
+from threading import Event
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -64,7 +68,7 @@ def program_at(name: str) -> str | None:
 def recipe(language: str, nodes: list[Node], directory: Path) -> str:
     """Return the code block in a language, adapted to these nodes."""
     found = (one for page in PAGES for one in blocks(text_of(page), language))
-    [block] = (one for one in found if "10.0.0." in one)
+    [block] = (one for one in found if "hraftd-ca.pem" in one)
     for number, node in enumerate(nodes):
         block = block.replace(f"10.0.0.1{number}:11000", f"127.0.0.1:{node.http_port}")
     assert "10.0.0." not in block
@@ -88,6 +92,8 @@ def nodes(
     (secure_directory / "http.pem").write_bytes(PUBLIC.issue(["localhost"]))
     options = ("--secure", str(secure_directory), "--on-follower", "forward")
     options += ("--trust-proxy", "127.0.0.1", "--audit-log", "audit")
+    # A busy machine must not cause an election during a rolling restart.
+    options += ("--election-timeout", "2s")
     nodes = processes.cluster(3, options=options)
     leader_among(nodes)
     return nodes
@@ -142,7 +148,35 @@ def use(connect: Callable[[], HTTPConnection], passwords: dict[str, str]) -> Non
     watching.close()
 
 
-def nginx(directory: Path, port: int, locations: str) -> Program:
+def restart_under_load(nodes, connect, passwords):
+    """Check that a rolling restart fails no request on a new connection."""
+    headers, done = {"Authorization": f"Bearer {passwords['app']}"}, Event()
+
+    def load():
+        while not done.is_set():
+            for method, path in ("PUT", "/key/app/z"), ("GET", "/key?prefix=app/"):
+                with closing(connect()) as connection:
+                    connection.request(method, path, headers=headers)
+                    answer = connection.getresponse()
+                    assert answer.status == 200, answer.read()
+
+    with ThreadPoolExecutor() as pool:
+        loading = pool.submit(load)
+        try:
+            for node in nodes:
+                node.stop()
+                node.start()
+                until(lambda it=node: it.ask("GET", "/readyz").status == 200, "ready")
+        finally:
+            done.set()
+        loading.result()
+
+
+def nginx(directory: Path, port: int, locations: str, nodes: list[Node]) -> Program:
+    [server] = re.findall(r"``(server 10\.[^`]+)``", text_of(PAGES[0]))
+    servers = "".join(
+        server.replace("10.0.0.11:11000", f"127.0.0.1:{it.http_port}") for it in nodes
+    )
     folders = "".join(
         f"{name}_temp_path {directory / name};\n"
         for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
@@ -150,7 +184,8 @@ def nginx(directory: Path, port: int, locations: str) -> Program:
     configuration = directory / "nginx.conf"
     configuration.write_text(
         f"daemon off; pid {directory / 'nginx.pid'};\nevents {{}}\n"
-        f"http {{\naccess_log off;\n{folders}server {{\nlisten 127.0.0.1:{port};\n"
+        f"http {{\naccess_log off;\n{folders}upstream hraftd {{{servers}}}\n"
+        f"server {{\nlisten 127.0.0.1:{port};\n"
         f"{locations}\n}}\n}}\n"
     )
     line = (program_at("nginx"), "-c", str(configuration), "-e", "stderr")
@@ -170,7 +205,7 @@ def test_client_works_under_a_path_prefix_of_nginx_that_drops_etags(
         f'client_max_body_size 1k; proxy_set_header Authorization "Basic {user}";\n}}'
     )
     with (
-        nginx(tmp_path, port, locations).running(),
+        nginx(tmp_path, port, locations, nodes).running(),
         Client(f"http://127.0.0.1:{port}/hraftd", timeout=DEADLINE) as client,
     ):
         index = client.set("app/x", "1", ttl=3600)
@@ -190,8 +225,11 @@ def test_nginx_verifies_nodes_and_passes_on_logins_and_watches(
 ) -> None:
     port = free_port()
     locations = f"location / {{\n{recipe('nginx', nodes, secure_directory)}}}"
-    with nginx(tmp_path, port, locations).running():
+    with nginx(tmp_path, port, locations, nodes).running():
         use(lambda: HTTPConnection("127.0.0.1", port, DEADLINE, CLIENT), passwords)
+        restart_under_load(
+            nodes, lambda: HTTPConnection("127.0.0.1", port, DEADLINE), passwords
+        )
     until(lambda: addresses(nodes) == {CLIENT[0]}, "the nodes know where it came from")
 
 
@@ -226,12 +264,11 @@ def test_haproxy_health_checks_and_proxying_work_in_tcp_and_http_mode(
         )
         use(lambda: HTTPConnection("localhost", http_port, DEADLINE, CLIENT), passwords)
         until(lambda: addresses(nodes) == {CLIENT[0]}, "they know where it came from")
-        use(
-            lambda: HTTPSConnection(
-                "localhost", port, timeout=DEADLINE, context=context
-            ),
-            passwords,
+        over_tcp = partial(
+            HTTPSConnection, "localhost", port, timeout=DEADLINE, context=context
         )
+        use(over_tcp, passwords)
+        restart_under_load(nodes, over_tcp, passwords)
 
 
 @needs("prometheus", "prometheus")
