@@ -84,6 +84,9 @@ class Health:
     _ticks_with_leader: int = field(default=0, init=False)
     #: The seconds since this server lost its leader; 0 if it has yet to have one.
     leaderless_seconds: float = field(default=0.0, init=False)
+    #: The seconds since it last found or lost a leader, or else since it started.
+    unchanged_seconds: float = field(default=0.0, init=False)
+    has_leader: bool = field(default=False, init=False)
     #: What this server is waiting for before it can join a cluster.
     join_status: str | None = field(default=None, init=False)
     #: The other clusters that its ``--join`` addresses belong to.
@@ -242,8 +245,11 @@ class Health:
         self._poll_followers()
 
     def _poll_leader(self) -> None:
-        """Update :attr:`lag` and :attr:`leaderless_seconds`."""
+        """Update :attr:`lag`, and the times with and without a leader."""
         core = self._core
+        self.unchanged_seconds += TICK
+        if self.has_leader != (core.leader_id is not None):
+            self.has_leader, self.unchanged_seconds = not self.has_leader, 0.0
         if core.leader_id is None:
             self.lag = 0.0
             if self._ticks_with_leader:

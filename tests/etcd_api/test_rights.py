@@ -9,7 +9,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.kv.etcd.layout import name_of, shared_prefix
-from hraftd.web.watching.watchers import Watchers
+from hraftd.server.health import Health
 from tests.etcd_api import b64, kv
 from tests.web import received
 from tests.web.secure import SECRET, SecureNodes, request
@@ -87,7 +87,7 @@ class RightsTests(SynchronousTestCase):
         assert self.ask("app", "kv/put", **kv("银"))[0] == 403
 
     def test_waiting_watch_is_refused_if_its_user_loses_the_right(self) -> None:
-        patch = self.patch(Watchers, "is_cut_off", True)
+        patch = self.patch(Health, "is_stalled", True)
         connection = self.nodes.connect()[0]
         body = json.dumps({"create_request": {"key": A}})
         assert not connection.send(request("POST /v3/watch", "some", body))

@@ -11,6 +11,7 @@ from twisted.internet.interfaces import ISystemHandle
 from zope.interface import alsoProvides
 
 from hraftd.etcd_api.execution import WAIT_SECONDS
+from hraftd.server.health import Health
 from hraftd.web.watching.watchers import ALIVE_SECONDS, MAX_WATCHERS, Watchers
 from tests.etcd_api import WithNode, b64, kv
 from tests.web.streams import Stream
@@ -78,14 +79,17 @@ class WatchTests(WithNode):
 
     def test_silent_watch_ends_when_the_node_is_cut_off(self) -> None:
         stream = self.watch(key=A)
-        self.patch(Watchers, "is_cut_off", True)
-        self.clock.pump([ALIVE_SECONDS, 0])
+        self.patch(Health, "is_stalled", True)
+        self.clock.pump([0.025] * 40)
         assert stream.is_over
 
     def test_watch_is_refused_only_after_a_wait(self) -> None:
         """Patroni would otherwise read and watch in a tight loop."""
-        for name, value in (("is_cut_off", True), ("__len__", lambda _: MAX_WATCHERS)):
-            patch = self.patch(Watchers, name, value)
+        for cause in (
+            (Health, "is_stalled", True),
+            (Watchers, "__len__", lambda _: MAX_WATCHERS),
+        ):
+            patch = self.patch(*cause)
             stream = self.watch(key=A)
             self.clock.advance(WAIT_SECONDS - 1)
             assert not stream.transport.value()
@@ -94,7 +98,7 @@ class WatchTests(WithNode):
             patch.restore()
 
     def test_waiting_watch_starts_when_the_node_has_a_leader_again(self) -> None:
-        patch = self.patch(Watchers, "is_cut_off", True)
+        patch = self.patch(Health, "is_stalled", True)
         stream, abandoned = self.watch(key=A), self.watch(key=A)
         abandoned.lose()
         patch.restore()

@@ -47,7 +47,7 @@ CONDITIONS = {
     "far behind": ("b", Node.fill_disk_for_long, "_long_lagging _far_behind"),
     "one-way link": ("b", Node.block_link_to_leader, "_unlinked"),
     "left out": ("b", Node.isolate_from_working_cluster, "_left_out"),
-    "long cut off": ("b", Node.isolate_for_long, "_cut_off"),
+    "long cut off": ("b", Node.isolate_for_long, "_cut_off _missing_changes"),
 }
 
 #: The table's letters: the words of a refusal, and the error codes that it may have.

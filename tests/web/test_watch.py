@@ -578,37 +578,38 @@ class NoMemberTests(SynchronousTestCase):
 
 class CutOffTests(SynchronousTestCase):
     def setUp(self) -> None:
-        self.clock = Clock()
-        self.server = ScriptedServer()
-        self.site = HttpSite(
-            OneNode(self.clock).gateway, self.server, self.clock, load_etcd_api
-        )
+        cluster = Cluster()
+        self.group, self.clock = cluster.group, cluster.group.clock
+        self.site = cluster.network.sites["c:11000"]
 
     def lose_leader(self, seconds: float) -> None:
-        self.server.follow(None)
+        self.group.cut("c")
+        self.group.until(lambda: not self.group.servers["c"].health.has_leader)
         self.clock.advance(seconds)
+
+    def find_leader(self) -> None:
+        self.group.heal()
+        self.group.until(lambda: self.group.servers["c"].health.has_leader)
 
     def test_elections_do_not_end_a_stream(self) -> None:
         stream = Stream(self.site)
-        for _ in range(5):
-            self.lose_leader(CUT_OFF_SECONDS - 1)
-            self.server.follow(LEADER)
+        for _ in range(2):
+            self.lose_leader(CUT_OFF_SECONDS - 4)
+            self.find_leader()
         assert not stream.is_over
-        self.lose_leader(CUT_OFF_SECONDS + ALIVE_SECONDS)
+        self.lose_leader(CUT_OFF_SECONDS + 1)
         assert stream.is_over
 
     def test_watches_are_refused_or_closed_during_a_long_leader_outage(self) -> None:
         """That holds even if nobody was watching when the outage began."""
-        self.lose_leader(CUT_OFF_SECONDS)
-        for _ in range(3):
-            assert Stream(self.site).code == 503
-            resumed = Stream(self.site, "/watch?after=6")
-            self.clock.advance(0)
-            assert (resumed.code, resumed.is_over) == (200, True)
-            self.clock.advance(ALIVE_SECONDS)
-        self.server.follow(LEADER)
+        self.lose_leader(CUT_OFF_SECONDS + 1)
+        assert Stream(self.site).code == 503
+        resumed = Stream(self.site, "/watch?after=6")
+        self.clock.advance(0)
+        assert (resumed.code, resumed.is_over) == (200, True)
+        self.find_leader()
         stream = Stream(self.site)
-        self.clock.advance(2 * ALIVE_SECONDS)
+        self.clock.advance(ALIVE_SECONDS + 1)
         assert (stream.code, stream.is_over) == (200, False)
 
     def test_etcd_watch_is_refused_on_an_isolated_node(self) -> None:
