@@ -57,7 +57,9 @@ def test_only_a_restore_that_is_undone_is_reported(
     cluster.kill("abc")
 
 
-def test_leftover_minority_blocks_a_restore_until_it_is_stopped(tmp_path: Path) -> None:
+def test_leftover_minority_blocks_a_restore_until_that_is_repeated(
+    tmp_path: Path,
+) -> None:
     cluster = Cluster(tmp_path)
     start_restored(cluster, "abc")
     cluster.until_published()
@@ -68,11 +70,15 @@ def test_leftover_minority_blocks_a_restore_until_it_is_stopped(tmp_path: Path) 
     with capturedLogs() as events:
         start_restored(cluster, "ab")
         cluster.wait(10)
+        # The operator may be stopping it in order to recover it.
+        cluster.kill("c")
+        cluster.wait(10)
     lines = [formatEvent(event) for event in events]
     assert not any("leads term" in line for line in lines)
     advised = {line[0] for line in lines if "a new --initial-cluster-token" in line}
     assert advised >= set("abc")
-    cluster.kill("c")
+    cluster.kill("ab")
+    start_restored(cluster, "ab")
     cluster.wait(10)
     assert not cluster.has("a", "etcd/key/later")
     cluster.kill("ab")
