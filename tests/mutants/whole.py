@@ -312,6 +312,13 @@ WHOLE_MUTANTS = (
         only="lock holders",
     ),
     _bug(
+        "a request takes a free lock without regard to its waiters",
+        "client.locking.lock_queue",
+        "return [] if self._is_first else [Absent(self.flag)]",
+        "return []",
+        only="lock holders",
+    ),
+    _bug(
         "a lock's holder reads at the node's default level",
         "client.failover.retry",
         '"linearizable" if self.locks else None',

@@ -51,13 +51,15 @@ class Locks:
     async def use(self, user: User, who: str) -> None:
         rng = user.rng
         lock: Lock | None = None
-        while await user.continues():
+        asks_again = False
+        while asks_again or await user.continues():
             # The requests of an object's earlier use may still be on their way.
-            if lock is None or rng.random() < 0.5:
+            if lock is None or (not asks_again and rng.random() < 0.5):
                 name = LOCKS + rng.choice(("shared", "shared", who))
                 ttl, wait = rng.choice((2, 6)), rng.choice((0, 0, 2, 8))
                 lock = user.client.lock(name, ttl, holder=who, wait=wait)
             start = user.history.start()
+            is_repeat, asks_again = asks_again, False
             try:
                 with user.calling(who, "lock", may_wait=True):
                     await lock.__aenter__()
@@ -70,6 +72,8 @@ class Locks:
                 if user.now - start.time < wait * _SURELY_WAITING:
                     self._check_order(user, who, lock, start)
                 await self._hold(user, who, lock, start)
+                # A request right after a release races with the first waiter's.
+                asks_again = wait > 0 and not (is_repeat or user.is_done)
 
     @staticmethod
     def _check_was_taken(user: User, who: str, name: str, start: Start) -> None:
