@@ -23,7 +23,15 @@ from hraftd import __version__
 
 #: The first release of hraftd that speaks each wire version. Everything else derives
 #: the newest version from this table.
-RELEASES = {1: "0.1.0", 2: "0.2.0", 3: "0.3.0", 4: "0.4.0", 5: "0.8.0", 6: "1.1.0"}
+RELEASES = {
+    1: "0.1.0",
+    2: "0.2.0",
+    3: "0.3.0",
+    4: "0.4.0",
+    5: "0.8.0",
+    6: "1.1.0",
+    7: "1.1.0",
+}
 
 
 class PeerVersion(NamedTuple):

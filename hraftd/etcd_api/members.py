@@ -91,9 +91,11 @@ class MemberService:
             self._check_releases(others)
             return record
 
+        # The offset may grow meanwhile. Erring towards a later entry is harmless.
+        offset = self._backend.store.index_offset
         index = await self._store(check)
         await self._catch_up()
-        if record.is_learner and (name := self._voter_before(index, address)):
+        if record.is_learner and (name := self._voter_before(index - offset, address)):
             # Its join has overtaken this call, so it keeps the id that it had.
             await self._store(lambda: Record(numeric_id(name), scheme, address, name))
             raise wire.failed_precondition(_URL_EXISTS)
@@ -102,10 +104,10 @@ class MemberService:
             request, member=self._shown(request, EtcdMember(record, None))
         )
 
-    def _voter_before(self, index: int, address: str) -> str | None:
+    def _voter_before(self, log_index: int, address: str) -> str | None:
         """Return the server, if any, that had joined to vote at an address by then."""
         log = self._context.server.consensus.log
-        index = max(index - self._backend.store.index_offset, log.snapshot_index)
+        index = max(min(log_index, log.last_index), log.snapshot_index)
         for server in log.configuration_at(index).servers:
             if server.raft == address and server.suffrage is not Suffrage.NONVOTER:
                 return server.id

@@ -29,6 +29,7 @@ import msgspec
 from hraftd.kv.commands import (
     ACCOUNTS_VERSION,
     BATCH_VERSION,
+    ETCD_BATCH_VERSION,
     ETCD_VERSION,
     TTL_VERSION,
     BackupChunk,
@@ -48,6 +49,7 @@ from hraftd.kv.commands import (
 )
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
 from hraftd.kv.etcd import requests as etcd
+from hraftd.kv.etcd.batches import EtcdBatch
 from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.records import Versioned
 
@@ -238,6 +240,14 @@ _ROWS: tuple[Declaration[Any], ...] = (
         WhenFull.ALLOW,
         parts=_in_etcd_command,
         letter="Q",
+    ),
+    Declaration(
+        EtcdBatch,
+        ETCD_BATCH_VERSION,
+        Clock.ALWAYS,
+        WhenFull.ALLOW,
+        parts=attrgetter("commands"),
+        letter="Y",
     ),
     # The parts of an etcd command, which are identified by field names.
     Declaration(etcd.Put, 4, Clock.ALWAYS, WhenFull.MEASURE),

@@ -38,6 +38,7 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.declarations import DECLARATIONS, WhenFull
+from hraftd.kv.etcd.batches import EtcdBatch
 from hraftd.kv.etcd.commands import EtcdCommand, evaluate
 from hraftd.kv.etcd.layout import COMPACTED, KEYS, LEASED, LEASES, MEMBERS, KeyValue
 from hraftd.kv.etcd.state import stored_in
@@ -47,7 +48,7 @@ from hraftd.kv.staged_backup import CANCEL
 from hraftd.kv.state import ITEM_BYTES, SAME_DEADLINE, run
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
     from hraftd.common.tuning import Tuning
     from hraftd.kv.declarations import Part
@@ -113,13 +114,14 @@ class Forecast:
 
     :ivar size: how many bytes those entries add.
     :ivar last_index: the last of them, or 0.
+    :ivar batch_offset: what they add to the store's index offset.
     """
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
-        self.size = self.last_index = 0
-        #: The index and the growth of each entry, and the keys that it changes.
-        self._entries: deque[tuple[int, int, list[str]]] = deque()
+        self.size = self.last_index = self.batch_offset = 0
+        #: Each entry's index, growth and batch offset, and the keys that it changes.
+        self._entries: deque[tuple[int, int, int, list[str]]] = deque()
         #: The latest change to each of those keys, with the index of its entry.
         self._changed: dict[str, tuple[int, _Item | None]] = {}
         #: The prefixes that those entries delete, by index.
@@ -137,7 +139,10 @@ class Forecast:
             self._prefixes[index] = evaluation.deleted_prefix
         for key, item in evaluation.changes.items():
             self._changed[key] = index, item
-        self._entries.append((index, size, [*evaluation.changes]))
+        self._entries.append(
+            (index, size, evaluation.batch_offset, [*evaluation.changes])
+        )
+        self.batch_offset += evaluation.batch_offset
         self.size += size
         self.last_index = index
 
@@ -152,7 +157,8 @@ class Forecast:
     def forget_applied(self, applied: int) -> None:
         """Drop the entries up to an index, which the store now reflects."""
         while self._entries and self._entries[0][0] <= applied:
-            index, size, keys = self._entries.popleft()
+            index, size, batch_offset, keys = self._entries.popleft()
+            self.batch_offset -= batch_offset
             self.size -= size
             self._prefixes.pop(index, None)
             for key in keys:
@@ -214,7 +220,8 @@ class _Evaluation:
         self.has_seen_vanishing = False
         self.deleted_prefix: str | None = None
         self._before, self._store = before, store
-        self._index = store.client_index(index)
+        self._index = store.client_index(index) + before.batch_offset
+        self.batch_offset = 0
         #: Looking at more keys than this would delay heartbeats.
         self._keys_left = store.tuning.forecast_keys
         self.changes: dict[str, _Item | None] = {}
@@ -244,6 +251,8 @@ class _Evaluation:
             case EtcdCommand():
                 changes = self._run_etcd(part)
                 is_conditional = bool(part.grant or (part.txn and part.txn.compare))
+            case EtcdBatch(commands):
+                return self._of_etcd_batch(commands)
             case BackupChunk(chunk=chunk) if chunk == CANCEL:
                 return Growth(0, Purpose.DELETE)
             case BackupChunk() | JournalEntry():
@@ -258,6 +267,15 @@ class _Evaluation:
         least = Growth(0, Purpose.LOCK if _may_store(part) else Purpose.DELETE)
         growths = [self._change(*each, is_conditional) for each in changes.items()]
         return _total([least, *growths])
+
+    def _of_etcd_batch(self, commands: Sequence[EtcdCommand]) -> Growth:
+        """Count only what the commands add, since one that frees may be skipped."""
+        self.batch_offset, growths = len(commands) - 1, []
+        for command in commands:
+            growth = self._of_part(command)
+            growths.append(growth._replace(size=max(growth.size, 0)))
+            self._index += 1
+        return _total(growths)
 
     def _run(self, transaction: Transaction) -> Changes:
         _, changes = run(transaction, self._index, self._record)

@@ -7,7 +7,7 @@ Adding a fixed number is not enough, because the same copy may have been used be
 with the same addition. Only the wall clock is sure to have advanced since then, so
 indexes continue from the time of day.
 
-The clock counts tens of microseconds since 2026. No cluster appends 100,000 entries a
+The clock counts tens of microseconds since 2026. No cluster uses up 100,000 indexes a
 second, so its index never catches up with the clock. The count stays below 10**14 until
 2057, which matters because Lua's JSON library keeps only 14 digits.
 

@@ -17,14 +17,17 @@ from hraftd.kv.ttl import MAX_MILLISECONDS
 FORMAT = 3
 VERSIONED_FORMAT = 4
 JOURNAL_FORMAT = 5
+BATCH_OFFSET_FORMAT = 6
 
 _HEADER = Struct(">BQQQQ")
 _VERSIONED_HEADER = Struct(">BQQQQI")
 _JOURNAL_HEADER = Struct(">BQQQQIQ")
+_BATCH_OFFSET_HEADER = Struct(">BQQQQIQQ")
 _HEADERS = {
     FORMAT: _HEADER,
     VERSIONED_FORMAT: _VERSIONED_HEADER,
     JOURNAL_FORMAT: _JOURNAL_HEADER,
+    BATCH_OFFSET_FORMAT: _BATCH_OFFSET_HEADER,
 }
 
 
@@ -38,11 +41,17 @@ class Header(msgspec.Struct, frozen=True):
     #: The oldest wire version whose servers can hold the state.
     version: int = FIRST_VERSION
     journal_items: int = 0
+    #: See :mod:`hraftd.kv.etcd.batches`.
+    batch_offset: int = 0
 
 
 def encode_header(header: Header) -> bytes:
     """Encode a header in the oldest format that can represent it."""
     numbers = header.keys, header.idempotency_keys, header.deadlines, header.clock
+    if header.batch_offset:
+        return _BATCH_OFFSET_HEADER.pack(
+            BATCH_OFFSET_FORMAT, *msgspec.structs.astuple(header)
+        )
     if header.journal_items:
         return _JOURNAL_HEADER.pack(
             JOURNAL_FORMAT, *numbers, header.version, header.journal_items
@@ -72,7 +81,7 @@ def read_header(chunk: bytes) -> tuple[Header, int]:
     if chunk[0] not in _HEADERS:
         reason = (
             f"the snapshot has format {chunk[0]}, but this version of hraftd supports "
-            f"only formats {FORMAT} to {JOURNAL_FORMAT}"
+            f"only formats {FORMAT} to {max(_HEADERS)}"
         )
         if 0 < chunk[0] < FORMAT:
             # This format predates the first release, which can still read it.

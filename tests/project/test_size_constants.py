@@ -43,6 +43,7 @@ NOT_TUNED = {
         gateway.backups.backup_file.BEGINNING_BYTES
         kv.codec.headers.STAMP_BYTES
         kv.commands.DIGEST_BYTES
+        kv.etcd.batches.MAX_PARTS
         kv.etcd.shortcuts.MAX_PARTS
         kv.growth.MAX_EXPANSION
         kv.growth._LINE_END

@@ -22,6 +22,8 @@ def test_every_limit_is_small_in_some_schedules_and_real_in_others() -> None:
         values = [run[name] for run in runs]
         if name == "comparison_ms":
             assert max(values) < real
+        elif name == "etcd_batches":
+            assert len(runs) / 2 < sum(values) < len(runs)
         elif name == "bcrypt_cost":
             # This is no limit, and every simulated machine lowers it.
             assert set(values) == {real}

@@ -59,7 +59,7 @@ from hraftd.kv.indexes import (
 )
 from hraftd.kv.results import BackupRejected
 from hraftd.kv.snapshot import accounts_in, without_token_key
-from hraftd.kv.snapshot_header import snapshot_version
+from hraftd.kv.snapshot_header import read_header, snapshot_version
 from hraftd.kv.staged_backup import CANCEL, encode_restore_name
 from hraftd.raft.snapshot_digest import DIGEST_BYTES
 from hraftd.server.requests.error_codes import ErrorCode
@@ -110,9 +110,17 @@ class Backup:
         #: What to send in place of the snapshot's first chunk, until that is read.
         self._first_chunk = b""
 
-    async def omit_token_key(self) -> None:
-        """Remove that key, if any. The header's digest then needs a pass of its own."""
+    async def prepare(self) -> None:
+        """Complete the header from the snapshot's first chunk."""
         original = await self._reading.read()
+        # The store's own offset may have grown since the snapshot.
+        batch_offset = read_header(original)[0].batch_offset
+        self.header = evolve(self.header, index=self.header.index + batch_offset)
+        await self._omit_token_key(original)
+        self._reading.rewind()
+
+    async def _omit_token_key(self, original: bytes) -> None:
+        """Remove that key, if any. The header's digest then needs a pass of its own."""
         chunk = self._first_chunk = without_token_key(original)
         if chunk != original:
             size = self.header.size - len(original) + len(chunk)
@@ -120,7 +128,6 @@ class Backup:
             while chunk := await self._reading.read():
                 digest.update(chunk)
             self.header = evolve(self.header, size=size, digest=digest.digest())
-        self._reading.rewind()
 
     async def read(self) -> bytes:
         """Return the next length-prefixed chunk, or empty bytes at the end."""
@@ -160,16 +167,16 @@ class Backups:
             availability.require(self.server, Need.DEFAULT_BACKUP)
         store = self.gateway.store
         while True:
-            index_offset = store.index_offset
+            restore_offset = store.restore_offset
             reading = await self.server.read_snapshot().addErrback(snapshot_refusal)
-            if store.index_offset == index_offset:
+            if store.restore_offset == restore_offset:
                 break
             # A restore has completed, and the snapshot may be from before or after it.
             reading.close()
         snapshot, quota = reading.snapshot, self.gateway.quota.limit()
         header = BackupHeader(
             cluster=self.server.cluster_id or "",
-            index=snapshot.last_index + index_offset,
+            index=snapshot.last_index + restore_offset,
             term=snapshot.last_term,
             size=snapshot.size,
             digest=snapshot.digest,
@@ -177,9 +184,9 @@ class Backups:
             quota_bytes=int(quota) if quota < inf else 0,
         )
         backup = Backup(header, reading)
-        if self.gateway.accounts.exist:
+        if self.gateway.accounts.exist or store.index_offset != restore_offset:
             try:
-                await Deferred.fromCoroutine(backup.omit_token_key()).addErrback(
+                await Deferred.fromCoroutine(backup.prepare()).addErrback(
                     snapshot_refusal
                 )
             except BaseException:
@@ -259,11 +266,12 @@ class RestoreUpload:
         gateway.check_write(self._on_follower)
         # The offset is the distance from the end of the log, which a follower may lack.
         await gateway.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
-        index_offset = gateway.store.index_offset
+        index_offset = gateway.store.restore_offset
         if gateway.all_peers_support_user_tokens():
             known = max(index, gateway.applied_index + MIN_JUMP)
             self._jumps_to = await self._choose_index(known)
-            index_offset = self._jumps_to - self._backups.server.last_applied
+            jump = self._jumps_to - gateway.applied_index
+            index_offset = gateway.store.restore_offset + jump
         elif self._bump_index:
             raise Refusal(
                 ErrorCode.RESTORE_CONFLICT,

@@ -81,7 +81,7 @@ class RosterKeeper:
     def read(self) -> Roster:
         """Return the roster as this node has applied it."""
         store = self._store
-        origin = self._server.cluster_id or "", store.index_offset
+        origin = self._server.cluster_id or "", store.restore_offset
         if (stored := store.stored(MEMBERS)) != self._stored:
             self._stored, self._changed_at = stored, self._clock.seconds()
             self._valid = _decode(stored, origin)

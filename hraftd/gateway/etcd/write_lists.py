@@ -1,10 +1,10 @@
 """
 Sends the writes of etcd's API in lists.
 
-Each of them has a revision of its own, and so needs its own entry. It still waits with
-the batches of :mod:`hraftd.gateway.writes.batching`, because entries that are sent
-together share a sync and a message to each follower. A follower forwards those that put
-one key in a single request.
+A write that cannot share an entry (:mod:`.shared_entries`) still waits with the batches
+of :mod:`hraftd.gateway.writes.batching`, because entries that are sent together share a
+sync and a message to each follower. A follower forwards those that put one key in a
+single request.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import msgspec
 from attrs import define, field
 from twisted.python.failure import Failure
 
+from hraftd.gateway.etcd.shared_entries import SharedEntries
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.writes.batches import PendingWrite, WriteBatch
 from hraftd.gateway.writes.outcomes import undecodable_result
@@ -56,6 +57,10 @@ class WriteLists:
     _max_bytes: int
     #: The latest list, which may still take writes.
     _listed: ListedWrites | None = field(default=None, init=False)
+    _shared: SharedEntries = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._shared = SharedEntries(self._batcher, self._store.tuning)
 
     def add(
         self, command: EtcdCommand, on_follower: OnFollower
@@ -65,6 +70,11 @@ class WriteLists:
 
         :return: the pending write, or ``None`` if this node would refuse it.
         """
+        if self._store.tuning.etcd_batches and (
+            shared := self._shared.add(command, on_follower)
+        ):
+            self._listed = None
+            return shared
         forwards = on_follower is _FORWARD
         listed, generation = self._listed, self._batcher.generation
         if listed and (listed.forwards, listed.generation) != (forwards, generation):

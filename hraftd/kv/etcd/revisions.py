@@ -55,6 +55,11 @@ class Revisions:
         """Report the applied index until there is a floor above ``index``."""
         self._reported = max(self._reported, index)
 
+    def record_batch(self, first: int, count: int) -> None:
+        """Allow for a batch that :meth:`require_floor` has counted as one index."""
+        if first <= self._reported:
+            self._reported += count - 1
+
     def announce(self, index: int) -> None:
         self.announced = index
         self.require_floor(index)

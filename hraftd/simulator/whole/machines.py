@@ -11,11 +11,12 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
 from attrs import define, evolve, field, frozen
+from msgspec.structs import replace
 
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.cli.node.options import Options
 from hraftd.kv.codec import kind_of
-from hraftd.kv.commands import BackupChunk
+from hraftd.kv.commands import ETCD_BATCH_VERSION, BackupChunk
 from hraftd.kv.store import KeyValueStore
 from hraftd.node.listening import CannotStart
 from hraftd.node.memory import MemoryLimit
@@ -27,7 +28,14 @@ from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.snapshots import CheckedRestoration, checked_snapshot
 from hraftd.simulator.whole.checks.states import FLOOR, State
 from hraftd.simulator.whole.checks.storage import SavedData
-from hraftd.simulator.whole.checks.timeline import ETCD, LOCKS, Cause, Step, cause_of
+from hraftd.simulator.whole.checks.timeline import (
+    ETCD,
+    LOCKS,
+    Cause,
+    Step,
+    apply_and_observe,
+    cause_of,
+)
 from hraftd.simulator.whole.long_work import LongWork
 from hraftd.simulator.whole.probes import Probes, after, alongside, before
 from hraftd.simulator.whole.situations import Situation
@@ -38,7 +46,7 @@ from hraftd.storage.memory_storage import MemoryStorage
 
 if TYPE_CHECKING:
     from collections import Counter
-    from collections.abc import Callable, Generator, Sequence
+    from collections.abc import Generator, Sequence
     from pathlib import Path
     from random import Random
 
@@ -127,6 +135,8 @@ class NodeOptions:
     application: str | None
     #: Whether nodes start as ``hraftd-etcd``, and without :attr:`words`.
     has_etcd_flags: bool = False
+    #: Whether the first node is too old for batches of etcd's writes until it restarts.
+    has_older_founder: bool = False
 
     @property
     def is_in_memory(self) -> bool:
@@ -417,6 +427,14 @@ class RunningNode:
         if cluster.options.is_optimized:
             self.reactor.use_optimized_loop()
         tuning = machine.tuning()
+        is_first_run = machine.id == "s1" and machine.host not in cluster.exited_at
+        self.is_older = (
+            cluster.options.has_older_founder
+            and is_first_run
+            and machine.applied is None
+        )
+        if self.is_older:
+            tuning = evolve(tuning, etcd_batches=False)
         self._probes = Probes(machine.id, tuning, cluster.transcript, self._leaders)
         system = System(
             tuning=tuning,
@@ -429,6 +447,10 @@ class RunningNode:
             memory_limit=lambda: MemoryLimit(1 << 30, "the simulated machine"),
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
+        if self.is_older:
+            after(
+                self.node, "_versions", partial(replace, newest=ETCD_BATCH_VERSION - 1)
+            )
         self.has_failed_sync = False
         self.acknowledgements = Acknowledgements(
             machine.id,
@@ -604,9 +626,22 @@ class _ObservedStore(KeyValueStore):
         self._machine = machine
 
     def apply(self, index: int, command: bytes) -> object:
-        observe = self._observer(index, command)
-        result = super().apply(index, command)
-        observe()
+        cause = cause_of(self)
+        result, steps = apply_and_observe(self, index, command)
+        for number, (client_index, state) in enumerate(steps):
+            self._record(
+                index,
+                self._step(client_index, cause(), state, command),
+                command,
+                number,
+            )
+        running = self._machine.running
+        if running and running.is_older and self.version >= ETCD_BATCH_VERSION:
+            self._fail(f"is too old for entry {index}")
+        if len(steps) > 1:
+            Situation.SHARED_ENTRY.count(
+                self._machine.cluster.transcript, self._machine.id
+            )
         return result
 
     def apply_in_steps(
@@ -617,9 +652,12 @@ class _ObservedStore(KeyValueStore):
         ) -> Generator[None, None, object]:
             assert self._machine.running is not None
             work = self._machine.running.long_work[Moment.LONG_COMMAND]
-            observe = self._observer(index, command)
+            cause = cause_of(self)
             result = yield from work.in_steps(steps)
-            observe()
+            step = self._step(
+                self.client_index(index), cause(), State.of(self), command
+            )
+            self._record(index, step, command)
             return result
 
         steps = super().apply_in_steps(index, command)
@@ -638,22 +676,19 @@ class _ObservedStore(KeyValueStore):
         machine = self._machine
         machine.cluster.verdict.fail(Promise.REPLICAS, f"{machine.id} {details}")
 
-    def _observer(self, index: int, command: bytes) -> Callable[[], None]:
-        """Return a function to call once the command has been applied."""
-        cause = cause_of(self)
-        return lambda: self._record(index, cause(), command)
+    def _step(self, index: int, cause: Cause, state: State, command: bytes) -> Step:
+        now = self._machine.cluster.network.world.now
+        is_floor, is_fallback = FLOOR in command, ETCD.encode() in command
+        return Step(index, now, cause, state, is_floor, is_fallback)
 
-    def _record(self, log_index: int, cause: Cause, command: bytes) -> None:
+    def _record(
+        self, log_index: int, step: Step, command: bytes, number: int = 0
+    ) -> None:
         is_upload = kind_of(command) is BackupChunk
         machine = self._machine
-        if not machine.is_observed:
-            return
         cluster, timeline = machine.cluster, machine.timeline
-        index, now = self.client_index(log_index), cluster.network.world.now
-        latest = timeline.latest
-        is_floor, is_fallback = FLOOR in command, ETCD.encode() in command
-        step = Step(index, now, cause, State.of(self), is_floor, is_fallback)
-        known = timeline.add(log_index, step)
+        index, cause, latest = step.index, step.cause, timeline.latest
+        known = timeline.add(log_index, step, number)
         machine.applied = known
         if index != known.index:
             self._fail(f"gives entry {log_index} the index {index}, not {known.index}")

@@ -68,6 +68,8 @@ class Plan:
     has_balancer: bool = False
     #: Whether the nodes have etcd's flags, and the operator only manages etcd's users.
     has_etcd_users: bool = False
+    #: See :class:`~hraftd.simulator.whole.machines.NodeOptions`.
+    has_older_founder: bool = False
 
     @property
     def fills_quota(self) -> bool:
@@ -249,6 +251,19 @@ def _outages(plan: Plan, rng: Random) -> Plan:
 def _forwarded_lists(plan: Plan, rng: Random) -> Plan:
     """Strike leaders while followers forward several of etcd's writes at once."""
     return evolve(_failovers(plan, rng), tasks=("etcd crowds",), class_chance=0)
+
+
+def _shared_entries(plan: Plan, rng: Random) -> Plan:
+    """Let etcd's writes share entries, across restarts, restores and recoveries."""
+    return evolve(
+        plan,
+        faults=FaultPlan(("kill",), rate=0.2, triggers=(), durations=(0.1, 0.5)),
+        actions=("take snapshot", "back up", rng.choice(("restore", "recover"))),
+        operator_pause=1.0,
+        tasks=_with_tasks(plan, ["etcd crowds", "etcd watch"]),
+        user_pause=0.5,
+        has_older_founder=rng.random() < 0.4,
+    )
 
 
 def _failovers(plan: Plan, rng: Random) -> Plan:
@@ -557,6 +572,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "damaged replicas": (_damaged_replicas, 2),
     "in memory": (_in_memory, 1),
     "wrong starts": (_wrong_starts, 1),
+    "shared entries": (_shared_entries, 0),
     "planned work": (_planned_work, 0),
     "etcd users": (_etcd_users, 0),
 }

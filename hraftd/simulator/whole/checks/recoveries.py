@@ -18,7 +18,13 @@ from hraftd.kv.store import KeyValueStore
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.snapshots import load
 from hraftd.simulator.whole.checks.states import State
-from hraftd.simulator.whole.checks.timeline import Cause, Step, Timeline, cause_of
+from hraftd.simulator.whole.checks.timeline import (
+    Cause,
+    Step,
+    Timeline,
+    apply_and_observe,
+    cause_of,
+)
 from hraftd.simulator.whole.checks.transitions import check_transition
 from hraftd.simulator.whole.checks.writes import check_writes
 from hraftd.storage.database import Database
@@ -48,9 +54,9 @@ def saved_state(machine: Machine) -> State:
     for entry in entries:
         if isinstance(entry.payload, bytes):
             cause = cause_of(store)
-            store.apply(entry.index, entry.payload)
-            index = store.client_index(entry.index)
-            branch.add(entry.index, Step(index, now, cause(), State.of(store)))
+            _, steps = apply_and_observe(store, entry.index, entry.payload)
+            for number, (index, state) in enumerate(steps):
+                branch.add(entry.index, Step(index, now, cause(), state), number)
     for before, step in branch.transitions():
         if step.cause is not Cause.RESTORE:
             check_transition(before, step, cluster.verdict)

@@ -13,17 +13,16 @@ from enum import Enum, auto
 from itertools import pairwise
 from math import inf
 from operator import attrgetter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
+from hraftd.kv.store import KeyValueStore
 from hraftd.simulator.whole.checks.states import COMPACTED, ETCD_KEYS, State
 from hraftd.testbed.checks.model import Model
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
-
-    from hraftd.kv.store import KeyValueStore
 
 #: The prefixes of the keys whose requests are all in the history: those of hraftd's own
 #: API, and those of etcd's API as they are stored.
@@ -55,9 +54,30 @@ def cause_of(store: KeyValueStore) -> Callable[[], Cause]:
     return cause
 
 
+def apply_and_observe(
+    store: KeyValueStore, log_index: int, command: bytes
+) -> tuple[object, list[tuple[int, State]]]:
+    """Apply an entry; return its result, and the index and state of each step."""
+    steps: list[tuple[int, State]] = []
+    apply_batched = store._apply_batched
+
+    def observed(index: int, *rest: Any) -> object:
+        result = apply_batched(index, *rest)
+        steps.append((index, State.of(store)))
+        return result
+
+    vars(store)["_apply_batched"] = observed
+    result = KeyValueStore.apply(store, log_index, command)
+    del vars(store)["_apply_batched"]
+    # The last writes of a batch may have been skipped.
+    if not steps or steps[-1][0] != store.client_index(log_index):
+        steps.append((store.client_index(log_index), State.of(store)))
+    return result, steps
+
+
 @frozen
 class Step:
-    """The state after one log entry."""
+    """The state after one log entry, or after one of the etcd writes in it."""
 
     #: The index that clients see.
     index: int
@@ -92,7 +112,8 @@ class Timeline:
         self.acknowledged: list[tuple[float, int]] = []
         self.revisions = [1]
         self.highest_revision = 0
-        self._by_log_index: dict[int, Step] = {}
+        #: The steps of each entry.
+        self._by_log_index: dict[int, list[Step]] = {}
 
     @property
     def latest(self) -> Step:
@@ -104,16 +125,21 @@ class Timeline:
         found = (step.state.keys.get(COMPACTED) for step in self.steps)
         return max((int(each.value) for each in found if each), default=0)
 
-    def add(self, log_index: int, step: Step) -> Step:
-        """Add a step unless its entry has one already, and return the entry's step."""
-        known = self._by_log_index.setdefault(log_index, step)
-        if known is step:
+    def add(self, log_index: int, step: Step, number: int = 0) -> Step:
+        """
+        Add a step unless it is known already, and return the known step.
+
+        :param number: how many steps of the same entry precede it.
+        """
+        known = self._by_log_index.setdefault(log_index, [])
+        if number == len(known):
+            known.append(step)
             changed = step.state.changed_since(self.latest.state)
             has_changed = any(key.startswith(ETCD_KEYS) for key in changed)
             if has_changed or step.is_floor or step.cause is Cause.RESTORE:
                 self.revisions.append(step.index)
             self.steps.append(step)
-        return known
+        return known[number]
 
     def end_of_revision(self, revision: int) -> float:
         """Return the last index before etcd's revision rose above this one."""
@@ -123,7 +149,7 @@ class Timeline:
         """Return the last step up to an index of the log."""
         known = self._by_log_index
         last = max((each for each in known if each <= log_index), default=None)
-        return self.steps[0] if last is None else known[last]
+        return self.steps[0] if last is None else known[last][-1]
 
     def at(self, index: int) -> Step:
         """Return the last step up to an index."""

@@ -1,0 +1,96 @@
+"""A batch of etcd's writes, judged by a store that gets an entry for each of them."""
+
+import pytest
+
+from hraftd.common.tuning import Tuning
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import ETCD_BATCH_VERSION, RequireVersion, Timestamped
+from hraftd.kv.etcd.batches import EtcdBatch, batched_parts, decode_results
+from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.requests import DeleteRange, Put
+from hraftd.kv.growth import Forecast
+from hraftd.kv.records import index_in
+from hraftd.kv.results import plain
+from hraftd.kv.store import KeyValueStore
+from tests.etcd_api.test_resuming import load
+from tests.kv.test_etcd_shortcuts import Generator, replaced
+from tests.tools.seeds import SEED
+
+
+def batch(*requests, read_bytes=1 << 20):
+    commands = tuple(map(EtcdCommand.of, requests))
+    return encode_command(Timestamped(0, EtcdBatch(commands, read_bytes)))
+
+
+def observe(store, after):
+    """Return the state, and what watchers learn about the changes after an index."""
+    history = store.history
+    changes, _ = history.read(history.position_after(after), "", 0, 999, 1 << 20)
+    earlier = [replaced(store, index, name) for (index, name, _, _), _ in changes]
+    keys = [(key, record, store.left(key)) for key, record in store.records("", "")]
+    return keys, changes, earlier, store.clock, history.revisions.last
+
+
+@pytest.mark.medium
+def test_batch_has_the_effect_of_separate_entries_also_across_snapshots():
+    rng, now, sizes = Generator(SEED), 0, set()
+    shared, separate = KeyValueStore(), KeyValueStore(Tuning(shortcuts=False))
+    for store in shared, separate:
+        store.apply(1, encode_command(RequireVersion(ETCD_BATCH_VERSION)))
+    rng.index = 1
+    for log_index in range(2, 700):
+        now += rng.rarely(900, usually=rng.choice([0, 9]))
+        stamp, before = max(now - rng.rarely(20), 0), rng.index
+        commands = [rng.command() for _ in range(rng.choice([1, 1, 4, 9]))]
+        fit = [it for it in commands if type(it) is EtcdCommand and batched_parts(it)]
+        entry = EtcdBatch(tuple(fit), 1 << 20) if fit else commands[0]
+        result = shared.apply(log_index, encode_command(Timestamped(stamp, entry)))
+        expected = []
+        for command in fit or [entry]:
+            rng.index += 1
+            encoded = encode_command(Timestamped(stamp, command))
+            expected.append(separate.apply(rng.index, encoded))
+        assert (plain(decode_results(result)) if fit else [result]) == expected
+        assert shared.client_index(log_index) == rng.index
+        assert observe(shared, before) == observe(separate, before)
+        sizes.add(len(fit))
+        if rng.random() < 0.05:
+            chunks, shared = list(shared.snapshot()), KeyValueStore()
+            load(shared, chunks)
+    assert sizes >= {0, 1, 2, 5}
+
+
+def test_command_that_would_read_too_much_is_skipped_and_the_others_are_not():
+    store, swap = KeyValueStore(), Put(b"a", bytes(600), prev_kv=True)
+    requests = swap, swap, swap, DeleteRange(b"a", b"z"), Put(b"b")
+    results = decode_results(store.apply(1, batch(*requests, read_bytes=1000)))
+    assert [it and it.revision for it in results] == [1, 2, None, None, 5]
+
+
+def test_replicas_that_differ_only_in_their_offsets_have_different_checksums():
+    stores = KeyValueStore(), KeyValueStore()
+    for count, store in enumerate(stores, 2):
+        store.apply(1, batch(*[DeleteRange(b"a")] * count))
+    assert len({sum(store.checksums()) for store in stores}) == 2
+
+
+def test_forecast_knows_the_revisions_of_unapplied_batches():
+    store, entry = KeyValueStore(), batch(Put(b"a"), Put(b"b"), Put(b"c"))
+    forecast = Forecast(store)
+    forecast.append(1, entry)
+    forecast.append(2, entry)
+    store.apply(1, entry)
+    forecast.forget_applied(1)
+    forecast.append(3, entry)
+    assert index_in(forecast.item("etcd/key/b")[0]) == 8
+
+
+def test_floor_in_the_replayed_log_does_not_satisfy_a_need_from_after_it():
+    store, last_log_index = KeyValueStore(), 2
+    revisions = store.history.revisions
+    revisions.require_floor(store.client_index(last_log_index))
+    store.apply(1, batch(Put(b"a"), Put(b"b")))
+    revisions.set_floor(store.client_index(last_log_index))
+    assert revisions.needs_floor
+    revisions.set_floor(store.client_index(last_log_index + 1))
+    assert not revisions.needs_floor
