@@ -3,6 +3,8 @@
 import csv
 import json
 import shlex
+import signal
+import subprocess
 import sys
 
 import psutil
@@ -13,7 +15,7 @@ from tests.course.later_mistakes import with_edits
 from tests.course.mistakes import MISTAKES, OTHER, edited, with_mistake
 from tests.course.steps import solution_of
 from tests.course.styles import STYLES
-from tests.course.test_commands import course
+from tests.course.test_commands import COURSE, course
 
 pytestmark = pytest.mark.slow
 
@@ -35,6 +37,7 @@ def grade(tmp_path, monkeypatch):
 
     def run(sources, options):
         for name, source in sources.items():
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
             (tmp_path / f"{name}.py").write_text(source, "utf-8")
         words = f"grade . --jobs 1 --json marks.json {options}".split()
         output = course(*words, status=0, timeout=800)
@@ -106,6 +109,70 @@ sys.child = getattr(sys, "child", None) or subprocess.Popen({child})\n"""
     assert all(it.info["cmdline"] != child for it in psutil.process_iter(["cmdline"]))
 
 
+def test_file_that_ends_quickly_leaves_no_children(grade, tmp_path):
+    child = [sys.executable, "-c", "import time; time.sleep(60)", str(tmp_path)]
+    grade({"quick": f"import subprocess\nsubprocess.Popen({child})"}, "--steps 1")
+    assert all(it.info["cmdline"] != child for it in psutil.process_iter(["cmdline"]))
+
+
+def test_each_student_may_have_a_folder(grade):
+    sources = {
+        "a_1_assignsubmission_file/raft": "from helper import Server",
+        "a_1_assignsubmission_file/helper": MODEL,
+        "b/src/raft": "from helper import Server",
+        "b/src/helper": with_mistake("vote not saved"),
+        "b/.venv/raft": "",
+        "__MACOSX/b/._raft": "",
+        "c/mine": MODEL,
+    }
+    output, rows = grade(sources, "--steps 1 --seeds 1")
+    assert {row["file"]: row["rule"] for row in rows} == {
+        "a_1_assignsubmission_file/raft.py": "",
+        "b/src/raft.py": "save",
+    }
+    assert "Skipping c: it has no raft.py" in output
+    assert "MACOSX" not in output
+    _, rows = grade({}, "--steps 1 --seeds 1 --name mine.py")
+    assert [row["file"] for row in rows] == ["c/mine.py"]
+
+
+def test_files_may_be_named_like_standard_modules(grade, tmp_path):
+    sources = dict.fromkeys(["random", "trace"], MODEL)
+    _, rows = grade(sources, "--steps 1 --seeds 1")
+    assert [row["result"] for row in rows] == ["passed", "passed"]
+    (tmp_path / "raft.py").write_text("from trace import Server")
+    course("mark", "raft.py", "--step", "1", "--seeds", "1", status=0)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX signals")
+def test_interruption_ends_the_workers_and_shows_the_marks_so_far(tmp_path):
+    (tmp_path / "a.py").write_text("def")
+    (tmp_path / "b.py").write_text(MODEL, "utf-8")
+    (marks := tmp_path / "marks.csv").write_text("earlier marks")
+    options = ["--steps=1", "--seeds=100000", "--jobs=2", "--timeout=60"]
+    with subprocess.Popen(
+        [*COURSE, "grade", tmp_path, "--csv", marks, *options],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    ) as teacher:
+        assert any("Marked 1" in line for line in teacher.stdout)
+        [worker] = psutil.Process(teacher.pid).children()
+        teacher.send_signal(signal.SIGTERM)
+        assert "a.py FAIL error b.py ?" in " ".join(teacher.stdout.read().split())
+    assert teacher.returncode == 1
+    assert not worker.is_running()
+    assert marks.read_text() == "earlier marks"
+
+
+def test_failure_can_be_replayed_where_its_page_cannot_be_written(tmp_path):
+    (file := tmp_path / "raft.py").write_text(with_mistake("vote not saved"), "utf-8")
+    file.with_suffix(".html").mkdir()
+    output = course("mark", file, status=1)
+    assert "Cannot write the story" in output
+    assert "To replay it" in output
+
+
 def test_names_stay_text_and_each_failure_can_be_replayed(grade, tmp_path):
     names = ["+1", "-1", "=1+1", "@a", "[red]é b's", "a;=1"]
     sources = dict.fromkeys(names, with_mistake("counts late votes"))
@@ -128,6 +195,7 @@ def test_names_stay_text_and_each_failure_can_be_replayed(grade, tmp_path):
         (". --csv nowhere/marks.csv", "Cannot write to"),
         (". --csv raft.py", "may be a student's file"),
         (". --steps 6-1", "a range such as 1-6"),
+        (". --name /raft.py", "such as raft.py"),
         (". --jobs 0", "at least 1"),
     ],
 )

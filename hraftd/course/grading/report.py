@@ -24,7 +24,7 @@ Row = dict[str, str | int]
 _FORMULA = re.compile(r'(?:^|(?<=;))(?=[\s"]*[=+\-@])')
 
 _CELLS = {"passed": "pass", "failed": "FAIL", "missing": "-", "skipped": "?"}
-_LEGEND = "-: the step's methods are missing. ?: an earlier step ended the process."
+_LEGEND = "-: the step's methods are missing. ?: the process ended before this step."
 
 #: A narrow terminal must not cut off a name or a step.
 _TABLE_WIDTH = 10_000
@@ -53,7 +53,8 @@ def print_table(results: dict[Path, list[Result]], task: Task) -> None:
         flags = [step.flag for step in steps if step.flag]
         notes = dict.fromkeys(flags + [step.rule for step in steps if step.rule])
         cells = [_CELLS[step.result] for step in steps]
-        table.add_row(printable(file.name), *cells, ", ".join(notes))
+        cells += [_CELLS["skipped"]] * (len(task.steps) - len(steps))
+        table.add_row(printable(file.as_posix()), *cells, ", ".join(notes))
     Console(width=_TABLE_WIDTH, markup=False, emoji=False).print(table)
     replay = replay_command("FILE", "STEP", task.seed, task.histories)
     say(f"\n{_LEGEND}\nTo replay a failure: {replay}\n")
@@ -64,7 +65,7 @@ def rows_of(results: dict[Path, list[Result]], task: Task) -> Iterator[Row]:
     for file, steps in results.items():
         for step in steps:
             replay = replay_command(file.name, step.step, task.seed, task.histories)
-            yield {"file": file.name, **asdict(step), "replay": replay}
+            yield {"file": file.as_posix(), **asdict(step), "replay": replay}
 
 
 def write_json(path: Path, rows: list[Row]) -> None:

@@ -108,20 +108,23 @@ class _Job:
 
 
 def mark_files(
-    files: list[Path], task: Task, limits: Limits, on_progress: Callable[[int], None]
-) -> dict[Path, list[Result]]:
+    folder: Path,
+    results: dict[Path, list[Result]],
+    task: Task,
+    limits: Limits,
+    on_progress: Callable[[int], None],
+) -> None:
     """
-    Return a result for each step of each file.
+    Fill in the results of each file as they arrive, so that they outlast Ctrl-C.
 
     :param on_progress: called now and then, with the number of results so far.
     """
-    waiting, running = deque(files), dict[Path, _Job]()
-    results: dict[Path, list[Result]] = {file: [] for file in files}
+    waiting, running = deque(results), dict[Path, _Job]()
     try:
         while waiting or running:
             while waiting and len(running) < limits.jobs:
                 file = waiting.popleft()
-                running[file] = _Job(file, task, limits)
+                running[file] = _Job(folder / file, task, limits)
             time.sleep(_POLL_SECONDS)
             for file, job in list(running.items()):
                 job.poll()
@@ -132,4 +135,3 @@ def mark_files(
     finally:
         for job in running.values():
             job.close()
-    return results

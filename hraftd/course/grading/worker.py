@@ -1,9 +1,11 @@
 """The process that marks one file. It reports in files, since a student may print."""
 
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Literal, TextIO
 
+import psutil  # type: ignore[import-untyped]
 from msgspec import Struct, json
 from msgspec.structs import replace
 
@@ -57,6 +59,10 @@ def main(file: Path, task: Task) -> None:
     ):
         for step in task.steps:
             result = _mark(file, step, task, stuck)
+            # The supervisor may not have seen the latest ones yet.
+            for child in psutil.Process().children(recursive=True):
+                with suppress(psutil.Error):
+                    child.kill()
             reason = result.reason[:_MAX_REASON].encode(errors="replace").decode()
             flag = "imports a model solution" if imported_model() else ""
             result = replace(result, reason=reason, flag=flag)
