@@ -145,6 +145,19 @@ def _snapshot_of_an_earlier_term(director: Director) -> None:
     director.play("compact", "b")
 
 
+@_script(SNAPSHOT_STEP)
+def _refused_snapshot(director: Director) -> None:
+    """Let c refuse an old leader's snapshot, before and after its re-election."""
+    director.write("a", "b")
+    director.play("compact", "a")
+    snapshots = director.replicate("a", "c", "InstallSnapshot")
+    director.elect("b", "c")
+    director.replicate("a", "c")
+    director.elect("a", "c")
+    director.deliver(snapshots)
+    director.replicate("a", "c", "InstallSnapshot")
+
+
 @_script(MEMBERSHIP_STEP, is_large=True, crashes=("", "a"))
 def _leaving_leader_is_needed(director: Director, crashes: str) -> None:
     """Let only a server win that has removed itself (dissertation 4.2.2)."""

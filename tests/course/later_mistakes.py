@@ -37,6 +37,8 @@ MISTAKES = {
     "ignores the snapshot's response": (7, "needs a discarded entry", ("on_snapshot_response", "self.record_match(", "(")),
     "snapshot's response confirms the log": (7, "commits what a majority has confirmed", ("on_snapshot_response", "request.snapshot.last_index", "self.last_index()")),
     "snapshot's response confirms the present snapshot": (7, "still says no", ("on_snapshot_response", "request.snapshot", "self.snapshot"), ("on_append_response", "self.next_index[peer] - 1:", "self.next_index[peer] - 1 > self.match_index[peer]:")),
+    "counts a refused snapshot": (7, "still says no", ("on_snapshot_response", "request.term", "response.term"), ("on_append_response", "self.next_index[peer] - 1:", "self.next_index[peer] - 1 > self.match_index[peer]:")),
+    "ignores the term of a snapshot's response": (7, "Terms only grow", ("on_snapshot_response", "self.observe_term(", "(")),
     "installs without skipping entries": (7, "next entry to apply|After a compaction", ("on_install_snapshot", "self.load_snapshot()", "self.host.load(self.snapshot)")),
     "installs any snapshot": (7, "may arrive late", ("on_install_snapshot", _IS_NEW, "True")),
     "compares with its own snapshot only": (7, "may arrive late", ("on_install_snapshot", "self.last_applied", "self.snapshot.last_index")),
