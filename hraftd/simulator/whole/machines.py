@@ -686,6 +686,8 @@ class _ObservedStore(KeyValueStore):
     ) -> None:
         is_upload = kind_of(command) is BackupChunk
         machine = self._machine
+        if not machine.is_observed:
+            return
         cluster, timeline = machine.cluster, machine.timeline
         index, cause, latest = step.index, step.cause, timeline.latest
         known = timeline.add(log_index, step, number)

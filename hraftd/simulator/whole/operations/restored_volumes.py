@@ -78,6 +78,10 @@ class RestoredVolumes:
         """Count to 2, and return copies of some members' disks from along the way."""
         cluster, rng, copies = self._cluster, self._rng, {}
         self._counts = {it.id: rng.choice((0, 0, 1, 2)) for it in cluster.members}
+        if rng.random() < 0.3:
+            # Nightly snapshots, whose copies accept each other, and one survivor.
+            survivor = rng.choice(cluster.members)
+            self._counts = {**dict.fromkeys(self._counts, 0), survivor.id: 2}
         for count in range(3):
             await self._write(_KEY, count)
             await self._user.sleep(rng.choice((_SAVING, _SAVING, _RAISING)))
@@ -108,6 +112,8 @@ class RestoredVolumes:
         cluster.set_members(copies.get(it, it) for it in cluster.members)
         for member in cluster.members:
             member.stop_observing()
+        # A surviving leader may or may not have stepped down by then.
+        await self._user.sleep(rng.choice((0.0, _ELECTION)))
         if rng.random() < 0.5:
             newest = max(self._counts.values())
             older = [it for it in cluster.members if self._counts[it.id] < newest]
