@@ -273,6 +273,20 @@ def test_addition_decides_the_vote_of_a_server_that_the_leader_is_probing() -> N
     assert races.cluster.listed("a")[url_of("d")] == (added.id, "d", True)
 
 
+def test_addition_of_a_learner_fails_if_a_join_overtakes_its_write() -> None:
+    races, addition = Races(Random(0)), Request(ADD, "d", is_learner=True)
+    races.group.start("d")
+    late = held_call(
+        races, addition, lambda it: isinstance(it.request, ClientRequest | CommandList)
+    )
+    join = races.ask(Request(JOIN, "d"))
+    late.deliver()
+    races.wait_for(addition)
+    assert (join.outcome, addition.outcome) == ("ok", "already exists")
+    listed = races.cluster.call("a", LIST, linearizable=True)["members"]
+    check([addition, join], listed, "d")
+
+
 def test_removal_keeps_out_a_server_that_the_leader_is_probing() -> None:
     races, join = Races(Random(0)), Request(JOIN, "d")
     races.group.start("d")

@@ -109,8 +109,14 @@ class Roster(msgspec.Struct, frozen=True):
         ]
 
     def with_record(self, record: Record) -> Roster:
-        """Return a roster that has this record, instead of any other with its id."""
-        records = [*(it for it in self.records if it.id != record.id), record]
+        """Return a roster with this record, replacing any with its id or its place."""
+
+        def is_replaced(old: Record) -> bool:
+            is_reserved = not (old.name or old.is_removed)
+            takes_place = old.address == record.address and not record.is_removed
+            return old.id == record.id or (is_reserved and takes_place)
+
+        records = [*(it for it in self.records if not is_replaced(it)), record]
         removed = [it for it in records if it.is_removed][-MAX_REMOVED:]
         others = [it for it in records if not it.is_removed]
         return replace(self, records=(*removed, *others))
