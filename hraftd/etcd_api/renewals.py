@@ -1,8 +1,9 @@
 """
 Renews many etcd leases with few log entries.
 
-An etcd command needs an entry of its own. So when many renewals are in progress, they
-are written as ordinary transactions instead, which
+A ``KeepAlive`` command needs an entry of its own. A stream's many renewals therefore
+share one :class:`~hraftd.kv.commands.RenewLeases`, if the cluster uses that
+command. Other concurrent renewals are written as ordinary transactions, which
 :mod:`hraftd.gateway.writes.batching` merges. A transaction is planned on this node's
 state, which may be stale. It either fails, or sets the deadlines that a ``KeepAlive``
 command for each lease would.
@@ -25,7 +26,14 @@ from hraftd.etcd_api.execution import TRY_SECONDS
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.pending import Pending
 from hraftd.interfaces import Applied
-from hraftd.kv.commands import ETCD_VERSION, Expire, Set, Transaction
+from hraftd.kv.commands import (
+    ETCD_BATCH_VERSION,
+    ETCD_VERSION,
+    Expire,
+    RenewLeases,
+    Set,
+    Transaction,
+)
 from hraftd.kv.conditions import Absent, ChangedAt
 from hraftd.kv.etcd.commands import Evaluated
 from hraftd.kv.etcd.layout import LEASES, PAUSED, parse_numbers
@@ -51,6 +59,9 @@ Outcomes: TypeAlias = dict[int, Outcome]
 
 #: How many leases share a transaction, which fails if any of them has changed.
 _GROUP_LEASES = 50
+
+#: A request gets an entry of its own with more than this many times ``few_leases``.
+_MANY_FACTOR = 8
 
 #: How many transactions may fail for a lease before a command renews it.
 _ATTEMPTS = 3
@@ -116,7 +127,7 @@ class Renewals:
     async def _renew_together(
         self, leases: list[int], writable: Prefixes, end: float
     ) -> Outcomes:
-        """Renew leases in transactions, and omit those for which that fails."""
+        """Renew leases in bulk, and omit those for which that fails."""
         if writable is not None:
             await self._etcd.until_fresh()
             view = View(self._gateway.store.etcd_state, 0, 0, inf, 1)
@@ -129,10 +140,7 @@ class Renewals:
                 break
             if attempt:
                 await self._etcd.until_fresh()
-            groups = [
-                self._submit(leases[at : at + _GROUP_LEASES], checks_outage=not attempt)
-                for at in range(0, len(leases), _GROUP_LEASES)
-            ]
+            groups = self._submit_all(leases, checks_outage=not attempt)
             try:
                 for pending, ttls in groups:
                     outcomes |= _outcomes_of(await pending, ttls)
@@ -148,6 +156,21 @@ class Renewals:
                 for pending, _ in groups:
                     pending.cancel()
         return outcomes
+
+    def _submit_all(
+        self, leases: list[int], *, checks_outage: bool
+    ) -> list[tuple[Pending[Applied], dict[int, int]]]:
+        """Submit one command, whose result has the TTLs, or else transactions."""
+        gateway, tuning = self._gateway, self._gateway.tuning
+        is_many = len(leases) > _MANY_FACTOR * tuning.few_leases
+        if is_many and tuning.etcd_batches and gateway.gate.allows(ETCD_BATCH_VERSION):
+            distinct = dict.fromkeys(leases, 0)
+            written = gateway.write(RenewLeases(tuple(distinct)), OnFollower.FORWARD)
+            return [(Pending.of(written), distinct)]
+        return [
+            self._submit(leases[at : at + _GROUP_LEASES], checks_outage=checks_outage)
+            for at in range(0, len(leases), _GROUP_LEASES)
+        ]
 
     def _submit(
         self, leases: list[int], *, checks_outage: bool
@@ -202,7 +225,11 @@ def _unchanged(name: str, stored: Stored | None) -> ChangedAt | Absent:
 
 
 def _outcomes_of(applied: Applied, ttls: dict[int, int]) -> Outcomes:
-    if not (isinstance(applied.result, TransactionResult) and applied.result.succeeded):
+    if isinstance(applied.result, Evaluated):
+        ttls = dict(zip(ttls, msgspec.json.decode(applied.result.text), strict=True))
+    elif not (
+        isinstance(applied.result, TransactionResult) and applied.result.succeeded
+    ):
         return {}
     return {lease: (ttl, applied.index) for lease, ttl in ttls.items()}
 

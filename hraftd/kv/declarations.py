@@ -40,6 +40,7 @@ from hraftd.kv.commands import (
     Get,
     Idempotent,
     JournalEntry,
+    RenewLeases,
     RequireVersion,
     Set,
     SetAccounts,
@@ -214,6 +215,9 @@ _ROWS: tuple[Declaration[Any], ...] = (
     Declaration(JournalEntry, 4, Clock.NEVER, WhenFull.MEASURE, letter="M"),
     # The accounts have a limit of their own, and a revocation must always be possible.
     Declaration(SetAccounts, ACCOUNTS_VERSION, Clock.NEVER, WhenFull.ALLOW, letter="Z"),
+    Declaration(
+        RenewLeases, ETCD_BATCH_VERSION, Clock.ALWAYS, WhenFull.MEASURE, letter="H"
+    ),
     # Commands with parts.
     Declaration(
         Transaction,

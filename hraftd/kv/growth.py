@@ -34,6 +34,7 @@ from hraftd.kv.commands import (
     DeletePrefix,
     Idempotent,
     JournalEntry,
+    RenewLeases,
     Set,
     Transaction,
 )
@@ -251,6 +252,8 @@ class _Evaluation:
             case EtcdCommand():
                 changes = self._run_etcd(part)
                 is_conditional = bool(part.grant or (part.txn and part.txn.compare))
+            case RenewLeases():
+                return Growth(0, Purpose.LOCK)
             case EtcdBatch(commands):
                 return self._of_etcd_batch(commands)
             case BackupChunk(chunk=chunk) if chunk == CANCEL:

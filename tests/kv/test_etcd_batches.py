@@ -1,13 +1,20 @@
 """A batch of etcd's writes, judged by a store that gets an entry for each of them."""
 
+import json
+
 import pytest
 
 from hraftd.common.tuning import Tuning
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import ETCD_BATCH_VERSION, RequireVersion, Timestamped
+from hraftd.kv.commands import (
+    ETCD_BATCH_VERSION,
+    RenewLeases,
+    RequireVersion,
+    Timestamped,
+)
 from hraftd.kv.etcd.batches import EtcdBatch, batched_parts, decode_results
 from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import DeleteRange, Put
+from hraftd.kv.etcd.requests import DeleteRange, Grant, KeepAlive, Put
 from hraftd.kv.growth import Forecast
 from hraftd.kv.records import index_in
 from hraftd.kv.results import plain
@@ -94,3 +101,32 @@ def test_floor_in_the_replayed_log_does_not_satisfy_a_need_from_after_it():
     assert revisions.needs_floor
     revisions.set_floor(store.client_index(last_log_index + 1))
     assert not revisions.needs_floor
+
+
+def test_one_command_renews_leases_as_a_command_for_each_would():
+    rng, now, ttls = Generator(SEED), 0, set()
+    together, separate = KeyValueStore(), KeyValueStore()
+
+    def apply(store, index, command):
+        return store.apply(index, encode_command(Timestamped(now, command)))
+
+    def values(store):
+        names = [name for name, _ in store.records("", "")]
+        return [(name, store.get(name).value, store.left(name)) for name in names]
+
+    for index in range(1, 300):
+        # A long step is an outage.
+        now += rng.choice([0, 400, 400, 2000])
+        leases = rng.choices(range(1, 6), k=3)
+        if rng.random() < 0.7:
+            grant = EtcdCommand.of(Grant(leases[0], rng.choice([1, 5])))
+            command = rng.choice([grant, None])
+            assert apply(together, index, command) == apply(separate, index, command)
+            continue
+        renewals = [EtcdCommand.of(KeepAlive(lease)) for lease in leases]
+        texts = [apply(separate, index, each)["text"] for each in renewals]
+        found = json.loads(apply(together, index, RenewLeases(tuple(leases)))["text"])
+        assert found == [int(json.loads(text).get("TTL", 0)) for text in texts]
+        assert values(together) == values(separate)
+        ttls.update(found)
+    assert ttls == {0, 1, 5}

@@ -85,6 +85,10 @@ class DeleteRange(Keys):
     prev_kv: bool = False
 
 
+_TARGETS = "VERSION", "CREATE", "MOD", "VALUE", "LEASE"
+_RESULTS = "EQUAL", "GREATER", "LESS", "NOT_EQUAL"
+
+
 class Compare(Keys):
     """A condition of a transaction."""
 
@@ -97,8 +101,10 @@ class Compare(Keys):
     lease: Int64 = 0
 
     def __post_init__(self) -> None:
-        self.target = name_in(self.target, "VERSION", "CREATE", "MOD", "VALUE", "LEASE")
-        self.result = name_in(self.result, "EQUAL", "GREATER", "LESS", "NOT_EQUAL")
+        # Every node decodes every transaction, whose members are names by then.
+        if self.target not in _TARGETS or self.result not in _RESULTS:
+            self.target = name_in(self.target, *_TARGETS)
+            self.result = name_in(self.result, *_RESULTS)
 
 
 class Operation(Fields):

@@ -5,12 +5,14 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from attrs import evolve
 
 from hraftd.etcd_api.execution import TRY_SECONDS
 from hraftd.etcd_api.grants import MAX_GRANTS, MAX_THROTTLED_GRANTS
 from hraftd.etcd_api.renewals import LATE_SECONDS
 from hraftd.gateway.expiry import Expiry
 from hraftd.gateway.pending import Pending
+from hraftd.kv.commands import ETCD_BATCH_VERSION
 from hraftd.security.users import basic_authorization
 from tests.etcd_api.grpc import WithClient, framed, message
 from tests.tools.grpc_codes import Code
@@ -86,6 +88,15 @@ class RenewalTests(WithClient):
         self.client.h2.send_data(self.stream.id, framed(message((1, 7))))
         self.queue("Revoke", (1, 7))
         assert self.renew([7]) == [(7, 60), (7, 0)]
+
+    def test_many_renewals_share_one_command_only_if_the_tuning_says_so(self):
+        gateway, leases = self.node.gateway, range(1, 40)
+        self.client.call("Lease/LeaseGrant", message((1, 60), (2, 7)))
+        for is_on in False, True:
+            gateway.tuning = evolve(gateway.tuning, etcd_batches=is_on)
+            responses = self.renew(leases)[-len(leases) :]
+            assert responses == [(it, 60 if it == 7 else 0) for it in leases]
+            assert (gateway.store.version >= ETCD_BATCH_VERSION) == is_on
 
     def test_grants_wait_only_while_many_renewals_are_late(self):
         client = self.client
