@@ -287,6 +287,19 @@ def test_addition_of_a_learner_fails_if_a_join_overtakes_its_write() -> None:
     check([addition, join], listed, "d")
 
 
+def test_only_the_latest_addition_decides_the_vote() -> None:
+    races, join = Races(Random(0)), Request(JOIN, "d")
+    races.group.start("d")
+    first = races.ask(Request(ADD, "d", is_learner=True))
+    races.group.network.block("a", "d")
+    races.send(join, "a")
+    races.ask(Request(REMOVE, "d", first.id))
+    second = races.ask(Request(ADD, "d"))
+    races.group.network.unblock("a", "d")
+    races.wait_for(join)
+    assert races.cluster.listed("a")[url_of("d")] == (second.id, "d", False)
+
+
 def test_removal_keeps_out_a_server_that_the_leader_is_probing() -> None:
     races, join = Races(Random(0)), Request(JOIN, "d")
     races.group.start("d")

@@ -119,7 +119,7 @@ class MembershipChanges:
         if core.leader_id != core.server_id:
             await self._probe_moved(server, applicant)
         leader = core.check_leader()
-        server = self.screen(server, applicant)
+        requested, server = server, self.screen(server, applicant)
         before = core.configuration
         claim = core.exclusive_part(server)
         known, rivals = before.get(server.id), before.rivals_of(claim)
@@ -145,7 +145,7 @@ class MembershipChanges:
                 )
             if known is None:
                 # The verdict may have changed during the probes.
-                server = self.screen(server, applicant)
+                server = self.screen(requested, applicant)
             core.add_server(server, core.configuration.rivals_of(claim) == rivals)
             self._wake()
         return await self._until_committed(server.id, server)
