@@ -401,8 +401,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a backup's header has the index before its last entry",
         "gateway.backups.streaming",
-        "index=snapshot.last_index + index_offset",
-        "index=snapshot.last_index + index_offset - 1",
+        "index=snapshot.last_index + restore_offset",
+        "index=snapshot.last_index + restore_offset - 1",
         only="back up",
     ),
     _bug(
@@ -707,6 +707,41 @@ WHOLE_MUTANTS = (
         "if self._needs_lease and not self._has_lease():",
         "if False:",
         only="etcd users",
+    ),
+    _bug(
+        "a snapshot forgets the batch offset",
+        "kv.store",
+        "batch_offset=contents.batch_offset,",
+        "",
+        only="shared entries",
+    ),
+    _bug(
+        "the batch offset counts one write too few",
+        "kv.store",
+        "batch_offset += len(results) - 1",
+        "batch_offset += len(results) - 2",
+        only="shared entries",
+    ),
+    _bug(
+        "a restore takes the backup's batch offset",
+        "kv.store",
+        "contents.batch_offset = self._contents.batch_offset",
+        "pass",
+        only="shared entries",
+    ),
+    _bug(
+        "a backup's index omits the batch offset",
+        "gateway.backups.streaming",
+        "self.header.index + batch_offset",
+        "self.header.index",
+        only="shared entries",
+    ),
+    _bug(
+        "a snapshot's batch offset is not loaded",
+        "kv.snapshot",
+        "self.contents.batch_offset = header.batch_offset",
+        "pass",
+        only="shared entries",
     ),
     _bug(
         "a watch outlasts a revocation",
