@@ -660,10 +660,10 @@ WHOLE_MUTANTS = (
         only="move to new disk",
     ),
     _bug(
-        "a copy forgets that it was shown to be old",
-        "server.identity.floors",
-        "if self._is_up_to_date and not",
-        "if not",
+        "a restarted copy forgets that it was shown to be old",
+        "server.identity.floor_table",
+        "return stored.floors, stored.lineage",
+        "return stored.floors, evolve(stored.lineage, demanded=NO_POSITION)",
         only="restored volumes",
     ),
     _bug(
