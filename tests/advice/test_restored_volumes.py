@@ -12,6 +12,7 @@ from zope.interface.verify import verifyObject
 from hraftd.cli.exit_codes import DONE
 from hraftd.cli.process import run_command
 from hraftd.interfaces import IFloorStorage
+from hraftd.node.joining.joiner import LEADER_TIMEOUT
 from hraftd.node.recovery_source import RunningMember
 from hraftd.server.identity.floor_raising import RAISE_SECONDS
 from hraftd.server.identity.lineage import LineageGuard
@@ -114,7 +115,7 @@ def fork(
     hosts: Hosts, *, reuses_term: bool = False, compacts: bool = True
 ) -> list[Path]:
     """Let copies of a and b outgrow c, which is down; return their real directories."""
-    a, b, c = hosts.cluster(options=["--snapshot-trailing", "0"])
+    a, b, c = hosts.cluster(options=["--snapshot-trailing", "1"])
     let_pass(hosts, 2)
     copies = copy_of(a), copy_of(b)
     if reuses_term:
@@ -170,6 +171,8 @@ def test_replace_the_survivor_of_a_deliberate_rollback(hosts: Hosts) -> None:
     fork(hosts)
     a, b, c = hosts.all
     c.start().logs("To keep those instead, stop c, run `hraftd remove c`")
+    let_pass(hosts, LEADER_TIMEOUT + 2)
+    assert not any("joined cluster" in line for line in c.log)
     c.kill()
     hosts.change(a, "DELETE", "/nodes/c")
     hosts.until_healthy(a, b, c.empty().start())
@@ -203,7 +206,7 @@ def test_follower_that_has_missed_more_terms_than_are_recorded_catches_up(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("hraftd.server.identity.lineage.MAX_TERMS", 2)
-    a, b, c = hosts.cluster(options=["--snapshot-trailing", "0"])
+    a, b, c = hosts.cluster(options=["--snapshot-trailing", "1"])
     c.kill()
     for name in "bab":
         hosts.change(a, "POST", "/leader", {"id": name})
