@@ -76,7 +76,7 @@ def test_free_lock_needs_one_request_and_rights_only_to_its_key(may_use_queue):
 
 def test_other_keys_in_the_queue_are_neither_awaited_nor_deleted():
     world = RealWorld()
-    world.result_of(world.client.set_all({"job/waiting/0": "", "job/waiting/~": ""}))
+    world.result_of(world.client.set_all({"job/waiting/0": "", "job/waiting~": ""}))
     assert world.result_of(world.client.lock("job", 9).acquire(), 0.1)
     assert world.get("job/waiting/0") is not None
 
@@ -86,3 +86,15 @@ def test_locks_with_similar_long_names_have_separate_queues():
     take(world, world.client.lock(f"{stem}1", 60))
     add_dead_waiter(world, f"{stem}1")
     assert world.result_of(world.other.lock(f"{stem}2", 9).acquire(), 0.1)
+
+
+def test_queue_lists_only_its_waiters():
+    world = RealWorld()
+    holder = take(world, world.client.lock("job", 60))
+    waiting = world.other.lock("job", 60, holder="next").acquire()
+    world.pass_time(0.1)
+    queue = world.result_of(world.client.list("job/waiting/"))
+    assert [item.value for item in queue.items] == ["next"]
+    leave(world, holder)
+    world.result_of(waiting)
+    assert world.result_of(world.client.list("job/waiting/")).items == ()

@@ -209,7 +209,7 @@ def test_releasing_a_lock_wakes_only_the_next_waiter(
                     order.append(number)
 
             waiting = []
-            async with client.lock("job", ttl), client.watch("job/waiting/0") as queue:
+            async with client.lock("job", ttl), client.watch("job/waiting/") as queue:
                 # Waiters that arrive at the same time have no defined order.
                 for number in range(many):
                     waiting.append(asyncio.create_task(take(number)))

@@ -92,8 +92,8 @@ async def _remove_unused_flag(client: KeyIterators, flag: str, deadline: float) 
     def left() -> float:
         return max(deadline - session.seconds(), _SHORTEST_TIMEOUT)
 
-    queue = flag.rpartition("/")[0] + "/"
-    parameters = query(prefix=queue, limit="1", level="linearizable")
+    # This prefix covers the entries too, and they sort before the flag.
+    parameters = query(prefix=flag.removesuffix("~"), limit="1", level="linearizable")
     request = Request(RequestKind.READ, "GET", "/key", parameters)
     listing = Call(request, page, left(), is_renewal=True)
     items = (await session.attempts(listing, session.waiter)).items

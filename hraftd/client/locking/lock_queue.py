@@ -8,7 +8,8 @@ ahead of its own, so releasing the lock wakes one program rather than all of the
 A transaction cannot ask whether the queue is empty, so waiters also set a *flag*. While
 it exists, only the first waiter takes the lock. The last to leave removes it, and a
 flag that is left behind only costs the next program a pass through the empty queue.
-Older clients ignore the flag, because it sorts after all entries.
+The flag of ``job/waiting/`` is ``job/waiting~``: the rights to the lock cover it, but
+a program that lists or watches the queue sees only waiters.
 
 Safety does not depend on the queue: a lock belongs to the program that creates its key.
 Each waiter looks at that key whenever it renews its entry. If the first waiter leaves
@@ -75,7 +76,7 @@ class QueueEntry:
         self._queue_prefix = f"{lock[:_MAX_NAME]}/waiting/"
         if len(lock) > _MAX_NAME:
             self._queue_prefix += f"{crc32(lock.encode()):08x}/"
-        self.flag = f"{self._queue_prefix}~"
+        self.flag = self._queue_prefix.removesuffix("/") + "~"
         self.key = ""
         self._is_first = False
         #: The first waiter's entry when the lock was found free, and since when.

@@ -87,7 +87,7 @@ class Locks:
     def _check_order(user: User, who: str, lock: Lock, start: Start) -> None:
         """Check that nobody was queued from before a request until it succeeded."""
         queues = [
-            set(step.state.values(f"{lock.name}/waiting/0"))
+            set(step.state.values(f"{lock.name}/waiting/"))
             for step in start.timeline.since(start.time)
         ]
         passed = queues[0].intersection(*queues)
