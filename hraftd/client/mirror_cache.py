@@ -59,16 +59,17 @@ class MirrorCache:
     def __init__(self, path: str | os.PathLike[str], prefix: str, reactor: Any) -> None:
         if not os.path.basename(path):
             raise ValueError(f"cache must be the path of a file, not {path!r}")
-        self._path = Path(os.path.abspath(os.path.expanduser(path)))
+        self.path = Path(os.path.abspath(os.path.expanduser(path)))
         if TEST_STORE in os.environ:
             # A real site must never start with the keys of its tests.
-            self._path = Path(f"{self._path}.test")
+            self.path = Path(f"{self.path}.test")
         self._prefix = prefix
         self._reactor = reactor
         self._unsaved: _State | None = None
         self._saving: Deferred[None] = succeed(None)
         self._next_write = -inf
-        self._has_written = False
+        #: The keys of the latest successful save.
+        self._saved_keys: dict[str, str] | None = None
         #: Whether the latest write has failed.
         self.has_failed = False
 
@@ -79,13 +80,13 @@ class MirrorCache:
         except FileNotFoundError:
             pass
         except (OSError, ValueError) as error:
-            _log.warning("ignoring the mirror's cache %s: %s", self._path, error)
+            _log.warning("ignoring the mirror's cache %s: %s", self.path, error)
         return None
 
     def log_use(self, reason: object) -> None:
         """Warn that the mirror starts with the saved keys."""
         text = "the mirror of %r starts from %s, and is not current: %s"
-        _log.warning(text, self._prefix, self._path, reason)
+        _log.warning(text, self._prefix, self.path, reason)
 
     def save(self, keys: dict[str, str], cluster: str | None, index: int) -> None:
         """Write a state soon, unless a later one replaces it first."""
@@ -114,20 +115,20 @@ class MirrorCache:
             except (OSError, ValueError, RuntimeError) as error:
                 if not self.has_failed:
                     text = "cannot write the mirror's cache %s: %s"
-                    _log.warning(text, self._path, error)
+                    _log.warning(text, self.path, error)
                 self.has_failed = True
             else:
-                self.has_failed, self._has_written = False, True
+                self.has_failed, self._saved_keys = False, state.keys
             self._next_write = reactor.seconds() + _WRITE_INTERVAL
 
     def _check_regular(self) -> None:
         """Refuse a path such as ``/dev/null``, or a pipe, which would block."""
-        if not stat.S_ISREG(self._path.stat().st_mode):
+        if not stat.S_ISREG(self.path.stat().st_mode):
             raise ValueError("it is not a regular file")
 
     def _read(self) -> _State:
         self._check_regular()
-        with self._path.open("rb") as file:
+        with self.path.open("rb") as file:
             if sys.platform != "win32":
                 status = os.fstat(file.fileno())
                 is_own = status.st_uid in (os.geteuid(), 0)
@@ -150,21 +151,23 @@ class MirrorCache:
             saved = self._read()
         except (OSError, ValueError):
             return False
-        # A mirror's first state is fresh, even if the cluster's indexes have fallen.
-        if self._has_written and state.cluster and state.cluster == saved.cluster:
+        # Indexes fall if the cluster returns to a copy of its disks. They therefore do
+        # not count against a mirror's first state, or in favor of its previous one.
+        may_lag = self._saved_keys not in (None, saved.keys)
+        if may_lag and state.cluster and state.cluster == saved.cluster:
             return saved.index >= state.index
         return saved == state
 
     def _write(self, state: _State) -> None:
         if self._is_superseded(state):
             return
-        path, body = self._path, msgspec.json.encode(state) + b"\n"
+        path, body = self.path, msgspec.json.encode(state) + b"\n"
         with suppress(FileNotFoundError):
             self._check_regular()
         path.parent.mkdir(0o700, parents=True, exist_ok=True)
         with replacing(path, f".{secrets.token_hex(8)}.part") as file:
             file.write(_HEADER % crc32(body) + b"\n" + body)
-        if not self._has_written:
+        if self._saved_keys is None:
             for part in path.parent.glob(f"{escape(path.name)}.{'?' * 16}.part"):
                 with suppress(OSError):
                     if path.stat().st_mtime - part.stat().st_mtime > _ABANDONED_SECONDS:

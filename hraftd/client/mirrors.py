@@ -307,6 +307,9 @@ class Mirror(Mirrored):
         :return: whether the parent's mirror had started.
         """
         self._error = parent._error
+        if self._cache and parent._cache:
+            # A daemon has changed its working directory by now.
+            self._cache.path = parent._cache.path
         self._inherited = parent._inherited if parent._pid is None else parent._values
         return self._inherited is not None
 

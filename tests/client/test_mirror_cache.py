@@ -69,6 +69,26 @@ def test_lagging_worker_does_not_replace_a_later_state(path):
     assert start_in_outage(path) == {"k": "new"}
 
 
+def test_cache_follows_a_cluster_whose_indexes_have_fallen(path):
+    world = World(A)
+    cache = MirrorCache(path, "k", world.clock)
+    for index in 90, 7:
+        cache.save({"k": str(index)}, "cluster", index)
+        world.result_of(cache.flush())
+    assert start_in_outage(path) == {"k": "7"}
+
+
+def test_inherited_mirror_keeps_its_file_in_another_directory(path, monkeypatch):
+    world = RealWorld()
+    monkeypatch.chdir(path.parent)
+    parent = world.client.mirror("k", cache=path.name)
+    monkeypatch.chdir("..")
+    child = world.client.mirror("k", cache=path.name)
+    child._inherit(parent)
+    world.result_of(child.start())
+    assert start_in_outage(path) == {}
+
+
 def test_any_damage_is_noticed(path, caplog):
     intact, cache = path.read_bytes(), MirrorCache(path, "k", None)
     for at, byte in enumerate(intact):
