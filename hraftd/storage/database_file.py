@@ -146,10 +146,14 @@ class DatabaseFile:
         :param make_room: called after the files have been accepted, and before anything
             is written.
         """
+        if self._node_id is not None:
+            make_directory(self._directory)
+        if not self._lock.acquire():
+            raise self._in_use()
         if not self._exists():
             self._create()
         # The files mean nothing while another process is writing them.
-        if is_in_use(self.path) or not self._lock.acquire():
+        if _is_locked_by_sqlite(self.path):
             raise self._in_use()
         try:
             self._refuse_damaged_wal()
@@ -395,7 +399,6 @@ class DatabaseFile:
         """Create the database under a temporary name, then rename it."""
         if self._node_id is None:
             raise CorruptionError("the file is missing")
-        make_directory(self._directory)
         new_file = self.path.with_name(self.path.name + ".new")
         # SQLite would make the file readable for everybody. The -wal file gets the same
         # mode as the database.
@@ -612,6 +615,10 @@ def is_in_use(file: Path) -> bool:
     if not lock.acquire():
         return True
     lock.release()
+    return _is_locked_by_sqlite(file)
+
+
+def _is_locked_by_sqlite(file: Path) -> bool:
     probe = sqlite3.connect(
         f"{file.as_uri()}?mode=ro", uri=True, timeout=0, **_NO_TRANSACTIONS
     )

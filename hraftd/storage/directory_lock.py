@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from contextlib import suppress
 from struct import Struct
 from typing import TYPE_CHECKING
@@ -28,6 +29,13 @@ if TYPE_CHECKING:
 #: Linux's ``struct flock``. Zeros after the lock's type stand for the whole file.
 _FLOCK = Struct("h30x")
 
+#: Python lacks these constants if it was built for an old C library.
+_F_OFD_GETLK, _F_OFD_SETLK = 36, 37
+
+#: A conflict may be with a process that only checks the lock, or that gives way too.
+_ATTEMPTS = 5
+_RETRY_SECONDS = 0.005
+
 #: The descriptor of each lock that is held, its identity, and the process that opened
 #: it. A program that becomes a daemon may close the descriptor, and reuse its number.
 _held: dict[DirectoryLock, tuple[int, object, int]] = {}
@@ -41,12 +49,20 @@ class DirectoryLock:
 
     def acquire(self) -> bool:
         """Take the lock where that is supported; return false if it has a holder."""
+        if self in _held:
+            return False
         with suppress(OSError):
-            descriptor = os.open(self._directory, os.O_RDONLY)
+            flags = os.O_RDONLY | getattr(os, "O_DIRECTORY", 0)
+            descriptor = os.open(self._directory, flags)
             _held[self] = descriptor, file_identity(descriptor), os.getpid()
-            if not _lock(descriptor):
-                self.release()
-                return False
+            for attempt in range(_ATTEMPTS):
+                if _lock(descriptor):
+                    return True
+                _unlock(descriptor)
+                # Rivals differ in some bit of their ids, and so fall out of step.
+                time.sleep(_RETRY_SECONDS * (1 + (os.getpid() >> attempt) % 2))
+            self.release()
+            return False
         return True
 
     def release(self) -> None:
@@ -65,8 +81,8 @@ def _lock(descriptor: int) -> bool:
         # Unlike flock, this does not conflict with those who lock the directory for
         # their own ends, as systemd-tmpfiles does. A directory can have only read
         # locks, so take one, and then look for another.
-        fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(fcntl.F_RDLCK))
-        other = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK))
+        fcntl.fcntl(descriptor, _F_OFD_SETLK, _FLOCK.pack(fcntl.F_RDLCK))
+        other = fcntl.fcntl(descriptor, _F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK))
         if _FLOCK.unpack(other) != (fcntl.F_UNLCK,):
             return False
     elif sys.platform != "win32":
@@ -79,7 +95,7 @@ def _lock(descriptor: int) -> bool:
 
 def _unlock(descriptor: int) -> None:
     if sys.platform == "linux":
-        fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(fcntl.F_UNLCK))
+        fcntl.fcntl(descriptor, _F_OFD_SETLK, _FLOCK.pack(fcntl.F_UNLCK))
     elif sys.platform != "win32":
         fcntl.flock(descriptor, fcntl.LOCK_UN)
 

@@ -123,6 +123,8 @@ class TestCreation:
     def test_database_created_concurrently_by_another_process_is_kept(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
+        # An earlier release, or another machine, is not stopped by the directory lock.
+        monkeypatch.setattr("hraftd.storage.directory_lock._lock", lambda _: True)
         faster = Database(tmp_path, NODE)
         real_connect = hraftd.storage.database_file.connect
 

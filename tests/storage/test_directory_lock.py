@@ -84,3 +84,25 @@ def test_file_system_without_directory_locks_relies_on_sqlite(tmp_path, monkeypa
         database.open()
         assert "in use by another process" in refusal(tmp_path)
     reload(tmp_path)
+
+
+def test_start_that_loses_a_race_creates_nothing(tmp_path):
+    winner = DirectoryLock(tmp_path)
+    assert winner.acquire()
+    assert "in use by another process" in refusal(tmp_path)
+    winner.release()
+    assert contents(tmp_path) == {}
+
+
+def test_start_outlasts_a_rival_that_gives_way(tmp_path, monkeypatch):
+    rival = DirectoryLock(tmp_path)
+    assert rival.acquire()
+    time = SimpleNamespace(sleep=lambda _: rival.release())
+    monkeypatch.setattr(directory_lock, "time", time)
+    reload(tmp_path)
+
+
+def test_python_need_not_know_the_kind_of_lock(tmp_path, monkeypatch):
+    for name in "F_OFD_GETLK", "F_OFD_SETLK":
+        monkeypatch.delattr(f"fcntl.{name}", raising=False)
+    reload(tmp_path)
