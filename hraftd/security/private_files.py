@@ -69,7 +69,7 @@ def replacing(path: Path, suffix: str = ".part") -> Iterator[BinaryIO]:
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
     """
-    Wait for an exclusive lock on a directory, and hold it until the block ends.
+    Wait for an exclusive lock on a security directory, and hold it during the block.
 
     The block runs without a lock where directories cannot be locked, as on Windows and
     some network file systems.
@@ -78,8 +78,10 @@ def locked(directory: Path) -> Iterator[None]:
         if sys.platform != "win32":
             from fcntl import LOCK_EX, flock
 
+            # Outside Linux, a node with its data here has this lock on the directory.
+            path = directory if sys.platform == "linux" else directory / "ca.pem"
             with suppress(OSError):
-                descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+                descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
                 cleanup.callback(os.close, descriptor)
                 flock(descriptor, LOCK_EX)
         yield

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import ssl
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -29,6 +31,7 @@ from hraftd.security.directory import (
 )
 from hraftd.security.errors import SecurityError
 from hraftd.security.users import ANYONE
+from hraftd.storage.directory_lock import DirectoryLock
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -406,7 +409,13 @@ def test_hung_disk_does_not_prevent_the_node_from_stopping(directory: Path) -> N
 
 @pytest.mark.medium
 @pytest.mark.skipif(os.name != "posix", reason="only POSIX can lock a directory")
-def test_concurrent_changes_to_the_users_are_all_kept(tmp_path: Path) -> None:
+@pytest.mark.parametrize("platform", [sys.platform, "freebsd"])
+def test_concurrent_changes_to_the_users_are_all_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, platform: str
+) -> None:
+    """They also do not wait for a node that keeps its data in the same directory."""
+    for module in "security.private_files", "storage.directory_lock":
+        monkeypatch.setattr(f"hraftd.{module}.sys", SimpleNamespace(platform=platform))
     directory = tmp_path / "shared"
     make_directory(directory)
     names = [f"user{number}" for number in range(8)]
@@ -419,8 +428,13 @@ def test_concurrent_changes_to_the_users_are_all_kept(tmp_path: Path) -> None:
         change_rights(directory, name, ["read"])
         remove_user(directory, f"{name}-removed")
 
+    node = DirectoryLock(directory)
+    assert node.acquire()
     with ThreadPoolExecutor(len(names)) as pool:
-        list(pool.map(change, names))
+        try:
+            list(pool.map(change, names, timeout=30))
+        finally:
+            node.release()
     for entries in (listed_users(directory), listed_certificates(directory)):
         found = sorted((entry.name, entry.rights) for entry in entries)
         assert found == [(name, ("read",)) for name in names]
