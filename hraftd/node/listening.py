@@ -63,6 +63,8 @@ class Listener(Service):
 
     def startService(self) -> None:
         """Open the port; raise :exc:`CannotStart` if it is in use or invalid."""
+        if self.running:
+            return
         Service.startService(self)
         try:
             endpoint = serverFromString(self._reactor, self._description)
