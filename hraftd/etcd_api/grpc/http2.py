@@ -102,6 +102,9 @@ class Received(msgspec.Struct):
     widened: set[int] = set()
     #: How many of the frames carried no request.
     control_frames: int = 0
+    #: How many of those were the first window update of a new stream. gRPC's C core
+    #: sends one with every call.
+    first_updates: int = 0
 
 
 class Http2:
@@ -124,6 +127,8 @@ class Http2:
         self._begun: tuple[int, int, list[bytes]] | None = None
         #: The highest stream that the client has opened, and that this side has reset.
         self._last_opened = self._last_reset = 0
+        #: The highest stream that has had a window update.
+        self._last_widened = 0
         self._window = self._initial_window = _DEFAULT_WINDOW
         #: For each open stream, by how much its window differs from the initial one.
         self._credit: dict[int, int] = {}
@@ -246,6 +251,9 @@ class Http2:
             raise Http2Error(Reason.FRAME_SIZE_ERROR)
         if not (size := int.from_bytes(payload) & _31_BITS):
             raise Http2Error
+        if stream_id > self._last_widened:
+            self._last_widened = stream_id
+            into.first_updates += 1
         if not stream_id:
             # The caller visits every waiting stream, so tell it only if that can help.
             if self._window < FRAME_BYTES:

@@ -39,7 +39,12 @@ class InputTests(WithClient):
         def reset(client):
             client.h2.reset_stream(client.begin("KV/Range").id)
 
-        for flood in (ping, reset):
+        def widen(client):
+            if not client.h2.open_outbound_streams:
+                client.begin("KV/Range")
+            client.h2.increment_flow_control_window(1, max(client.calls))
+
+        for flood in (ping, reset, widen):
             stranger, known = Client(self.node), Client(self.node)
             known.put(b"a")
             for client in (stranger, known):
@@ -48,6 +53,28 @@ class InputTests(WithClient):
                 client.settle()
             assert stranger.goodbye == ErrorCodes.ENHANCE_YOUR_CALM
             assert known.put(b"a").status == (Code.OK, "")
+
+    def test_every_call_may_come_with_a_window_update(self):
+        self.start(security=Directory())
+        client = self.client
+        for _ in range(connection.MAX_UNTRUSTED_STREAMS):
+            call = client.begin("KV/Range")
+            client.h2.increment_flow_control_window(5, call.id)
+            client.h2.send_data(call.id, framed(READ), end_stream=True)
+        client.h2.ping(bytes(8))
+        client.wait()
+        assert client.goodbye is None
+        assert all(it.status for it in client.calls.values())
+
+    def test_health_checker_may_ping_after_every_response(self):
+        self.patch(connection, "MAX_UNTRUSTED_CONTROL_FRAMES", 5)
+        client = Client(self.node)
+        for _ in range(10):
+            call = client.begin("/grpc.health.v1.Health/Check")
+            client.h2.send_data(call.id, framed(b""), end_stream=True)
+            client.h2.ping(bytes(8))
+            client.settle()
+            assert client.goodbye is None
 
     def test_client_may_acknowledge_many_responses_at_once(self):
         client, responses = self.client, 20
