@@ -1,0 +1,30 @@
+"""A follower that redirects writes waits out a transfer, but not an outage."""
+
+from __future__ import annotations
+
+import pytest
+
+from hraftd.gateway.client_requests import TRANSFER_SECONDS
+from hraftd.gateway.forwarding import OnFollower
+from hraftd.kv.commands import DeletePrefix
+from tests.node.test_founders import Cluster, cluster
+
+__all__ = ["cluster"]
+
+pytestmark = pytest.mark.medium
+
+
+@pytest.mark.parametrize(("killed", "status"), [("", 307), ("ab", 503)])
+def test_write_during_a_transfer(cluster: Cluster, killed: str, status: int) -> None:
+    cluster.start("abc")
+    cluster.until_published()
+    cluster.ask("a", lambda client: client.transfer("a"))
+    cluster.write("c", "k")
+    follower, failures = cluster.nodes["c"], []
+    cluster.send("a", lambda client: client.transfer("b"))
+    cluster.until(lambda: follower.server.status().leader is None, 1e-5)
+    cluster.kill(killed)
+    write = follower.gateway.write(DeletePrefix("k"), OnFollower.REDIRECT)
+    write.addErrback(failures.append)
+    cluster.wait(1.2 * TRANSFER_SECONDS)
+    assert [it.value.status for it in failures] == [status]
