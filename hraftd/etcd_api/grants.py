@@ -3,17 +3,17 @@ Grants and revokes etcd leases, even if the leader changes meanwhile.
 
 Renewals come before grants, since a node can renew only so many leases. A stream renews
 a few hundred in each round trip through the log, and every grant in flight lengthens
-that trip. So no grant starts while renewals are late, and for a while afterwards only a
-few are in flight.
+that trip. So only as many grants are in flight as the distance to the other nodes calls
+for, and none starts while renewals are late.
 """
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 import msgspec
-from twisted.internet.defer import DeferredSemaphore
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from hraftd.etcd_api.execution import TIMED_OUT, TRY_SECONDS
@@ -32,11 +32,12 @@ if TYPE_CHECKING:
     from hraftd.gateway.client_requests import Gateway
     from hraftd.kv.etcd.leases import Prefixes
 
-#: How many of a node's grants may be in flight. Far from the leader, this limits
-#: their rate.
-MAX_GRANTS = 512
+#: A node has enough grants in flight for this rate. The longest round trip that counts
+#: gives the maximum.
+GRANTS_PER_SECOND = 1500
+MAX_GRANTS = int(GRANTS_PER_SECOND * LATE_SECONDS)
 
-#: The same, if a renewal has been late within so many seconds.
+#: How many may always be in flight, even so many seconds after a late renewal.
 MAX_THROTTLED_GRANTS = 32
 THROTTLE_SECONDS = 10.0
 
@@ -56,8 +57,9 @@ class Grants:
     ) -> None:
         self._gateway, self._etcd, self._clock = gateway, etcd, clock
         self._renewals = renewals
-        self._turns = DeferredSemaphore(MAX_GRANTS)
-        self._throttled_turns = DeferredSemaphore(MAX_THROTTLED_GRANTS)
+        self._in_flight = 0
+        #: The grants that wait for their turn, oldest first.
+        self._queue: OrderedDict[Deferred[None], None] = OrderedDict()
 
     async def grant(
         self, lease: int, seconds: int, writable: Prefixes
@@ -69,7 +71,11 @@ class Grants:
         """
         now = self._clock.seconds
         end = now() + TRY_SECONDS
-        async with self._turns, self._throttle():
+        turn: Deferred[None] = Deferred(self._queue.pop)
+        self._queue[turn] = None
+        self._start_queued()
+        await turn
+        try:
             if now() >= end:
                 # Yield, or a long queue of refusals would overflow the stack.
                 await deferLater(self._clock, 0)
@@ -77,14 +83,27 @@ class Grants:
             end = min(end, now() + MAX_GRANT_DELAY)
             while now() < min(self._renewals.late_at + LATE_SECONDS, end):
                 await deferLater(self._clock, LATE_SECONDS)
+            began = now()
             if lease:
                 # If a repeat found the lease, it might be another client's.
-                return await self._etcd.write(Grant(lease, seconds), writable)
-            return await self._grant_with_new_id(seconds, writable)
+                granted = await self._etcd.write(Grant(lease, seconds), writable)
+            else:
+                granted = await self._grant_with_new_id(seconds, writable)
+            if granted[0].status == 200:
+                self._renewals.record_round_trip(began)
+            return granted
+        finally:
+            self._in_flight -= 1
+            self._start_queued()
 
-    def _throttle(self) -> DeferredSemaphore | nullcontext[None]:
-        is_needed = self._clock.seconds() < self._renewals.late_at + THROTTLE_SECONDS
-        return self._throttled_turns if is_needed else nullcontext()
+    def _start_queued(self) -> None:
+        renewals, limit = self._renewals, MAX_THROTTLED_GRANTS
+        if self._clock.seconds() >= renewals.late_at + THROTTLE_SECONDS:
+            limit = max(limit, int(GRANTS_PER_SECOND * renewals.round_trip))
+        while self._queue and self._in_flight < limit:
+            self._in_flight += 1
+            turn, _ = self._queue.popitem(last=False)
+            turn.callback(None)
 
     async def _grant_with_new_id(
         self, seconds: int, writable: Prefixes

@@ -69,11 +69,11 @@ _ATTEMPTS = 3
 #: The approximate size of one lease's part of a transaction.
 _LEASE_BYTES = 100
 
-#: A renewal is late if it takes this many seconds among many others, beyond a few times
-#: the fastest renewal. That much is due to distance, not to load: a stream has only one
-#: request in flight, which renews only a share of its waiting leases.
+#: A renewal is late if it takes this many seconds among many others, and also this many
+#: round trips. Those are due to distance, not to load: a stream has only one request in
+#: flight, which renews only a share of its waiting leases.
 LATE_SECONDS = 0.25
-_USUAL_ROUND_TRIPS = 4
+_USUAL_ROUND_TRIPS = 6
 
 
 class Renewals:
@@ -87,8 +87,16 @@ class Renewals:
         self._in_progress = 0
         #: When a renewal was last late.
         self.late_at = -inf
-        #: The seconds of the fastest successful renewal, but no more than a late one.
-        self._fastest = LATE_SECONDS
+        #: The seconds of the fastest grant or renewal in the latest term that had one,
+        #: up to ``LATE_SECONDS``. A new leader may be further away.
+        self.round_trip = 0.0
+        self._measured_in: int | None = None
+
+    def record_round_trip(self, since: float) -> None:
+        """Record that a grant or a renewal which began at this time has succeeded."""
+        if (term := self._gateway.term) != self._measured_in:
+            self.round_trip, self._measured_in = LATE_SECONDS, term
+        self.round_trip = min(self.round_trip, self._clock.seconds() - since)
 
     async def renew(
         self, leases: list[int], writable: Prefixes, since: float
@@ -104,12 +112,12 @@ class Renewals:
         try:
             # A second renewal only extends a lease that its client wanted to keep.
             done = await self._etcd.repeat(partial(self._renew, leases, writable, end))
-            self._fastest = min(self._fastest, self._clock.seconds() - since)
+            self.record_round_trip(since)
             return done
         finally:
             now = self._clock.seconds()
-            delay = now - since - _USUAL_ROUND_TRIPS * self._fastest
-            if self._in_progress > _GROUP_LEASES and delay > LATE_SECONDS:
+            usual = max(LATE_SECONDS, _USUAL_ROUND_TRIPS * self.round_trip)
+            if self._in_progress > _GROUP_LEASES and now - since > usual:
                 self.late_at = now
             self._in_progress -= len(leases)
 

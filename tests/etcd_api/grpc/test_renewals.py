@@ -142,9 +142,18 @@ class RenewalTests(WithClient):
         self.renew_many_in(2 * LATE_SECONDS)
         assert self.grants_in_flight(MAX_GRANTS + 5) == MAX_GRANTS
 
-    def test_few_grants_are_in_flight_after_renewals_were_late(self):
-        self.renew_many_in(0)
+    def test_few_grants_are_in_flight_until_the_distance_is_known(self):
+        assert self.grants_in_flight(50) == MAX_THROTTLED_GRANTS
+
+    def test_few_grants_are_in_flight_near_the_leader(self):
         self.renew_many_in(2 * LATE_SECONDS)
+        self.queue("Grant", (1, 60))
+        self.client.wait()
+        assert self.grants_in_flight(50) == MAX_THROTTLED_GRANTS
+
+    def test_few_grants_are_in_flight_after_renewals_were_late(self):
+        self.renew_many_in(LATE_SECONDS / 2)
+        self.renew_many_in(6 * LATE_SECONDS)
         assert self.grants_in_flight(300) == MAX_THROTTLED_GRANTS
 
     def test_restricted_user_renews_in_bulk_but_not_the_leases_of_others(self):
