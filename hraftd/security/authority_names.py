@@ -20,8 +20,10 @@ _MAX_AUTHORITIES = 200
 
 def name_authorities(context: ssl.SSLContext, ca_file: str) -> None:
     """Name the authorities in a PEM file, which the context already trusts."""
-    is_too_long = context.cert_store_stats()["x509"] > _MAX_AUTHORITIES
-    if is_too_long or sys.implementation.name != "cpython":
+    # A library may have replaced the class with a wrapper, whose layout is unknown.
+    if sys.implementation.name != "cpython" or type(context).__module__ != "ssl":
+        return
+    if context.cert_store_stats()["x509"] > _MAX_AUTHORITIES:
         return
     with suppress(OSError, AttributeError):
         library = _openssl()
