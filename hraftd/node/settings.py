@@ -57,6 +57,8 @@ class EtcdSettings:
     notify_socket: str | None
     #: The other members of a new cluster; empty for a later member.
     founders: tuple[Server, ...] = ()
+    #: Each name and peer address in ``--initial-cluster``.
+    listed: tuple[tuple[str, str], ...] = ()
 
 
 @frozen

@@ -6,6 +6,8 @@ import json
 import re
 import shutil
 
+import pytest
+
 from tests.tools.ports import free_port
 from tests.tools.processes import until
 
@@ -53,11 +55,64 @@ def test_node_joins_and_moves_only_with_the_consent_of_root(cluster: Cluster) ->
     until(lambda: listed(members)["d"]["peerURLs"] == urls, "the move")
 
 
+def stop_all(members: Members) -> None:
+    for program in members.programs.values():
+        program.kill()
+
+
+def until_moved(cluster: Cluster, members: Members) -> None:
+    wanted = {name: urls_of(cluster, name) for name in "abc"}
+    until(
+        lambda: {k: it.get("peerURLs") for k, it in listed(members).items()} == wanted,
+        "the moves",
+    )
+
+
+@pytest.mark.parametrize("swaps", [False, True])
+def test_majority_moves_at_once(cluster: Cluster, swaps: bool) -> None:
+    members, ports = Members(cluster), cluster.peer
+    members.enable("app", "app/")
+    stop_all(members)
+    if swaps:
+        ports.update(a=ports["b"], b=ports["c"], c=ports["a"])
+    else:
+        ports.update(b=free_port(), c=free_port())
+    for name in "abc":
+        cluster.start(name, EXISTING, scheme="http")
+    until_moved(cluster, members)
+
+
+def test_node_that_stays_trusts_no_list_unless_it_is_open(cluster: Cluster) -> None:
+    members, old, new = Members(cluster), cluster.peer["b"], free_port()
+    members.enable("app", "app/")
+
+    def restart_without_c(port_of_b: int) -> None:
+        stop_all(members)
+        cluster.peer["b"] = port_of_b
+        members.programs = {it: cluster.start(it, scheme="http") for it in "ab"}
+
+    # With a complete log, b could win an election and record its own address.
+    members.programs["b"].kill()
+    members.call("auth/role/add", name="missed")
+    restart_without_c(new)
+    until(
+        lambda: "return to the old address" in str(send(new, "/status")), "the advice"
+    )
+    restart_without_c(old)
+    members.call("auth/disable")
+    members.programs["c"] = cluster.start("c", scheme="http")
+    members.programs["b"].kill()
+    members.call("auth/role/add", name="missed too")
+    # A node that is killed may not have saved what is committed.
+    assert send(members.port, "/snapshot", {})[0] == 200
+    restart_without_c(new)
+    until_moved(cluster, members)
+
+
 def test_root_adds_the_other_nodes_after_a_recovery(cluster: Cluster) -> None:
     members = Members(cluster)
     members.enable("app", "app/")
-    for program in members.programs.values():
-        program.kill()
+    stop_all(members)
     survivor = {"id": "a", "raft": f"localhost:{cluster.peer['a']}"}
     (cluster.directory / "members.json").write_text(json.dumps([survivor]))
     done = hraftd(cluster.directory, "recover", "a/a.etcd", "members.json", "--yes")

@@ -109,6 +109,13 @@ class ReportTests(SynchronousTestCase):
             self.book.poll("a")
             assert self.book.with_dialled_address(member("b")).raft == dialled
 
+    def test_address_in_use_is_dropped_once_it_is_banned(self) -> None:
+        self.book.found(member("b"), "new:1")
+        for banned, dialled in (("other:1", "new:1"), ("new:1", member("b").raft)):
+            self.book.ban(lambda it, banned=banned: it.raft == banned)
+            self.book.poll("a")
+            assert self.book.with_dialled_address(member("b")).raft == dialled
+
     def test_only_recent_first_hand_reports_are_passed_on(self) -> None:
         senders = [f"n{number}" for number in range(MAX_REPORTS + 1)]
         for sender in senders:

@@ -162,6 +162,7 @@ class EtcdOptions(Options):
             token=self._token(members) if is_new else None,
             notify_socket=os.environ.get("NOTIFY_SOCKET"),
             founders=founders if is_new else (),
+            listed=tuple((it, url.address) for it in members for url in members[it]),
         )
         self.settings = evolve(self.settings, data_dir=directory, etcd=etcd)
 

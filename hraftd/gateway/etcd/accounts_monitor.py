@@ -69,11 +69,6 @@ class AccountsMonitor:
         return accounts is not None and accounts.is_enabled
 
     @property
-    def may_be_enabled(self) -> bool:
-        """Like :attr:`is_enabled`, but also true while a restarted node cannot tell."""
-        return self.exist and (self.is_enabled or not self._server.health.has_caught_up)
-
-    @property
     def is_saved(self) -> bool:
         """Whether this node's latest snapshot has accounts."""
         if self._seen_at is None or self._store.accounts is None:

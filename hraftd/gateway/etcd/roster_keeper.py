@@ -7,6 +7,8 @@ seen, and whichever node leads brings the stored one up to date.
 
 A node that asks to join has no user. So while authentication is enabled, members send
 their data only to the addresses that root has put into the roster or the configuration.
+Root can do nothing without a leader, so members that move together also trust their own
+``--initial-cluster``. An operator who can set that can also compute root's token.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from hraftd.server.monitoring.fault_tolerance import silent_voters
 from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -40,6 +42,7 @@ if TYPE_CHECKING:
     from hraftd.interfaces import Applicant, Applied
     from hraftd.kv.etcd.layout import Stored
     from hraftd.kv.store import KeyValueStore
+    from hraftd.raft.configuration import Configuration
     from hraftd.server.raft_server import RaftServer
 
 #: A removal that has not happened this many seconds after it was recorded has failed.
@@ -50,6 +53,9 @@ REMOVAL_SECONDS = 60.0
 REMOVAL_IS_COMMITTED = ". The removal is committed"
 
 _STILL_APPLYING = "the leader is still applying its log; try again"
+
+#: Part of every command that enables authentication: that field, without a map header.
+_ENABLING = msgspec.msgpack.encode({"is_enabled": True})[1:]
 
 
 class RosterKeeper:
@@ -74,6 +80,8 @@ class RosterKeeper:
         #: This node's numeric id, or 0 while that may still change.
         self._own_id = 0
         self._settling: Deferred[None] = succeed(None)
+        #: A name, its address on record and its new one, for each allowed move.
+        self._moves: set[tuple[str, str, str]] = set()
         server.on_change(self._poll)
         server.screen_joins(self._screen)
         server.address_book.ban(self._is_banned)
@@ -119,6 +127,24 @@ class RosterKeeper:
         """The numeric id of this node, cached because every response has it."""
         return self._own_id or self.id_of(self._server.server_id)
 
+    def allow_moves(
+        self, me: Server, listed: Collection[tuple[str, str]], known: Configuration
+    ) -> None:
+        """
+        Let members move from their ``known`` addresses to the ``listed`` ones.
+
+        Such lists are often outdated, so one counts only if it moves this node too.
+        """
+        before = {it.id: it.raft for it in known.servers}
+        if (me.id, me.raft) in listed and before.get(me.id, me.raft) != me.raft:
+            self._moves = {
+                (name, old, new)
+                for name, new in listed
+                if name in before
+                # A member has no address on record once another has taken it.
+                for old in (before[name], "")
+            }
+
     def _is_banned(self, server: Server) -> bool:
         """Return whether a server must not pass for a member that has moved."""
         # Floors protect only voters, and only once an upgraded node has led.
@@ -126,9 +152,13 @@ class RosterKeeper:
 
     def _lacks_consent(self, server: Server) -> bool:
         """Return whether a server needs root's consent to be at its address."""
-        return self._accounts.may_be_enabled and not self.read().expects(
-            server, self._server.configuration
-        )
+        accounts, configuration = self._accounts, self._server.configuration
+        if not accounts.exist or self.read().expects(server, configuration):
+            return False
+        known = configuration.get(server.id)
+        if known is not None and (known.id, known.raft, server.raft) in self._moves:
+            return False
+        return accounts.is_enabled or self._may_be_pending(_ENABLING)
 
     def _screen(self, newcomer: Server, applicant: Applicant | None) -> Server:
         """Return a server as it may join this leader, or raise if it may not."""
@@ -160,7 +190,7 @@ class RosterKeeper:
                 f"root, run `etcdctl member add {newcomer.id} --peer-urls=URL`, with "
                 f"the peer URL of {newcomer.raft}"
             )
-        if record is None and self._may_be_changing():
+        if record is None and self._may_be_pending(MEMBERS.encode()):
             # That entry may add this server as a learner.
             raise ChangeInProgress(_STILL_APPLYING)
         if record is not None and record.is_learner and not record.name:
@@ -182,14 +212,14 @@ class RosterKeeper:
                 f"of {wanted.raft}"
             )
 
-    def _may_be_changing(self) -> bool:
-        """Return whether an entry that is not applied yet may write the roster."""
-        log, key = self._server.consensus.log, MEMBERS.encode()
+    def _may_be_pending(self, part: bytes) -> bool:
+        """Return whether an entry that is not applied yet may contain some bytes."""
+        log = self._server.consensus.log
         if self._server.last_applied < log.memory_index:
             return True
         entries = log.between(self._server.last_applied + 1, log.last_index)
         return any(
-            isinstance(it.payload, bytes) and key in it.payload for it in entries
+            isinstance(it.payload, bytes) and part in it.payload for it in entries
         )
 
     def _check_in_sync(self, name: str) -> None:

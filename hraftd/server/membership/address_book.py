@@ -23,11 +23,10 @@ from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
 from hraftd.interfaces import IPeers
+from hraftd.raft.configuration import Server
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
-
-    from hraftd.raft.configuration import Server
 
 
 #: A temporary address is dropped after more than this many consecutive polls find no
@@ -138,7 +137,9 @@ class PeerAddressBook:
         """
         for server_id, found in list(self.elsewhere.items()):
             found.missed = 0 if self.is_linked(server_id) else found.missed + 1
-            if found.missed > MISSED_POLLS:
+            # This server may have learnt of a ban only after it found the member.
+            is_banned = self._is_banned(Server(server_id, found.address))
+            if found.missed > MISSED_POLLS or is_banned:
                 del self.elsewhere[server_id]
                 self._reconfigure()
         if self._reports and self._latest is not None:
