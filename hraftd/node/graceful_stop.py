@@ -64,6 +64,12 @@ class GracefulStop(Service):
         Service.stopService(self)
         return Deferred.fromCoroutine(self._stop())
 
+    async def drain_clients(self, seconds: float = SERVING_SECONDS) -> None:
+        """Close the client ports, and wait up to ``seconds`` for clients to leave."""
+        for port in self._client_ports:
+            await port.close()
+        await self._site.drain(seconds)
+
     async def _stop(self) -> None:
         end = self._clock.seconds() + SERVING_SECONDS
         self._server.health.record_stop_request()
@@ -71,9 +77,7 @@ class GracefulStop(Service):
         if self._server.leads:
             await self._hand_over()
         await queues_left
-        for port in self._client_ports:
-            await port.close()
-        await self._site.drain(end - self._clock.seconds())
+        await self.drain_clients(end - self._clock.seconds())
         await self._wait_for_followers(end)
         if (hosted := self._hosted()) is not None:
             await hosted.prepare_to_stop()

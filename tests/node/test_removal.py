@@ -62,6 +62,15 @@ def test_running_member_exits_at_once(cluster: Cluster, name: str, at: str) -> N
     assert cluster.exited == [name]
 
 
+@pytest.mark.parametrize("name", "ac")
+def test_removed_member_takes_no_more_clients(cluster: Cluster, name: str) -> None:
+    begin_removal(cluster, name)
+    cluster.until(lambda: cluster.exited)
+    replies = cluster.send_change(name, "list")
+    cluster.until(lambda: replies)
+    assert "refused" in replies[0].getErrorMessage()
+
+
 def test_member_that_was_down_exits_at_each_start(cluster: Cluster) -> None:
     cluster.kill("c")
     remove(cluster, "c")
