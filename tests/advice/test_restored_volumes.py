@@ -111,6 +111,28 @@ def test_old_copy_is_recovered_only_on_request_even_if_nobody_responds(
     hosts.until_healthy(a.start())
 
 
+def test_floors_file_is_not_blamed_unless_the_silent_node_was_restored_too(
+    hosts: Hosts,
+) -> None:
+    a, b = restore_all_but_the_last(hosts, "ab")
+    assert "-floors" not in a.logs("b has the newest data")
+    b.kill()
+    assert "a backup on every node (a, b), " in a.logs("-floors may be left over")
+
+
+def test_emptied_node_learns_that_it_cannot_be_removed_without_a_leader(
+    hosts: Hosts, recover: Callable[..., str]
+) -> None:
+    a, b = restore_all_but_the_last(hosts, "ab")
+    a.kill()
+    a.empty().join = [b]
+    a.start().logs("needs a leader, and b has none")
+    b.reports("stop all nodes, recover the node whose data you want to keep")
+    a.kill()
+    assert recover(b) == ""
+    assert_write_survives(hosts, b.start(), a.start())
+
+
 def fork(
     hosts: Hosts, *, reuses_term: bool = False, compacts: bool = True
 ) -> list[Path]:
@@ -170,12 +192,15 @@ def test_survivor_keeps_its_data_from_a_leader_that_lacks_it(
 def test_replace_the_survivor_of_a_deliberate_rollback(hosts: Hosts) -> None:
     fork(hosts)
     a, b, c = hosts.all
-    c.start().logs("To keep those instead, stop c, run `hraftd remove c`")
+    advice = c.start().logs("To keep those instead, stop c, run `hraftd remove c`")
+    assert "first save them with `hraftd backup FILE` on a" in advice
+    assert "gives up the writes that only c has" in advice
     let_pass(hosts, LEADER_TIMEOUT + 2)
     assert not any("joined cluster" in line for line in c.log)
     c.kill()
+    assert "needs a leader" not in c.empty().start().logs("Remove the old member")
     hosts.change(a, "DELETE", "/nodes/c")
-    hosts.until_healthy(a, b, c.empty().start())
+    hosts.until_healthy(a, b, c)
 
 
 def test_survivor_serves_again_once_a_real_directory_is_back(hosts: Hosts) -> None:

@@ -218,6 +218,19 @@ def test_anonymous_client_may_import_without_the_right_to_see_a_status(
     assert node.requests
 
 
+def test_status_says_how_to_log_in_if_only_some_members_require_it() -> None:
+    class NodeWithUsers(FakeNode):
+        def render(self, request) -> bytes:
+            request.setResponseCode(401)
+            error = "authentication required; use -u NAME:PASSWORD"
+            return json.dumps({"error": error, "code": "not_authenticated"}).encode()
+
+    world = Endpoints()
+    world.serve("localhost:11002", NodeWithUsers({}))
+    ran = world.run("status", ["localhost:11001"])
+    assert "node2: authentication required; set HRAFTD_USER=" in ran.out
+
+
 def test_survey_can_be_interrupted() -> None:
     shell = Endpoints().shell
     running = shell.begin("remove node2 --endpoint hung:1,localhost:11000")

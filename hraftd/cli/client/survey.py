@@ -15,7 +15,7 @@ from attrs import define, field
 from twisted.internet.defer import DeferredList
 
 from hraftd.cli.exit_codes import FAILED, CommandError
-from hraftd.client import HraftdError, Refused, Unavailable
+from hraftd.client import HraftdError, NotAuthenticated, Refused, Unavailable
 from hraftd.client.responses import NOT_HRAFTD
 from hraftd.common.addresses import split_https
 from hraftd.server.identity.cluster_ids import ClusterId
@@ -34,6 +34,8 @@ _STATUS_TIMEOUT = 2.0
 
 #: Every release has these fields, and other services with a ``/status`` do not.
 _FIELDS = {"cluster", "leader", "me", "members", "role", "term"}
+
+_HOW_TO_LOG_IN = "set HRAFTD_USER=NAME:PASSWORD, and HRAFTD_TLS=off without https"
 
 
 @define
@@ -75,6 +77,11 @@ class Survey:
         for address, (has_responded, outcome) in zip(new, outcomes, strict=True):
             if has_responded:
                 self._record(address, outcome)
+            elif outcome.check(NotAuthenticated):
+                # The node's own advice is meant for curl.
+                self.errors[address] = str(outcome.value).replace(
+                    "use -u NAME:PASSWORD", _HOW_TO_LOG_IN
+                )
             else:
                 outcome.trap(HraftdError)
                 self.errors[address] = str(outcome.value)

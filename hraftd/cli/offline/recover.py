@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.cli.offline.member_probe import probe
+from hraftd.cli.output import count_keys
 from hraftd.common.spelling import EITHER
 from hraftd.interfaces import StorageError
 from hraftd.node.recovery import CannotRecover, read_members, source_of, stopped_node
@@ -39,10 +40,12 @@ Before you continue:
 - Check the clock of this machine. Indexes and terms continue from the time of day, to
   get beyond any that clients have seen.
 - If the cluster is still running, at different addresses or without this node,
-  do not recover this node. Let it join that cluster instead.
+  do not recover this node. Let it join that cluster instead, unless the running nodes
+  were restored from old copies.
 - The data comes from only one node, and only running nodes are compared with this one.
   Choose the node that hraftd status names as the newest, or else the one whose last
   entry (see above) has the highest term, and among equal terms the highest index.
+  But a restored copy that has run since can end last, and still lack writes.
   Recover that node, and let the others join it with empty data directories. Or list it
   first in a members file, and recover each of the others with that same file.
 - To join, start hraftd with --join and the address of a member. Start hraftd-etcd with
@@ -148,7 +151,7 @@ def _check_others(
 def _plan(node: StoppedNode, members: Sequence[Server]) -> Iterator[str]:
     yield (
         f"The log of {node.id} (cluster {node.cluster_id}) ends at {node.position}; "
-        f"applying all of its entries gives {len(node.store)} keys."
+        f"applying all of its entries gives {count_keys(len(node.store))}."
     )
     yield "Its current members are:"
     yield from _lines(node.configuration.servers)

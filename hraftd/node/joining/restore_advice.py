@@ -65,8 +65,12 @@ class RestoreAdvice:
         )
         if not others:
             return advice
-        if self._with_leader & others.keys():
-            return f"{advice}. To keep those instead, {rejoin}"
+        if serving := self._with_leader & others.keys():
+            return (
+                f"{advice}, so first save them with `hraftd backup FILE` on "
+                f"{min(serving)}. To keep those instead, {rejoin}. That gives up the "
+                f"writes that only {me} has"
+            )
         return f"{advice}. To keep those instead, recover {newest(others)}"
 
     def about_old_directories(self) -> str | None:
@@ -97,8 +101,10 @@ class RestoreAdvice:
         else:
             advice += self._steps()
         if self._source in old and not self._with_leader:
+            # If any node was spared, the file is what keeps the copies from leading.
+            everyone = ", ".join(sorted([*logs, *self._silent]))
             advice += (
-                ". But if you have unpacked a backup over the data directories, "
+                f". But if you have unpacked a backup on every node ({everyone}), "
                 "hraftd.sqlite3-floors may be left over: stop all nodes, delete that "
                 "file on each, and start them"
             )
