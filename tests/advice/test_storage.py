@@ -34,7 +34,11 @@ def test_check_the_disk_and_restart_the_node(hosts: Hosts, size: int) -> None:
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="open files cannot be moved")
-def test_move_a_renamed_directory_back(hosts: Hosts) -> None:
+def test_move_a_renamed_directory_back(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # This interval is measured by the real clock.
+    monkeypatch.setattr("hraftd.storage.wal_mark.POLL_SECONDS", 0)
     [node] = hosts.cluster("a")
     moved = node.data_dir.rename(hosts.directory / "moved")
     node.ask("POST", "/key", {"unknown": "1"})
