@@ -41,6 +41,10 @@ MAX_GRANTS = int(GRANTS_PER_SECOND * LATE_SECONDS)
 MAX_THROTTLED_GRANTS = 32
 THROTTLE_SECONDS = 10.0
 
+#: How many round trips must have been timed before more are in flight. The first grants
+#: of a burst are slow merely because the node is still reading the others.
+MIN_SAMPLES = 4 * MAX_THROTTLED_GRANTS
+
 #: The longest that a grant waits for late renewals once it has its turn, in seconds.
 MAX_GRANT_DELAY = 2.0
 
@@ -98,7 +102,8 @@ class Grants:
 
     def _start_queued(self) -> None:
         renewals, limit = self._renewals, MAX_THROTTLED_GRANTS
-        if self._clock.seconds() >= renewals.late_at + THROTTLE_SECONDS:
+        was_late = self._clock.seconds() < renewals.late_at + THROTTLE_SECONDS
+        if renewals.samples >= MIN_SAMPLES and not was_late:
             limit = max(limit, int(GRANTS_PER_SECOND * renewals.round_trip))
         while self._queue and self._in_flight < limit:
             self._in_flight += 1

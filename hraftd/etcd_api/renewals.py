@@ -90,12 +90,15 @@ class Renewals:
         #: The seconds of the fastest grant or renewal in the latest term that had one,
         #: up to ``LATE_SECONDS``. A new leader may be further away.
         self.round_trip = 0.0
+        #: How many of them have been timed in that term.
+        self.samples = 0
         self._measured_in: int | None = None
 
     def record_round_trip(self, since: float) -> None:
         """Record that a grant or a renewal which began at this time has succeeded."""
         if (term := self._gateway.term) != self._measured_in:
-            self.round_trip, self._measured_in = LATE_SECONDS, term
+            self.round_trip, self.samples, self._measured_in = LATE_SECONDS, 0, term
+        self.samples += 1
         self.round_trip = min(self.round_trip, self._clock.seconds() - since)
 
     async def renew(

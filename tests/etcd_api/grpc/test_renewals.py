@@ -7,6 +7,7 @@ from random import Random
 import pytest
 from attrs import evolve
 
+from hraftd.etcd_api import grants as granting
 from hraftd.etcd_api.execution import TRY_SECONDS
 from hraftd.etcd_api.grants import MAX_GRANTS, MAX_THROTTLED_GRANTS
 from hraftd.etcd_api.renewals import LATE_SECONDS
@@ -111,7 +112,7 @@ class RenewalTests(WithClient):
         client.wait(2 * LATE_SECONDS)
         assert grant.response[TTL] == [60]
 
-    def grants_in_flight(self, count):
+    def grants_in_flight(self, count, min_samples=1):
         """Ask for leases, hold up their writes, and return how many have begun."""
         in_flight = []
 
@@ -120,6 +121,7 @@ class RenewalTests(WithClient):
             return in_flight[-1]
 
         self.client.put(b"a")
+        self.patch(granting, "MIN_SAMPLES", min_samples)
         self.patch(self.node.gateway, "write_etcd", hold_up)
         grants = [self.queue("Grant", (1, 60)) for _ in range(count)]
         self.client.settle()
@@ -143,7 +145,8 @@ class RenewalTests(WithClient):
         assert self.grants_in_flight(MAX_GRANTS + 5) == MAX_GRANTS
 
     def test_few_grants_are_in_flight_until_the_distance_is_known(self):
-        assert self.grants_in_flight(50) == MAX_THROTTLED_GRANTS
+        self.renew_many_in(2 * LATE_SECONDS)
+        assert self.grants_in_flight(50, granting.MIN_SAMPLES) == MAX_THROTTLED_GRANTS
 
     def test_few_grants_are_in_flight_near_the_leader(self):
         self.renew_many_in(2 * LATE_SECONDS)
