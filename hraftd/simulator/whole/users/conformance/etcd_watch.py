@@ -135,6 +135,12 @@ class EtcdWatches:
         await round_.until("catch up", watch.stream.host, is_complete)
         if self._has_hit_small_limit(watch.stream):
             raise Inconclusive
+        # A node may have forgotten the values from before the start revision.
+        start = request["start_revision"]
+        bare = {_position(it) for it in watch.events() if "prev_kv" not in it}
+        for number, event in enumerate(expected):
+            if _position(event) in bare and _position(event)[0] == start:
+                expected[number] = sparse(**event | {"prev_kv": None})
         received: list[Message] = []
         for number, message in enumerate(watch.messages()):
             round_.expect(message, bool(message.get("created")), number == 0)
