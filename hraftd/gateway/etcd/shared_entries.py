@@ -80,6 +80,8 @@ class SharedEntries:
 
 @define(eq=False, kw_only=True)
 class _SharedWrites(WriteBatch):
+    is_etcd_batch = True
+
     #: The batcher's generation, during which the batch takes writes.
     generation: int
 

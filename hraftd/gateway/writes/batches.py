@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol, cast
 
 from attrs import define, field
 from twisted.internet.defer import fail
@@ -65,6 +65,8 @@ class PendingWrite(Pending[Applied]):
 @define(eq=False)
 class WriteBatch:
     """A batch of writes that share one log entry and one timeout."""
+
+    is_etcd_batch: ClassVar[bool] = False
 
     _batcher: Batcher
     #: Whether the batch is forwarded if this server is not the leader.

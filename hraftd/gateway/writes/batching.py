@@ -51,6 +51,10 @@ if TYPE_CHECKING:
 FLIGHT_SECONDS = 0.005
 RETURN_SECONDS = 0.001
 
+#: The longest wait for an entry that several of etcd's writes share. Clients spread
+#: those over all nodes, and many small entries would leave little time for the writes.
+BUSY_FLIGHT_SECONDS = 0.02
+
 # Looking up a member of an enumeration is slow.
 _FORWARD = OnFollower.FORWARD
 
@@ -61,7 +65,7 @@ class WriteBatcher:
     Collects writes into batches, on the leader and on followers that forward them.
 
     1. While an entry is in flight, new writes wait until it is applied, but for at most
-       5 ms (``FLIGHT_SECONDS``).
+       5 ms (``FLIGHT_SECONDS``), or 20 ms for a batch of etcd's writes.
     2. With nothing in flight, new writes are held back briefly, because clients that
        have just received a response usually write again immediately. The wait ends once
        as many further writes have arrived as there are such clients, or after 1 ms
@@ -101,6 +105,8 @@ class WriteBatcher:
     #: How many batches are in flight, and when the last one was sent.
     _in_flight: int = field(default=0, init=False)
     _sent_at: float = field(default=0.0, init=False)
+    #: How long to wait for them (rule 1).
+    _flight_seconds: float = field(default=FLIGHT_SECONDS, init=False)
     #: How many clients have had a response since nothing was last in flight.
     _answered: int = field(default=0, init=False)
     _timer: IDelayedCall | None = field(default=None, init=False)
@@ -181,7 +187,7 @@ class WriteBatcher:
         if gap is not None:
             left = self._sent_at + gap - self._clock.seconds() if gap else 0.0
         elif self._in_flight:
-            left = self._sent_at + FLIGHT_SECONDS - self._clock.seconds()
+            left = self._sent_at + self._flight_seconds - self._clock.seconds()
         else:
             left = RETURN_SECONDS if self._count < self._expected else 0.0
         if left <= 0:
@@ -207,7 +213,10 @@ class WriteBatcher:
         self.close_batches()
         self._count = 0
         self._in_flight += len(batches)
+        self._flight_seconds = FLIGHT_SECONDS
         for batch in batches:
+            if batch.is_etcd_batch and len(batch.writes) > 1:
+                self._flight_seconds = BUSY_FLIGHT_SECONDS
             batch.send()
 
     def close_batches(self) -> None:

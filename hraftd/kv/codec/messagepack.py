@@ -24,6 +24,7 @@ from hraftd.kv.codec.headers import (
 )
 from hraftd.kv.commands import NEWEST_VERSION, Batch, Write
 from hraftd.kv.declarations import letter_of, required_version
+from hraftd.kv.etcd.batches import EtcdBatch
 from hraftd.kv.etcd.commands import EtcdCommand
 
 if TYPE_CHECKING:
@@ -105,8 +106,9 @@ def encode_versioned(command: Command, version: int) -> bytes:
     """
     encoded = VERSIONED + bytes((version,)) + encode_messagepack(command)
     # msgspec validates only when it decodes, and a committed command that cannot be
-    # decoded would stop every node.
-    read_versioned(encoded, 0)
+    # decoded would stop every node. etcd's requests have just been decoded by msgspec.
+    if not (isinstance(command, EtcdBatch) and command.commands):
+        read_versioned(encoded, 0)
     return encoded
 
 

@@ -17,12 +17,11 @@ import msgspec
 
 from hraftd.kv.etcd.commands import EtcdCommand, Evaluated
 from hraftd.kv.etcd.layout import name_of
-from hraftd.kv.etcd.requests import Compare, Put, Range, Txn
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hraftd.kv.etcd.requests import DeleteRange, KeyRequest
+    from hraftd.kv.etcd.requests import Compare, DeleteRange, Put, Range
 
 #: The most comparisons and operations in a command of a batch.
 MAX_PARTS = 8
@@ -43,23 +42,29 @@ def batched_parts(
     command: EtcdCommand,
 ) -> list[Compare | Range | Put | DeleteRange] | None:
     """Return a command's comparisons and operations, if it may be in a batch."""
-    if (request := command.put or command.txn or command.delete_range) is None:
-        return None
+    if (txn := command.txn) is None:
+        request = command.put or command.delete_range
+        is_range = command.delete_range and command.delete_range.range_end
+        return None if request is None or is_range else [request]
     # Every node does this for every write, and a recursive generator is much slower.
     parts: list[Compare | Range | Put | DeleteRange] = []
-    requests: list[KeyRequest] = [request]
-    for each in requests:
-        if not isinstance(each, Txn):
-            parts.append(each)
-            continue
-        parts += each.compare
+    transactions = [txn]
+    for each in transactions:
+        if len(transactions) > MAX_PARTS:
+            return None
+        for compare in each.compare:
+            if compare.range_end:
+                return None
+            parts.append(compare)
         for operation in each.success + each.failure:
-            requests.append(operation.request_put or operation.request)
-        if len(requests) > 2 * MAX_PARTS:
-            return None
-    for part in parts:
-        if not isinstance(part, Put) and part.range_end:
-            return None
+            if operation.request_put:
+                parts.append(operation.request_put)
+            elif keys := operation.request_range or operation.request_delete_range:
+                if keys.range_end:
+                    return None
+                parts.append(keys)
+            elif operation.request_txn:
+                transactions.append(operation.request_txn)
     return parts if len(parts) <= MAX_PARTS else None
 
 

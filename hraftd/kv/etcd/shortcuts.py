@@ -60,8 +60,8 @@ def only_put(request: Put | Txn) -> Put | None:
         put, [compare] = request.success[0].request_put, request.compare
         if put is None or compare.key != put.key or compare.range_end:
             return None
-        reads = [each.request_range for each in request.failure]
-        if reads and reads != [Range(put.key)]:
+        reads = request.failure
+        if reads and (len(reads) > 1 or reads[0].request_range != Range(put.key)):
             return None
     else:
         return None
