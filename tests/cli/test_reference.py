@@ -30,7 +30,14 @@ TYPED = [
     ("hraftd --on-follower ", {"error", "redirect", "forward"}),
     (
         "hraftd recover --",
-        {"--yes", "--despite-leader", "--bump-index", "--help", "--version"},
+        {
+            "--yes",
+            "--despite-leader",
+            "--despite-newer",
+            "--bump-index",
+            "--help",
+            "--version",
+        },
     ),
     ("hraftd get --timeout ", set()),
     ("hraftd lock a --wai", {"--wait"}),

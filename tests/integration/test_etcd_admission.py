@@ -94,6 +94,8 @@ def test_node_that_stays_trusts_no_list_unless_it_is_open(cluster: Cluster) -> N
     # With a complete log, b could win an election and record its own address.
     members.programs["b"].kill()
     members.call("auth/role/add", name="missed")
+    # A node that is killed may not have saved what is committed.
+    assert send(members.port, "/snapshot", {})[0] == 200
     restart_without_c(new)
     until(
         lambda: "return to the old address" in str(send(new, "/status")), "the advice"
@@ -103,7 +105,6 @@ def test_node_that_stays_trusts_no_list_unless_it_is_open(cluster: Cluster) -> N
     members.programs["c"] = cluster.start("c", scheme="http")
     members.programs["b"].kill()
     members.call("auth/role/add", name="missed too")
-    # A node that is killed may not have saved what is committed.
     assert send(members.port, "/snapshot", {})[0] == 200
     restart_without_c(new)
     until_moved(cluster, members)

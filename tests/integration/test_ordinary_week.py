@@ -83,7 +83,7 @@ def use_python(client, done):
                 assert next(changes).value == str(number)
                 if done.is_set():
                     break
-        assert lock.lost() is None
+        lock.check()
     return number
 
 
