@@ -131,8 +131,10 @@ class Cluster:
 
     def _needs_floor(self) -> bool:
         """Return whether a running node reports its applied index to etcd's clients."""
-        nodes = (each.node for each in self.machines if each.node is not None)
-        return any(node.gateway.history.revisions.needs_floor for node in nodes)
+        # A stopping node still answers. One that failed to start has no gateway.
+        nodes = (each.running.node for each in self.machines if each.running)
+        gateways = (node.gateway for node in nodes if hasattr(node, "gateway"))
+        return any(gateway.history.revisions.needs_floor for gateway in gateways)
 
     def _next(self, what: str) -> int:
         self._counts[what] += 1
