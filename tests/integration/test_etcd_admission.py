@@ -11,7 +11,7 @@ import pytest
 from tests.tools.ports import free_port
 from tests.tools.processes import until
 
-from .etcd_users import Members, send
+from .etcd_users import Members, log_in, send
 from .test_etcd_command import READY, Cluster, ask, cluster, until_logged
 from .test_etcd_users import hraftd
 
@@ -91,11 +91,10 @@ def test_node_that_stays_trusts_no_list_unless_it_is_open(cluster: Cluster) -> N
         cluster.peer["b"] = port_of_b
         members.programs = {it: cluster.start(it, scheme="http") for it in "ab"}
 
+    log_in(members.ports["b"], "root")
     # With a complete log, b could win an election and record its own address.
     members.programs["b"].kill()
     members.call("auth/role/add", name="missed")
-    # A node that is killed may not have saved what is committed.
-    assert send(members.port, "/snapshot", {})[0] == 200
     restart_without_c(new)
     until(
         lambda: "return to the old address" in str(send(new, "/status")), "the advice"
@@ -105,6 +104,7 @@ def test_node_that_stays_trusts_no_list_unless_it_is_open(cluster: Cluster) -> N
     members.programs["c"] = cluster.start("c", scheme="http")
     members.programs["b"].kill()
     members.call("auth/role/add", name="missed too")
+    # A node that is killed may not have saved what is committed.
     assert send(members.port, "/snapshot", {})[0] == 200
     restart_without_c(new)
     until_moved(cluster, members)

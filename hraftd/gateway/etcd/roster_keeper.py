@@ -158,7 +158,13 @@ class RosterKeeper:
         known = configuration.get(server.id)
         if known is not None and (known.id, known.raft, server.raft) in self._moves:
             return False
-        return accounts.is_enabled or self._may_be_pending(_ENABLING)
+        return self.may_have_auth()
+
+    def may_have_auth(self) -> bool:
+        """Return whether authentication is enabled, or the log may yet enable it."""
+        if not self._accounts.exist:
+            return False
+        return self._accounts.is_enabled or self._may_be_pending(_ENABLING)
 
     def _screen(self, newcomer: Server, applicant: Applicant | None) -> Server:
         """Return a server as it may join this leader, or raise if it may not."""
