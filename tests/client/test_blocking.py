@@ -307,6 +307,7 @@ def test_closing_interrupts_calls_in_other_threads(address: str) -> None:
     client = blocking.Client(address)
     watch = client.watch().__enter__()
     thread, outcome = in_thread(lambda: list(watch))
+    until(lambda: watch._watch._pending is not None, "the thread waits for a change")
     client.close()
     thread.join(10)
     assert outcome == [[]]
