@@ -1,0 +1,1 @@
+"""Measures what the tests miss, with bugs that nobody has chosen."""
