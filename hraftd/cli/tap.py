@@ -25,8 +25,8 @@ from hraftd.clock import use_monotonic_time
 from hraftd.common.log_escaping import escape_for_other_observers
 from hraftd.common.reactor_patches import install_epoll_loop
 from hraftd.common.timeouts import with_timeout
-from hraftd.node.log_lines import LogLines, output_for, output_named
-from hraftd.node.log_writer import LogWriter
+from hraftd.node.logs.log_lines import LogLines, output_for, output_named
+from hraftd.node.logs.log_writer import LogWriter
 from hraftd.node.node import CannotStart, Node
 from hraftd.node.signals import exit_on_signal, install_log_signals, stop_once
 

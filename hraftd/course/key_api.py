@@ -11,7 +11,7 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.task import deferLater, react
 from twisted.web.server import Site
 
-from hraftd.course.membership import MIN_MEMBERS
+from hraftd.course.judging.membership import MIN_MEMBERS
 from hraftd.course.node import FOUNDERS, LOCAL, NAMES, Node
 from hraftd.course.program import Program, say
 from hraftd.raft.messages import Entry

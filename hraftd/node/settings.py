@@ -39,7 +39,7 @@ class Port:
 
 @frozen
 class EtcdSettings:
-    """What only etcd's flags can express; see :mod:`hraftd.node.etcd_ports`."""
+    """What only etcd's flags can express; see :mod:`hraftd.node.etcd.etcd_ports`."""
 
     clients: tuple[Port, ...]
     peers: tuple[Port, ...]

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
     from types import FrameType
 
-    from hraftd.node.log_writer import LogWriter
+    from hraftd.node.logs.log_writer import LogWriter
 
 _log = Logger()
 

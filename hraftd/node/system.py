@@ -16,7 +16,7 @@ from attrs import field, frozen
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv.store import KeyValueStore
-from hraftd.node.memory import MemoryLimit, memory_limit
+from hraftd.node.resources.memory import MemoryLimit, memory_limit
 from hraftd.storage.sqlite_storage import SqliteStorage
 
 if TYPE_CHECKING:

@@ -18,8 +18,8 @@ from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.cli.etcd.tuning import log_targets_of
-from hraftd.node.memory import MemoryLimit
-from hraftd.node.quota_monitor import default_quota
+from hraftd.node.resources.memory import MemoryLimit
+from hraftd.node.resources.quota_monitor import default_quota
 from hraftd.node.secure_setup import weaknesses
 from tests.integration.programs import needs
 from tests.project.pages import text_of

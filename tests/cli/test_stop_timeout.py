@@ -6,7 +6,7 @@ from twisted.internet.testing import MemoryReactorClock
 
 from hraftd.cli.tap import Options, _NodeService
 from hraftd.node import Node
-from hraftd.node.log_writer import WAIT_SECONDS
+from hraftd.node.logs.log_writer import WAIT_SECONDS
 
 #: From docs/reference/operations.rst.
 PROMISED_SECONDS = 5.0

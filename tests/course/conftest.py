@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from hraftd.course.marker import Marker
+from hraftd.course.marking.marker import Marker
 from hraftd.course.program import Program
 
 

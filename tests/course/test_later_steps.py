@@ -5,11 +5,11 @@ import re
 
 import pytest
 
-from hraftd.course.marker import STEPS, Run
+from hraftd.course.judging.rules import MissingMethods
+from hraftd.course.marking.marker import STEPS, Run
+from hraftd.course.marking.scripts import Script
+from hraftd.course.marking.story import draw, tell
 from hraftd.course.program import Program
-from hraftd.course.rules import MissingMethods
-from hraftd.course.scripts import Script
-from hraftd.course.story import draw, tell
 from tests.course.later_mistakes import (
     FULL_SOLUTION,
     MISTAKES,

@@ -5,8 +5,8 @@ from itertools import chain, repeat
 
 import pytest
 
-from hraftd.course.rules import READ_STEP
-from hraftd.course.story import draw, tell
+from hraftd.course.judging.rules import READ_STEP
+from hraftd.course.marking.story import draw, tell
 from tests.course.mistakes import (
     MISTAKES,
     OTHER,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from hraftd.course.marker import STEPS
-from hraftd.course.story import tell
+from hraftd.course.marking.marker import STEPS
+from hraftd.course.marking.story import tell
 from tests.course import later_mistakes, mistakes
 from tests.course.later_mistakes import VARIANTS, with_edits
 from tests.course.steps import solution_of
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.parametrize("style", STYLES)]
 
 @pytest.fixture(autouse=True)
 def _without_shrinking(monkeypatch):
-    monkeypatch.setattr("hraftd.course.marker._SHRINK_TURNS", 0)
+    monkeypatch.setattr("hraftd.course.marking.marker._SHRINK_TURNS", 0)
 
 
 @pytest.mark.parametrize(

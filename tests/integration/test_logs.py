@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.node.log_writer import MAX_LINES
+from hraftd.node.logs.log_writer import MAX_LINES
 from tests.tools.nodes import TERMINATED, Connection, ended_with_one_line
 from tests.tools.processes import command, until
 

@@ -9,7 +9,7 @@ import pytest
 
 from hraftd.lab.stage_files import FILES
 from hraftd.web.page_files import DIRECTORY
-from tests.project.test_layers import CODE, modules
+from tests.project.test_layers import code_modules, modules
 
 _LABORATORY = "hraftd.lab"
 
@@ -30,10 +30,11 @@ def test_ordinary_node_does_not_import_the_dev_cluster_package() -> None:
     assert not [name for name in loaded if name.startswith(_LABORATORY)]
 
 
+@pytest.mark.medium
 def test_fault_injection_is_reachable_only_through_hraftd_dev() -> None:
     users = {
         name
-        for name in CODE
+        for name in code_modules()
         for one in modules()[name].imports
         if one.name.startswith("hraftd.lab.node")
         # The simulator uses the same labels on its arrows.

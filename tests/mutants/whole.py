@@ -166,7 +166,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a repeated remote call runs again",
-        "replicated.runtime.replica",
+        "replicated.journal.replica",
         "if tag and (earlier := self.remote_calls.find(tag)) is not None:",
         "if earlier := None:",
         only="failovers",

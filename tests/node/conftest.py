@@ -2,7 +2,7 @@
 
 import pytest
 
-from hraftd.node import log_writer
+from hraftd.node.logs import log_writer
 from tests.tools.processes import DEADLINE
 
 

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from hraftd.node.audit_file import AuditFile, open_audit_log
 from hraftd.node.listening import CannotStart
-from hraftd.node.log_files import UnseekableFile
-from hraftd.node.log_lines import StreamOutput
-from hraftd.node.log_writer import LogLine, LogWriter
+from hraftd.node.logs.audit_file import AuditFile, open_audit_log
+from hraftd.node.logs.log_files import UnseekableFile
+from hraftd.node.logs.log_lines import StreamOutput
+from hraftd.node.logs.log_writer import LogLine, LogWriter
 from tests.faults.disks import SmallDisk, why_no_small_disk
 from tests.tools.nodes import Node
 from tests.tools.processes import until

@@ -6,10 +6,10 @@ import pytest
 
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.gateway.limits import Limits
-from hraftd.node.budgets import fit_to_memory
-from hraftd.node.memory import MemoryLimit
 from hraftd.node.node import Node
-from hraftd.node.quota_monitor import default_quota
+from hraftd.node.resources.budgets import fit_to_memory
+from hraftd.node.resources.memory import MemoryLimit
+from hraftd.node.resources.quota_monitor import default_quota
 from hraftd.node.system import System
 from tests.node.test_node import SETTINGS, Reactor
 

@@ -26,7 +26,7 @@ from hraftd.gateway.expiry import Expiry
 from hraftd.kv.store import KeyValueStore
 from hraftd.peers.links import PeerLinks
 from hraftd.raft.ready import Timing
-from hraftd.replicated.remote.remote_calls import RemoteCalls
+from hraftd.replicated.journal.remote_calls import RemoteCalls
 from hraftd.server.raft_server import RaftServer
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.storage.memory_storage import MemoryStorage

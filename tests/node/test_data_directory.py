@@ -17,7 +17,7 @@ from attrs import evolve
 
 from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.etcd.translation import EtcdOptions
-from hraftd.node.data_directory import prepare_data_directory
+from hraftd.node.etcd.data_directory import prepare_data_directory
 from hraftd.node.listening import CannotStart
 from hraftd.node.recovery import stopped_node
 from hraftd.node.system import System

@@ -15,7 +15,7 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.logger import capturedLogs, formatEvent
 
-from hraftd.node.etcd_ports import EtcdPorts
+from hraftd.node.etcd.etcd_ports import EtcdPorts
 from hraftd.security.diagnosis import try_handshake
 from hraftd.security.own_certificates import OwnCertificates
 from tests.cli.test_etcd_flags import (

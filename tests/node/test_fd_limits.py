@@ -8,8 +8,9 @@ import pytest
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.testing import MemoryReactorClock
 
-from hraftd.node import CannotStart, fd_limits
-from hraftd.node.fd_limits import RESERVED, connection_limits
+from hraftd.node import CannotStart
+from hraftd.node.resources import fd_limits
+from hraftd.node.resources.fd_limits import RESERVED, connection_limits
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no rlimit")
 

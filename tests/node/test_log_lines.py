@@ -13,14 +13,14 @@ import pytest
 from twisted.logger import ILogObserver, Logger, LogLevel
 from zope.interface.verify import verifyObject
 
-from hraftd.node.log_lines import (
+from hraftd.node.logs.log_lines import (
     FileOutput,
     LogLines,
     StreamOutput,
     SyslogOutput,
     output_for,
 )
-from hraftd.node.log_writer import LogLine, LogWriter
+from hraftd.node.logs.log_writer import LogLine, LogWriter
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -6,8 +6,8 @@ from threading import Event, Thread
 
 import pytest
 
-from hraftd.node import log_writer
-from hraftd.node.log_writer import LogLine, LogOutput, LogWriter
+from hraftd.node.logs import log_writer
+from hraftd.node.logs.log_writer import LogLine, LogOutput, LogWriter
 from tests.tools.processes import DEADLINE, until
 
 pytestmark = pytest.mark.usefixtures("patient_log_writer")

@@ -14,7 +14,8 @@ from hraftd.kv.etcd import checks, keys, view
 from hraftd.peers import forwarding_window
 from hraftd.replicated import classes
 from hraftd.replicated.encoding import values
-from hraftd.replicated.remote import json_calls, outcomes
+from hraftd.replicated.journal import outcomes
+from hraftd.replicated.remote import json_calls
 from hraftd.web.parsing import target
 from hraftd.web.watching import watchers
 from tests.project.pages import text_of

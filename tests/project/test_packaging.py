@@ -110,7 +110,7 @@ def test_wheel_contains_only_the_package_and_the_twisted_plugin(
     files = {name for name in wheel if ".dist-info/" not in name}
     assert files == _sources() | {
         "hraftd/py.typed",
-        "hraftd/course/story.html",
+        "hraftd/course/marking/story.html",
         "hraftd/course/step7.txt",
         "hraftd/course/step8.txt",
         "twisted/plugins/hraftd_plugin.py",

@@ -40,7 +40,7 @@ EXEMPT = {
         node/joining/attempts.py:_expect_cluster_of node/node.py:_new_joiner
     """,
     "it follows from an option that hraftd-etcd lacks, or always sets": """
-        node/audit_file.py node/node.py:_create_cluster
+        node/logs/audit_file.py node/node.py:_create_cluster
         node/node.py:_warn_if_settings_differ
     """,
     "hraftd recover prints it, and cannot know how the node runs": "node/recovery.py",

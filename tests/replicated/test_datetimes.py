@@ -19,10 +19,10 @@ from hraftd.replicated import Remote, Unavailable, command, query
 from hraftd.replicated.classes import Application
 from hraftd.replicated.encoding import zones
 from hraftd.replicated.encoding.datetimes import encode_zoned
-from hraftd.replicated.remote.outcomes import encode_outcome
+from hraftd.replicated.journal.outcomes import encode_outcome
 from hraftd.replicated.remote.queries import RemoteInterface
-from hraftd.replicated.runtime.batches import TIME_ZONES
 from hraftd.replicated.runtime.calls import CallSender
+from hraftd.replicated.upgrades.manifests import TIME_ZONES
 from tests.replicated.test_remote import post, started
 from tests.replicated.virtual import VirtualCluster
 from tests.tools.processes import DEADLINE

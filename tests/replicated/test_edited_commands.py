@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from hraftd.replicated import OutcomeUnknown, Unavailable, command
-from hraftd.replicated.remote.remote_calls import tag_of
+from hraftd.replicated.journal.remote_calls import tag_of
 from tests.replicated.virtual import VirtualCluster
 
 

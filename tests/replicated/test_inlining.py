@@ -11,10 +11,10 @@ import pytest
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
 from hraftd.kv.store import KeyValueStore
-from hraftd.replicated.checkpoints.checkpointing import Checkpointer, Contents
 from hraftd.replicated.checkpoints.codec import CheckpointCodec
 from hraftd.replicated.classes import Application
-from hraftd.replicated.upgrades.versions import Versions
+from hraftd.replicated.journal.checkpointing import Checkpointer, Contents
+from hraftd.replicated.journal.versions import Versions
 from tests.integration.releases import SINCE_WIRE_4, released  # noqa: F401
 from tests.replicated import wrapped
 from tests.tools.seeds import SEED

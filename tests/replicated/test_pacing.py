@@ -10,9 +10,9 @@ import msgspec
 import pytest
 from twisted.internet.task import Clock
 
+from hraftd.replicated.journal.locking import ReadWriteLock
+from hraftd.replicated.journal.results import STEP_VALUES, copy_outcome
 from hraftd.replicated.runtime.changes import ChangeNotifier
-from hraftd.replicated.runtime.locking import ReadWriteLock
-from hraftd.replicated.runtime.results import STEP_VALUES, copy_outcome
 from tests.tools.processes import DEADLINE, until
 
 

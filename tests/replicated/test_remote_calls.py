@@ -4,8 +4,8 @@ import pytest
 
 from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.replicated.checkpoints.codec import from_chunks
-from hraftd.replicated.remote import remote_calls
-from hraftd.replicated.remote.remote_calls import KeyReused, RemoteCalls, tag_of
+from hraftd.replicated.journal import remote_calls
+from hraftd.replicated.journal.remote_calls import KeyReused, RemoteCalls, tag_of
 
 SEGMENT_KEYS, SEGMENTS, OUTCOME_BYTES = 4, 3, 100
 MAX_KEYS = SEGMENTS * SEGMENT_KEYS

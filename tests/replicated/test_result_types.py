@@ -16,8 +16,8 @@ import pytest
 
 from hraftd.replicated import command
 from hraftd.replicated.classes import Application
+from hraftd.replicated.journal.outcomes import RESULT, encode_outcome
 from hraftd.replicated.remote.json_calls import RemoteMethod
-from hraftd.replicated.remote.outcomes import RESULT, encode_outcome
 
 LEAVES = [
     *(1, 1.5, "text", b"bytes", Decimal("9.50"), UUID(int=1), date(2027, 1, 1)),

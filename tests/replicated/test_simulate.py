@@ -6,7 +6,7 @@ import re
 import pytest
 
 from hraftd.replicated import Failed, OutcomeUnknown
-from hraftd.replicated.runtime.batches import Ledger
+from hraftd.replicated.journal.batches import Ledger
 from hraftd.replicated.testing import simulate
 from tests.project.pages import blocks, text_of
 from tests.replicated.bank import Bank

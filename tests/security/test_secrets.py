@@ -24,7 +24,7 @@ from hraftd.cli.process import run_command
 from hraftd.client import Client, blocking
 from hraftd.common.redaction import redact
 from hraftd.node.listening import CannotStart
-from hraftd.node.log_lines import LogLines
+from hraftd.node.logs.log_lines import LogLines
 from hraftd.node.secure_setup import open_security
 from hraftd.replicated.runtime.hosting import parse_settings
 from hraftd.security.credentials import Credentials

@@ -58,10 +58,10 @@ EXCLUDED = {
         "replicated/member.py:_event_loop",
     ),
     "log files are written by a thread": (
-        "node/audit_file.py",
-        "node/log_files.py",
-        "node/log_lines.py",
-        "node/log_writer.py",
+        "node/logs/audit_file.py",
+        "node/logs/log_files.py",
+        "node/logs/log_lines.py",
+        "node/logs/log_writer.py",
         "web/access/audit.py",
     ),
     "the disk's thread, and the thread that hosts a member, are replaced": (
@@ -75,12 +75,12 @@ EXCLUDED = {
         "storage/sqlite_storage.py:DiskThread",
     ),
     "only another thread can read a replicated object while calls are applied": (
-        "replicated/runtime/replica.py:_wait_for_readers",
+        "replicated/journal/replica.py:_wait_for_readers",
         "replicated/runtime/service.py:_readers_left",
     ),
     "this is another simulator": ("replicated/testing.py",),
     "signals, process ids and resource limits belong to a real process": (
-        "node/fd_limits.py:_raised_limit",
+        "node/resources/fd_limits.py:_raised_limit",
         "node/pid_file.py",
         "node/signals.py",
     ),

@@ -13,7 +13,7 @@ import pytest
 from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
 
-from hraftd.node.disk_space import disk_space_monitor
+from hraftd.node.resources.disk_space import disk_space_monitor
 from hraftd.raft.messages import Entry
 from hraftd.storage.sqlite_storage import SqliteStorage
 from tests.tools.seeds import SEED

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.node.log_writer import MAX_LENGTH
+from hraftd.node.logs.log_writer import MAX_LENGTH
 from hraftd.web.access.audit import KEYS_LENGTH, AuditLog
 from hraftd.web.connections.proxies import parse_proxy
 from hraftd.web.site import HttpSite

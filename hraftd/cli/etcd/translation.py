@@ -17,7 +17,7 @@ from hraftd.cli.node.options import Exit, Options
 from hraftd.common.addresses import advertised_address, is_loopback, listening_endpoint
 from hraftd.common.environment import SECURE
 from hraftd.common.spelling import ETCD
-from hraftd.node.data_directory import has_data
+from hraftd.node.etcd.data_directory import has_data
 from hraftd.node.settings import EtcdSettings, Port
 from hraftd.raft.configuration import (
     Configuration,

@@ -9,9 +9,9 @@ import psutil  # type: ignore[import-untyped]
 from msgspec import Struct, json
 from msgspec.structs import replace
 
-from hraftd.course.marker import Marker
+from hraftd.course.judging.rules import MissingMethods
+from hraftd.course.marking.marker import Marker
 from hraftd.course.program import Program, imported_model
-from hraftd.course.rules import MissingMethods
 
 #: In the working directory: a line for each step that is done, and where a call hangs.
 RESULTS_FILE, STUCK_FILE = "hraftd-results", "hraftd-stuck"

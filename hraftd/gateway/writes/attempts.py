@@ -17,7 +17,7 @@ command whose key it has seen before. It answers from the record instead.
 
 Dissertation 6.3 solves the same problem with sessions, which would cost each client a
 log entry. Remote calls have their own table; see
-:mod:`hraftd.replicated.remote.attempts`.
+:mod:`hraftd.replicated.runtime.attempts`.
 """
 
 from __future__ import annotations

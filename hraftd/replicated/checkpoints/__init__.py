@@ -1,1 +1,1 @@
-"""Encodes the object into checkpoints, loads them, and compares their checksums."""
+"""Encodes and decodes the parts of checkpoints, and compares their checksums."""

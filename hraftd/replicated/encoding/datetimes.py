@@ -3,7 +3,7 @@ The *zoned* encoding of a value, in which datetimes and times come back exactly.
 
 An argument or a part of a checkpoint is encoded in this way only if plain MessagePack
 would change it. Release 0.5.0 cannot read it, so such data has format 3
-(:mod:`hraftd.replicated.runtime.batches`).
+(:mod:`hraftd.replicated.journal.batches`).
 
 It is one byte that MessagePack never uses, and an array of two items: the labels of the
 zones (:mod:`hraftd.replicated.encoding.zones`), and the value. That value differs from

@@ -5,7 +5,7 @@ Restores the integers that were stored in ``float`` fields.
 as an integer, but msgspec decodes it as a float, which a command could tell apart.
 
 The walk that does this follows a decoded value and its MessagePack together. Remote
-calls use it too (:mod:`hraftd.replicated.remote.json_zones`).
+calls use it too (:mod:`hraftd.replicated.encoding.json_zones`).
 """
 
 from __future__ import annotations

@@ -19,16 +19,16 @@ from msgspec import json
 from hraftd.common.parsing import quote_briefly
 from hraftd.replicated.classes import MAX_ARGUMENT_BYTES
 from hraftd.replicated.encoding.datetimes import encode_zoned
-from hraftd.replicated.encoding.values import ATOMS, encoder_for, field_names
-from hraftd.replicated.encoding.zones import UnknownZone
-from hraftd.replicated.remote.json_zones import (
+from hraftd.replicated.encoding.json_zones import (
     attach_tree,
     detach_tree,
     tree_writer,
     with_zones,
 )
-from hraftd.replicated.remote.outcomes import result_type
-from hraftd.replicated.remote.result_types import convert_abstract
+from hraftd.replicated.encoding.result_types import convert_abstract
+from hraftd.replicated.encoding.values import ATOMS, encoder_for, field_names
+from hraftd.replicated.encoding.zones import UnknownZone
+from hraftd.replicated.journal.outcomes import result_type
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence

@@ -1,1 +1,1 @@
-"""Runs a member: sends its calls, applies the journal, and serves its reads."""
+"""Runs a member: connects it to a node, sends its calls, and serves its reads."""

@@ -1,1 +1,1 @@
-"""Decides whether versions of a class can share stored data and a cluster."""
+"""Describes versions of a class, and decides whether they can share data."""

@@ -29,6 +29,13 @@ if TYPE_CHECKING:
 
 _PREFIX = "manifest 1 "
 
+#: The line in a member's layout that says that it can apply remote calls.
+REMOTE_CALLS = "support for remote calls (hraftd 0.5)"
+
+#: The line that says that a member can read format 3. It is never among the needs of a
+#: batch, which would rule out earlier releases even after the zones have gone.
+TIME_ZONES = "support for time zones (hraftd 0.6)"
+
 
 class Signature(msgspec.Struct, frozen=True):
     """One version of a command."""

@@ -19,8 +19,8 @@ from hraftd.kv.codec import kind_of
 from hraftd.kv.commands import ETCD_BATCH_VERSION, BackupChunk
 from hraftd.kv.store import KeyValueStore
 from hraftd.node.listening import CannotStart
-from hraftd.node.memory import MemoryLimit
 from hraftd.node.node import Node
+from hraftd.node.resources.memory import MemoryLimit
 from hraftd.node.system import System
 from hraftd.raft.configuration import Server
 from hraftd.simulator.whole.checks.acknowledgements import Acknowledgements

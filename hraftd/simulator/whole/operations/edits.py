@@ -14,7 +14,7 @@ import msgspec
 
 from hraftd.common.paths import is_dir
 from hraftd.replicated.classes import command
-from hraftd.replicated.upgrades.upgrade_check import check_upgrade
+from hraftd.replicated.journal.upgrade_check import check_upgrade
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.users.guestbook import (

@@ -9,12 +9,12 @@ from attrs import evolve
 from twisted.internet.defer import Deferred
 
 from hraftd.node.listening import CannotStart
-from hraftd.node.memory import MemoryLimit
 from hraftd.node.node import Node
 from hraftd.node.recovery import CannotRecover, stopped_node
+from hraftd.node.resources.memory import MemoryLimit
 from hraftd.node.system import System
 from hraftd.raft.configuration import Suffrage
-from hraftd.replicated.upgrades.upgrade_check import check_upgrade
+from hraftd.replicated.journal.upgrade_check import check_upgrade
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.machines import RAFT_PORT
 from hraftd.simulator.whole.operations.upkeep import POLL

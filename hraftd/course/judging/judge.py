@@ -8,12 +8,12 @@ broken promise, and not at the lost write that might follow from it much later.
 from collections import defaultdict
 from itertools import filterfalse
 
-from hraftd.course.commits import Commits
 from hraftd.course.host import InstallSnapshot, Saved, Snapshot
-from hraftd.course.membership import MembershipRules
-from hraftd.course.rules import MEMBERSHIP_STEP, SNAPSHOT_STEP, Broken, Remark
-from hraftd.course.snapshots import SnapshotRules
-from hraftd.course.turns import (
+from hraftd.course.judging.commits import Commits
+from hraftd.course.judging.membership import MembershipRules
+from hraftd.course.judging.rules import MEMBERSHIP_STEP, SNAPSHOT_STEP, Broken, Remark
+from hraftd.course.judging.snapshots import SnapshotRules
+from hraftd.course.judging.turns import (
     LEADER_REQUESTS,
     Disk,
     Message,

@@ -4,10 +4,15 @@ from collections import deque
 from collections.abc import Callable
 from math import inf
 
-from hraftd.course.cluster import HANDLERS, MAX_TIMER, Cluster
-from hraftd.course.membership import MIN_MEMBERS
-from hraftd.course.rules import MEMBERSHIP_STEP, READ_STEP, REPLICATION_STEP, Broken
-from hraftd.course.turns import Event, Message, log_end, term_at
+from hraftd.course.judging.membership import MIN_MEMBERS
+from hraftd.course.judging.rules import (
+    MEMBERSHIP_STEP,
+    READ_STEP,
+    REPLICATION_STEP,
+    Broken,
+)
+from hraftd.course.judging.turns import Event, Message, log_end, term_at
+from hraftd.course.marking.cluster import HANDLERS, MAX_TIMER, Cluster
 
 #: Seconds that a message takes.
 _LATENCY = 0.002

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
-from hraftd.replicated.runtime.batches import TIME_ZONES, has_zones
+from hraftd.replicated.journal.batches import has_zones
 from hraftd.replicated.upgrades.edits import root_of
-from hraftd.replicated.upgrades.manifests import manifest_in
+from hraftd.replicated.upgrades.manifests import TIME_ZONES, manifest_in
 from hraftd.replicated.upgrades.schemas import lost_fields, structure_conflicts
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from hraftd.kv.journal import Journal
     from hraftd.replicated.classes import Application, Invocation
-    from hraftd.replicated.runtime.batches import CheckpointHeader, Ledger
+    from hraftd.replicated.journal.batches import CheckpointHeader, Ledger
     from hraftd.replicated.upgrades.manifests import Manifest
 
 

@@ -9,15 +9,15 @@ from itertools import product
 
 from attrs import frozen
 
-from hraftd.course.cluster import Cluster
-from hraftd.course.director import Director
-from hraftd.course.rules import (
+from hraftd.course.judging.rules import (
     COMMIT_RULE_STEP,
     MEMBERSHIP_STEP,
     READ_STEP,
     REPAIR_STEP,
     SNAPSHOT_STEP,
 )
+from hraftd.course.marking.cluster import Cluster
+from hraftd.course.marking.director import Director
 
 _Lines = Callable[..., None]
 

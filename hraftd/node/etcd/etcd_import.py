@@ -2,7 +2,7 @@
 Creates a node's database from a directory that ``etcdutl snapshot restore`` has made.
 
 Each member stores the same Raft snapshot, whose index is etcd's revision, so keys keep
-their revisions. :mod:`hraftd.node.data_directory` puts the database in its place.
+their revisions. :mod:`hraftd.node.etcd.data_directory` puts the database in its place.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from hraftd.common.paths import is_dir
 from hraftd.etcd_api.snapshots.restoring import RestoredState, Unsuitable
 from hraftd.etcd_api.snapshots.schema import Damaged
 from hraftd.etcd_api.snapshots.wal import restored_members
-from hraftd.node.quota_monitor import default_quota
+from hraftd.node.etcd.undone_restore import IMPORT_TERM
 from hraftd.node.recovery import continue_term, write_chunks
-from hraftd.node.undone_restore import IMPORT_TERM
+from hraftd.node.resources.quota_monitor import default_quota
 from hraftd.raft.configuration import Configuration, Server, check_server_id
 from hraftd.raft.messages import HardState, Snapshot
 from hraftd.storage.database import Database

@@ -7,8 +7,8 @@ until nothing changes. If a server does not play along, the history is still a l
 one, so a script cannot blame a correct server.
 """
 
-from hraftd.course.cluster import Cluster
-from hraftd.course.turns import Event, Message
+from hraftd.course.judging.turns import Event, Message
+from hraftd.course.marking.cluster import Cluster
 
 #: Limits for a server that does not play along.
 _MAX_ELECTIONS, _MAX_HEARTBEATS, _MAX_MESSAGES, _MAX_TICKS = 4, 20, 100, 200

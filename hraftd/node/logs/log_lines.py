@@ -18,14 +18,14 @@ from zope.interface import implementer
 from hraftd.common.log_escaping import escape_event
 from hraftd.common.paths import exists
 from hraftd.common.redaction import redact
-from hraftd.node.log_files import (
+from hraftd.node.logs.log_files import (
     RotatingFile,
     UnseekableFile,
     open_log_file,
     standard_stream_lock,
     write_all,
 )
-from hraftd.node.log_writer import LogLine, LogOutput, LogWriter
+from hraftd.node.logs.log_writer import LogLine, LogOutput, LogWriter
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -21,9 +21,9 @@ from hraftd.errors import SnapshotImpossible, Stopped
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.replicated.journal.replica import Replica
+    from hraftd.replicated.journal.versions import Versions
     from hraftd.replicated.runtime.calls import CallSender
-    from hraftd.replicated.runtime.replica import Replica
-    from hraftd.replicated.upgrades.versions import Versions
     from hraftd.server.raft_server import RaftServer
 
 #: The pause between attempts, unless a checkpoint or a snapshot is still in progress.

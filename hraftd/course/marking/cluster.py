@@ -15,12 +15,24 @@ from attrs import define, evolve
 from msgspec.structs import replace
 
 from hraftd.course.host import InstallSnapshot, Request, Saved, Snapshot
-from hraftd.course.judge import Judge
-from hraftd.course.membership import MIN_MEMBERS
+from hraftd.course.judging.judge import Judge
+from hraftd.course.judging.membership import MIN_MEMBERS
+from hraftd.course.judging.rules import (
+    MEMBERSHIP_STEP,
+    SNAPSHOT_STEP,
+    Broken,
+    MissingMethods,
+)
+from hraftd.course.judging.snapshots import state_after
+from hraftd.course.judging.turns import (
+    COMMAND_PREFIX,
+    Disk,
+    Event,
+    Message,
+    MessageId,
+    Turn,
+)
 from hraftd.course.program import Program
-from hraftd.course.rules import MEMBERSHIP_STEP, SNAPSHOT_STEP, Broken, MissingMethods
-from hraftd.course.snapshots import state_after
-from hraftd.course.turns import COMMAND_PREFIX, Disk, Event, Message, MessageId, Turn
 from hraftd.raft.messages import Entry
 
 #: The server's method for each kind of event.

@@ -26,12 +26,12 @@ from hraftd.raft.configuration import Configuration
 from hraftd.replicated.checkpoints.codec import from_chunks
 from hraftd.replicated.checkpoints.comparisons import Comparisons
 from hraftd.replicated.classes import Application
-from hraftd.replicated.runtime.batches import Ledger, decode_batch, decode_header
-from hraftd.replicated.runtime.locking import ReadWriteLock
-from hraftd.replicated.runtime.replica import Replica
+from hraftd.replicated.journal.batches import Ledger, decode_batch, decode_header
+from hraftd.replicated.journal.locking import ReadWriteLock
+from hraftd.replicated.journal.replica import Replica
+from hraftd.replicated.journal.versions import Versions
 from hraftd.replicated.upgrades.edits import Incompatible
 from hraftd.replicated.upgrades.manifests import manifest_in
-from hraftd.replicated.upgrades.versions import Versions
 from hraftd.storage.copies import copy_database
 
 if TYPE_CHECKING:

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 from attrs import evolve
 
 from hraftd.client.errors import OutcomeUnknown
-from hraftd.replicated.checkpoints.checkpointing import Checkpointer
-from hraftd.replicated.remote.outcomes import encode_outcome
-from hraftd.replicated.runtime.batches import asks_for_checkpoint, decode_batch
-from hraftd.replicated.runtime.results import copy_outcome
+from hraftd.replicated.journal.batches import asks_for_checkpoint, decode_batch
+from hraftd.replicated.journal.checkpointing import Checkpointer
+from hraftd.replicated.journal.outcomes import encode_outcome
+from hraftd.replicated.journal.replays import Replay
+from hraftd.replicated.journal.results import copy_outcome
 from hraftd.replicated.upgrades.edits import Incompatible
-from hraftd.replicated.upgrades.replays import Replay
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from hraftd.kv.store import KeyValueStore
     from hraftd.replicated.checkpoints.comparisons import Comparisons
     from hraftd.replicated.classes import Application, Command, Outcome
-    from hraftd.replicated.remote.remote_calls import RemoteCalls
-    from hraftd.replicated.runtime.batches import Batch, Ledger
-    from hraftd.replicated.runtime.locking import ReadWriteLock
-    from hraftd.replicated.upgrades.versions import Versions
+    from hraftd.replicated.journal.batches import Batch, Ledger
+    from hraftd.replicated.journal.locking import ReadWriteLock
+    from hraftd.replicated.journal.remote_calls import RemoteCalls
+    from hraftd.replicated.journal.versions import Versions
 
 _State = TypeVar("_State")
 

@@ -12,13 +12,10 @@ from typing import Any
 
 from attrs import frozen
 
-from hraftd.course import membership, snapshots
-from hraftd.course.cluster import HANDLERS
 from hraftd.course.host import InstallSnapshot, Snapshot
-from hraftd.course.marker import Run
-from hraftd.course.program import say
-from hraftd.course.rules import MEMBERSHIP_STEP, RULES, Broken
-from hraftd.course.turns import (
+from hraftd.course.judging import membership, snapshots
+from hraftd.course.judging.rules import MEMBERSHIP_STEP, RULES, Broken
+from hraftd.course.judging.turns import (
     Disk,
     Message,
     Turn,
@@ -28,6 +25,9 @@ from hraftd.course.turns import (
     label_request,
     label_snapshot,
 )
+from hraftd.course.marking.cluster import HANDLERS
+from hraftd.course.marking.marker import Run
+from hraftd.course.program import say
 from hraftd.raft.messages import Entry, RequestVote
 
 _RULES = RULES | snapshots.RULES | membership.RULES

@@ -9,7 +9,7 @@ repeats, so resending a batch is always safe (dissertation 6.3).
 Results are not sent between members. The member on which a call was made applies the
 batch like every other member, so it obtains the result or the original exception
 locally. Only the outcomes of remote calls are stored
-(:mod:`hraftd.replicated.remote.remote_calls`).
+(:mod:`hraftd.replicated.journal.remote_calls`).
 
 A journal entry is a format byte, a byte that is 1 if every member should take a
 checkpoint after this batch, and the :class:`Batch` in MessagePack. A checkpoint is a
@@ -46,13 +46,6 @@ _T = TypeVar("_T")
 FORMAT = 1
 REMOTE_FORMAT = 2
 ZONED_FORMAT = 3
-
-#: The line in a member's layout that says that it can apply remote calls.
-REMOTE_CALLS = "support for remote calls (hraftd 0.5)"
-
-#: The line that says that a member can read format 3. It is never among the needs of a
-#: batch, which would rule out earlier releases even after the zones have gone.
-TIME_ZONES = "support for time zones (hraftd 0.6)"
 
 #: How many members' offers, and how many interfaces, the ledger remembers.
 _MAX_OFFERS = 256
@@ -141,7 +134,7 @@ class CheckpointHeader(msgspec.Struct, array_like=True, frozen=True):
     #: :data:`hraftd.replicated.upgrades.schemas.StoredField`. Release 0.4.0 does not
     #: write this, and ignores it.
     fields: list[tuple[str, str, str, bool]] = []
-    #: See :meth:`hraftd.replicated.remote.remote_calls.RemoteCalls.ages`. Releases up
+    #: See :meth:`hraftd.replicated.journal.remote_calls.RemoteCalls.ages`. Releases up
     #: to 0.5.0 do not write this, and ignore it.
     ages: list[float] = []
     #: What the writer saw in the object. Those releases also ignore this and the rest.

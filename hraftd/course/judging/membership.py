@@ -8,10 +8,10 @@ These rules check how configurations follow each other, and that snapshots keep 
 from collections.abc import Iterator
 from itertools import pairwise
 
-from hraftd.course.commits import Commits
-from hraftd.course.rules import Broken, Remark
-from hraftd.course.snapshots import snapshots_in
-from hraftd.course.turns import (
+from hraftd.course.judging.commits import Commits
+from hraftd.course.judging.rules import Broken, Remark
+from hraftd.course.judging.snapshots import snapshots_in
+from hraftd.course.judging.turns import (
     LEADER_REQUESTS,
     Disk,
     Turn,

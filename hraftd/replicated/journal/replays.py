@@ -31,7 +31,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hraftd.replicated.code.fingerprints import is_changed
-from hraftd.replicated.runtime.batches import decode_batch
+from hraftd.replicated.journal.batches import decode_batch
 from hraftd.replicated.upgrades.edits import Incompatible, changes, differences, root_of
 from hraftd.replicated.upgrades.manifests import manifest_in
 
@@ -40,10 +40,10 @@ if TYPE_CHECKING:
 
     from hraftd.kv.journal import Journal
     from hraftd.replicated.classes import Application
-    from hraftd.replicated.runtime.batches import Batch, Ledger
+    from hraftd.replicated.journal.batches import Batch, Ledger
+    from hraftd.replicated.journal.versions import Versions
     from hraftd.replicated.upgrades.edits import Report
     from hraftd.replicated.upgrades.manifests import Manifest
-    from hraftd.replicated.upgrades.versions import Versions
 
 
 class Replay:

@@ -13,19 +13,19 @@ from random import Random
 
 from attrs import define, evolve, field, frozen
 
-from hraftd.course.cluster import Cluster
-from hraftd.course.faults import Faults, Phase, Situation
-from hraftd.course.program import Program
-from hraftd.course.progress import PATIENCE, Calm
-from hraftd.course.rules import (
+from hraftd.course.judging.rules import (
     COMMIT_RULE_STEP,
     MEMBERSHIP_STEP,
     REPLICATION_STEP,
     SNAPSHOT_STEP,
     Broken,
 )
-from hraftd.course.scripts import SCRIPTS
-from hraftd.course.turns import Event
+from hraftd.course.judging.turns import Event
+from hraftd.course.marking.cluster import Cluster
+from hraftd.course.marking.faults import Faults, Phase, Situation
+from hraftd.course.marking.progress import PATIENCE, Calm
+from hraftd.course.marking.scripts import SCRIPTS
+from hraftd.course.program import Program
 
 STEPS = {
     1: "elect a leader",

@@ -11,15 +11,15 @@ from random import Random
 
 from msgspec import Struct
 
-from hraftd.course.cluster import Cluster
-from hraftd.course.rules import (
+from hraftd.course.judging.rules import (
     CRASH_STEP,
     MEMBERSHIP_STEP,
     READ_STEP,
     REPLICATION_STEP,
     SNAPSHOT_STEP,
 )
-from hraftd.course.turns import Event, Message, common_length, log_end
+from hraftd.course.judging.turns import Event, Message, common_length, log_end
+from hraftd.course.marking.cluster import Cluster
 
 # One value is drawn from each of these tuples, so a repeated value is more likely.
 _NOISE_LEVELS = (0, 0, 0, 0.1, 0.4)

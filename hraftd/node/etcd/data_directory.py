@@ -4,7 +4,7 @@ Decides what becomes of etcd's files in a data directory, before a node opens it
 A directory that ``etcdutl snapshot restore`` has made is imported, in three steps:
 
 1. The database is written in the subdirectory ``imported``
-   (:mod:`hraftd.node.etcd_import`). After a crash, the next start writes it again.
+   (:mod:`hraftd.node.etcd.etcd_import`). After a crash, the next start writes it again.
 2. etcd's directory ``member`` is moved there too. That shows that the database is
    complete, and keeps etcd from serving old data if it is started by mistake.
 3. The database is moved up. After a crash, the next start repeats only this step.
@@ -106,7 +106,7 @@ def _import(data_dir: Path, settings: Settings, system: System) -> None:
     """Take the first two steps, unless the directory must be refused."""
     # Imported here because it loads protobuf, which most nodes never need.
     from hraftd.etcd_api.snapshots.restoring import Unsuitable
-    from hraftd.node.etcd_import import EtcdImport, members_in
+    from hraftd.node.etcd.etcd_import import EtcdImport, members_in
 
     member, imported = data_dir / _MEMBER, data_dir / _IMPORTED
     members = members_in(member)

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from hraftd.kv.store import KeyValueStore
     from hraftd.node.joining.survey import NodeStatus
-    from hraftd.node.memory import MemoryLimit
+    from hraftd.node.resources.memory import MemoryLimit
     from hraftd.node.settings import Settings
     from hraftd.server.raft_server import RaftServer
 

@@ -13,9 +13,9 @@ from time import gmtime, strftime, time
 from typing import TYPE_CHECKING
 
 from hraftd.node.listening import CannotStart
-from hraftd.node.log_files import UnseekableFile
-from hraftd.node.log_lines import FileOutput
-from hraftd.node.log_writer import LogLine, LogWriter
+from hraftd.node.logs.log_files import UnseekableFile
+from hraftd.node.logs.log_lines import FileOutput
+from hraftd.node.logs.log_writer import LogLine, LogWriter
 from hraftd.web.access.audit import AuditLog
 
 if TYPE_CHECKING:

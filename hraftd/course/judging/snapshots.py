@@ -7,10 +7,10 @@ rules judge votes, requests and commits as before. These rules check the snapsho
 
 from collections.abc import Iterator
 
-from hraftd.course.commits import Commits
 from hraftd.course.host import Snapshot
-from hraftd.course.rules import Broken
-from hraftd.course.turns import (
+from hraftd.course.judging.commits import Commits
+from hraftd.course.judging.rules import Broken
+from hraftd.course.judging.turns import (
     Disk,
     Turn,
     has_entry,

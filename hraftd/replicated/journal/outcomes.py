@@ -3,8 +3,9 @@ The JSON form of what a remote call has returned or raised.
 
 An encoded outcome is one byte that tells which of the two it is, followed by JSON.
 A result may be followed by the response's next fields: its zone tree
-(:mod:`hraftd.replicated.remote.json_zones`), and whether it is lossy
-(:mod:`hraftd.replicated.remote.result_types`). Release 0.5.0 passes them on unchanged.
+(:mod:`hraftd.replicated.encoding.json_zones`), and whether it is lossy
+(:mod:`hraftd.replicated.encoding.result_types`). Release 0.5.0 passes them on
+unchanged.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ from typing import TYPE_CHECKING, Any, get_args, get_origin, get_type_hints
 
 from msgspec import json
 
+from hraftd.replicated.encoding.json_zones import tree_writer
+from hraftd.replicated.encoding.result_types import is_lossy
 from hraftd.replicated.encoding.values import encoder_for, explain
 from hraftd.replicated.exceptions import encode_exception
-from hraftd.replicated.remote.json_zones import tree_writer
-from hraftd.replicated.remote.result_types import is_lossy
 from hraftd.replicated.upgrades.schemas import TypeDescription
 
 if TYPE_CHECKING:

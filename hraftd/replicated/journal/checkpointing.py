@@ -6,7 +6,7 @@ state of an arbitrary object. Encoding only reads the object, so queries run alo
 it. Both encoding and loading are generators that yield after each small step.
 
 A checkpoint is a list of *blocks*, each split into chunks: a header
-(:mod:`hraftd.replicated.runtime.batches`), the segments of remote calls, and then the
+(:mod:`hraftd.replicated.journal.batches`), the segments of remote calls, and then the
 parts of the object (:mod:`hraftd.replicated.checkpoints.codec`).
 """
 
@@ -23,14 +23,15 @@ from hraftd.replicated.checkpoints.codec import Part, from_chunks, to_chunks
 from hraftd.replicated.checkpoints.inlining import Block, group, inline, take_apart
 from hraftd.replicated.encoding.audits import Audit, VaryingDefaults
 from hraftd.replicated.encoding.datetimes import is_zoned
-from hraftd.replicated.remote.remote_calls import RemoteCalls
-from hraftd.replicated.runtime.batches import (
+from hraftd.replicated.journal.batches import (
     CheckpointHeader,
     Ledger,
     decode_header,
     encode_header,
     has_zones,
 )
+from hraftd.replicated.journal.remote_calls import RemoteCalls
+from hraftd.replicated.journal.versions import zones_missing_on
 from hraftd.replicated.upgrades.edits import (
     Incompatible,
     Report,
@@ -38,7 +39,6 @@ from hraftd.replicated.upgrades.edits import (
     dropped_fields,
 )
 from hraftd.replicated.upgrades.schemas import lost_fields
-from hraftd.replicated.upgrades.versions import zones_missing_on
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from hraftd.kv.store import KeyValueStore
     from hraftd.replicated.checkpoints.inlining import Recipe
     from hraftd.replicated.classes import Application
-    from hraftd.replicated.upgrades.versions import Versions
+    from hraftd.replicated.journal.versions import Versions
 
 _State = TypeVar("_State")
 

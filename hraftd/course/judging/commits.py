@@ -10,8 +10,8 @@ from itertools import pairwise
 from attrs import Factory, define, frozen
 
 from hraftd.course.host import InstallSnapshot, Snapshot
-from hraftd.course.rules import COMMIT_RULE_STEP, Broken
-from hraftd.course.turns import (
+from hraftd.course.judging.rules import COMMIT_RULE_STEP, Broken
+from hraftd.course.judging.turns import (
     COMMAND_PREFIX,
     LEADER_REQUESTS,
     Disk,

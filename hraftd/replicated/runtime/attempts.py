@@ -20,14 +20,14 @@ from hraftd.errors import Overloaded
 from hraftd.gateway.writes.attempts import DELAYED, too_old
 from hraftd.kv.codec import decode_command
 from hraftd.kv.commands import JournalEntry
-from hraftd.replicated.remote.remote_calls import TAG_BYTES
-from hraftd.replicated.runtime.batches import decode_batch
+from hraftd.replicated.journal.batches import decode_batch
+from hraftd.replicated.journal.remote_calls import TAG_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from hraftd.gateway.client_requests import Gateway
-    from hraftd.replicated.runtime.replica import Replica
+    from hraftd.replicated.journal.replica import Replica
     from hraftd.server.requests.refusals import Refusal
 
 

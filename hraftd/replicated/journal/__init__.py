@@ -1,0 +1,1 @@
+"""Builds a member's copy from the journal; start with :mod:`.replica`."""
