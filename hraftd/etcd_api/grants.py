@@ -35,7 +35,6 @@ if TYPE_CHECKING:
 #: A node has enough grants in flight for this rate. The longest round trip that counts
 #: gives the maximum.
 GRANTS_PER_SECOND = 1500
-MAX_GRANTS = int(GRANTS_PER_SECOND * LATE_SECONDS)
 
 #: How many may always be in flight, even so many seconds after a late renewal.
 MAX_THROTTLED_GRANTS = 32

@@ -149,9 +149,9 @@ class FileUsers:
     def describe(self, authorization: bytes) -> str:
         return self.security.current.users.describe(authorization)
 
-    def record_insecure(self, address: str, missing: str, requests: int = 1) -> None:
-        """Count unencrypted or anonymous requests; warn once a day per client."""
-        self.insecure_requests += requests
+    def record_insecure(self, address: str, missing: str) -> None:
+        """Count an unencrypted or anonymous request; warn once a day per client."""
+        self.insecure_requests += 1
         text = (
             "the client at {address} still connects without {missing}, which works "
             "only with --insecure-too{left_out}"

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from hraftd.etcd_api import grants as granting
 from hraftd.etcd_api.execution import TRY_SECONDS
-from hraftd.etcd_api.grants import MAX_GRANTS, MAX_THROTTLED_GRANTS
+from hraftd.etcd_api.grants import GRANTS_PER_SECOND, MAX_THROTTLED_GRANTS
 from hraftd.etcd_api.renewals import LATE_SECONDS
 from hraftd.gateway.expiry import Expiry
 from hraftd.gateway.pending import Pending
@@ -142,7 +142,8 @@ class RenewalTests(WithClient):
 
     def test_many_grants_are_in_flight_if_renewals_are_slow_only_from_distance(self):
         self.renew_many_in(2 * LATE_SECONDS)
-        assert self.grants_in_flight(MAX_GRANTS + 5) == MAX_GRANTS
+        most = int(GRANTS_PER_SECOND * LATE_SECONDS)
+        assert self.grants_in_flight(most + 5) == most
 
     def test_few_grants_are_in_flight_until_the_distance_is_known(self):
         self.renew_many_in(2 * LATE_SECONDS)
