@@ -46,6 +46,8 @@ nitpick_ignore += [
 ]
 # The types of decorators and callbacks, which the methods' docstrings describe.
 nitpick_ignore += [("py:class", name) for name in ("AsyncDecorator", "OnChange", "_P")]
+# Imported only for type checking, so autodoc does not know its module.
+nitpick_ignore += [("py:class", "PathLike")]
 # Most examples are typed into a shell.
 highlight_language = "console"
 
