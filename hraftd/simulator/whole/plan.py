@@ -544,13 +544,16 @@ def _etcd_users(plan: Plan, rng: Random) -> Plan:
     )
 
 
-#: Each theme's function, and its relative frequency. One with 0 has to be asked for.
+#: Each theme's function, and its relative frequency.
 THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "anything": (_anything, 6),
     "full quota": (_full_quota, 1),
     "one bad node": (_one_bad_node, 3),
     "disasters": (_disasters, 4),
-    "old disks": (_old_disks, 8),
+    "old disks": (_old_disks, 4),
+    "etcd users": (_etcd_users, 2),
+    "planned work": (_planned_work, 1),
+    "shared entries": (_shared_entries, 1),
     "restored volumes": (_restored_volumes, 3),
     "failovers": (_failovers, 4),
     "forwarded lists": (_forwarded_lists, 1),
@@ -572,7 +575,4 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "damaged replicas": (_damaged_replicas, 2),
     "in memory": (_in_memory, 1),
     "wrong starts": (_wrong_starts, 1),
-    "shared entries": (_shared_entries, 0),
-    "planned work": (_planned_work, 0),
-    "etcd users": (_etcd_users, 0),
 }
