@@ -218,7 +218,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The data of {{ $labels.instance }} differs from the majority's"
-          description: Replace the node, as its log and hraftd status describe.
+          description: Do what hraftd status says. After a restore, this node may have the newest data.
 
       - alert: HraftdReplicasDisputed
         expr: hraftd_replicas_disputed > 0
