@@ -1,4 +1,4 @@
-"""``python -m tests.check`` runs the linter, the type checker and the quick tests."""
+"""``python -m tests.check`` runs the linter, mypy, and the quick and medium tests."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 #: Each is the arguments of ``python -m``. The quickest come first.
-CHECKS = ("ruff check .", "ruff format --check .", "mypy", "pytest")
+CHECKS = ("ruff check .", "ruff format --check .", "mypy", "pytest", "pytest -m medium")
 
 
 def main() -> int:

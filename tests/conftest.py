@@ -12,6 +12,7 @@ from __future__ import annotations
 import gc
 import os
 import random
+import re
 import signal
 import time
 from functools import cache
@@ -77,6 +78,8 @@ _EVERY_CHANGE = {
 #: The marker expressions that select the quick tests, and only slow tests.
 _QUICK = "not slow and not medium"
 _ONLY_SLOW = "slow", "slow and not exhaustive", "exhaustive"
+
+_MARK_OF_WHOLE_FILE = re.compile(r"^pytestmark = pytest\.mark\.(medium|slow)$", re.M)
 
 #: Files that take a minute or so, and so start first. One that started last would keep
 #: one worker busy while the others are idle.
@@ -206,13 +209,16 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if collection_path.suffix != ".py" or _names_tests(config):
         return None
     is_slow, asked_for = _is_slow(_place(collection_path)), config.option.markexpr
-    if asked_for in (_QUICK, "not slow"):
+    source = collection_path.read_text("utf-8")
+    if asked_for == _QUICK:
+        return is_slow or bool(_MARK_OF_WHOLE_FILE.search(source)) or None
+    if asked_for == "not slow":
         return is_slow or None
     if asked_for == "medium":
-        return "mark.medium" not in collection_path.read_text("utf-8") or None
+        return "mark.medium" not in source or None
     if asked_for in _ONLY_SLOW and not is_slow:
         # Individual tests in these files may be marked as slow.
-        return "mark.slow" not in collection_path.read_text("utf-8") or None
+        return "mark.slow" not in source or None
     return None
 
 

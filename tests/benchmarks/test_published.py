@@ -32,6 +32,7 @@ def test_published_results_cover_every_group_and_are_free_of_errors(
         assert any(saved.contenders(each.name) for each in group), name
 
 
+@pytest.mark.medium
 def test_published_tables_match_the_saved_results(saved: Results) -> None:
     assert (DOCS / "figures.rst").read_text("utf-8") == as_rst(saved), HINT
 

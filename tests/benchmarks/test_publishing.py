@@ -16,6 +16,8 @@ from tests.benchmarks.test_report import everything
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.medium
+
 OLD_README = "On one machine with\na core.\n"
 
 

@@ -169,6 +169,7 @@ def test_report_lists_errors_elections_and_skipped_systems() -> None:
         assert "no request failed" not in text
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "words", ["Target", ", met", "missed", "0.3.0", "That version"]
 )

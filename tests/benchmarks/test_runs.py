@@ -211,6 +211,7 @@ def test_interrupted_run_stops_all_its_servers(tmp_path: Path, number: int) -> N
         assert list(tmp_path.glob("hraftd-bench-*")) == []
 
 
+@pytest.mark.medium
 def test_sigterm_during_server_startup_ends_the_benchmark_run(tmp_path: Path) -> None:
     """It does so even where Python ignores exceptions."""
     code = f"""

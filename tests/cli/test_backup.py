@@ -40,6 +40,7 @@ class _Bytes(io.TextIOWrapper):
         return self._is_terminal
 
 
+@pytest.mark.medium
 def test_restore_brings_back_exactly_the_keys_in_the_backup(tmp_path: Path) -> None:
     shell = Shell()
     for number in range(20):
@@ -197,6 +198,7 @@ def test_restoring_an_invalid_backup_fails_and_keeps_all_keys(
     assert shell.run("get a").out == "b\n"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("change", "said"),
     [
@@ -272,6 +274,7 @@ def _backup_from(shell: Shell, file: Path, cluster: str) -> bytes:
     return data
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("endpoints", ["localhost:11000", THREE])
 def test_backup_of_another_cluster_is_kept_until_it_is_moved_away(
     tmp_path: Path, endpoints: str
@@ -309,6 +312,7 @@ def test_recovery_does_not_make_a_backup_another_clusters(tmp_path: Path) -> Non
     assert file.read_bytes() != old
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("endpoints", ["localhost:11000", THREE])
 @pytest.mark.parametrize("names", ["ab", "aa"])
 def test_overlapping_backups_both_succeed(

@@ -92,6 +92,7 @@ def test_export_is_sorted_with_one_key_per_line(shell: Shell) -> None:
     assert shell.run("export").status == USAGE
 
 
+@pytest.mark.medium
 def test_export_and_import_round_trip_exactly(shell: Shell) -> None:
     names = [
         "",
@@ -187,6 +188,7 @@ def test_export_is_utf8_in_any_locale(shell: Shell) -> None:
     assert shell.run("export ''").out == '{\n  "a": "✓"\n}\n'
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("document", "options", "status"),
     [
@@ -214,6 +216,7 @@ def test_import_preserves_the_ttl_of_a_changed_key(shell: Shell) -> None:
     assert shell.run("ttl permanent").out == "none\n"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("key", "counts"),
     [
@@ -266,6 +269,7 @@ def test_import_over_the_size_limit_changes_nothing(shell: Shell) -> None:
     assert stored(shell) == {}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_key", [True, False])
 def test_oversized_key_or_value_is_reported_with_its_line_number(
     shell: Shell, is_key: bool
@@ -310,6 +314,7 @@ def test_export_is_not_delayed_by_concurrent_no_op_writes(
     assert shell.group.clock.seconds() - start < 2
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "text"),
     [
@@ -332,6 +337,7 @@ def test_user_chooses_one_of_several_documents(
         assert stored(shell) == {"a": number}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "document",
     [

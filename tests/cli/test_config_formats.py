@@ -311,6 +311,7 @@ BROKEN_YAML = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("extension", "content", "line", "reason"),
     BROKEN,
@@ -324,6 +325,7 @@ def test_parse_error_includes_the_file_name_and_line_number(
     assert reason in message
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("either_loader")
 @pytest.mark.parametrize(
     ("content", "line", "reason"), BROKEN_YAML, ids=range(len(BROKEN_YAML))
@@ -423,6 +425,7 @@ REPETITIVE = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("extension", "start", "piece", "end"), REPETITIVE)
 def test_long_values_need_memory_in_proportion_to_their_size(
     extension: str, start: str, piece: str, end: str, monkeypatch: pytest.MonkeyPatch

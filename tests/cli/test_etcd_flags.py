@@ -202,6 +202,7 @@ def test_error_names_the_flag(line: str, named: str) -> None:
         settings_for(line)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("flag", flags.HONOURED)
 def test_no_value_gives_an_error_that_names_an_option_of_hraftd(flag: str) -> None:
     odd = ("-1", "1e99", "a b", "http://:0", "http://localhost:2380", "http://a_:99999")

@@ -198,6 +198,7 @@ def test_watch_prints_one_line_per_change_until_ctrl_c(shell: Shell) -> None:
 # Failures.
 
 
+@pytest.mark.medium
 def test_slow_request_notice_is_printed_once_and_only_on_a_terminal() -> None:
     told = "no response yet from localhost:11000; retrying for up to 8 s\n"
     shell = Shell(output=Terminal)
@@ -223,6 +224,7 @@ def test_command_fails_fast_when_no_node_is_listening(
     )
 
 
+@pytest.mark.medium
 def test_write_without_a_majority_exits_with_status_4_or_5() -> None:
     """The status is 4 if the outcome is unknown, and 5 if nothing was written."""
     shell = Shell()
@@ -260,6 +262,7 @@ def test_json_output_preserves_undecodable_bytes_in_a_file_name() -> None:
 # On a terminal.
 
 
+@pytest.mark.medium
 def test_printing_a_table_to_a_terminal_is_as_fast_as_to_a_pipe() -> None:
 
     def seconds(output: io.StringIO) -> float:
@@ -315,6 +318,7 @@ def test_delete_prefix_removes_only_the_matching_keys(shell: Shell) -> None:
     assert json.loads(shell.run("delete --prefix tree/ --json").out)["deleted"] == 0
 
 
+@pytest.mark.medium
 def test_ttl_can_be_displayed_changed_and_preserved_on_set() -> None:
     shell = Shell()
     assert shell.run("ttl a").status == shell.run("ttl a 1h").status == CONDITION_FAILED

@@ -58,6 +58,7 @@ def test_status_lists_all_members_and_identifies_the_leader() -> None:
     assert all(row[-2:] == ["1", "key"] for row in rows.values())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("form", ["", "--json"])
 def test_status_check_fails_if_there_is_a_warning(form: str) -> None:
     shell = Shell()
@@ -231,6 +232,7 @@ def test_status_waits_only_two_seconds_for_a_hanging_member() -> None:
     assert shell.group.clock.seconds() - before < 4
 
 
+@pytest.mark.medium
 def test_status_fits_80_columns_and_colours_the_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -310,6 +312,7 @@ def test_status_picks_the_higher_term_if_two_nodes_claim_to_be_the_leader() -> N
     assert "Leader: node1, term 3" in shell.run("status --endpoint localhost:11002").out
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("tolerated", "silence", "said", "why"),
     [

@@ -327,6 +327,7 @@ if sys.platform != "win32":
     ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("arguments", "said"), WRONG, ids=[" ".join(words)[:40] for words, _ in WRONG]
 )

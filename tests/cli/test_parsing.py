@@ -296,6 +296,7 @@ def test_node_starts_if_its_existing_directory_is_named_after_a_newer_command(
         read_options(name, [])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("words", "shown"),
     [

@@ -283,6 +283,7 @@ def _check_outcome(
     assert operator.members == NEW
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_secure", [False, True])
 @pytest.mark.parametrize(
     ("responses", "refusal"),
@@ -311,6 +312,7 @@ def test_recover_refuses_unless_a_running_member_shows_that_it_has_no_leader(
         _check_outcome(operator, capsys, refusal)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("certificate", "leader", "refusal"),
     [
@@ -339,6 +341,7 @@ def test_recover_presents_the_client_certificate(
         _check_outcome(operator, capsys, refusal)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("client_url", ["none", "closed", "shared"])
 @pytest.mark.parametrize(
     ("responses", "refusal"),
@@ -358,6 +361,7 @@ def test_recover_asks_the_raft_port_if_the_http_address_does_not_lead_to_the_mem
         _check_outcome(operator, capsys, refusal)
 
 
+@pytest.mark.medium
 def test_recover_refuses_until_a_frozen_member_is_stopped(
     operator: _Operator,
     capsys: pytest.CaptureFixture[str],

@@ -63,6 +63,7 @@ def scripts(tmp_path: Path) -> Path:
     return tmp_path
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("typed", "proposed"), TYPED)
 def test_bash_completes_commands_options_and_values(
     scripts: Path, typed: str, proposed: set[str]
@@ -80,6 +81,7 @@ def test_bash_completes_commands_options_and_values(
     assert set(run("bash", "-c", program).split()) == proposed
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("typed", "proposed"), TYPED)
 def test_fish_completes_commands_options_and_values(
     scripts: Path, typed: str, proposed: set[str]

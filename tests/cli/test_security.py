@@ -303,6 +303,7 @@ def test_access_errors_suggest_a_fix_and_never_show_a_password(
         assert "\n" not in ran.err
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("command", ["get x", "watch x", "status", "backup -"])
 def test_client_configured_for_tls_reports_that_the_cluster_does_not_use_tls(
     ask: Ask, secure: Path, command: str

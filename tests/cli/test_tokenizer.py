@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 import sys
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -14,6 +15,7 @@ from hraftd.cli.client.tokenizer import Lines
 _LETTERS = "ab é\n\t'\"" + ("" if sys.platform == "win32" else "\\")
 
 
+@pytest.mark.medium
 @settings(deadline=None)
 @given(st.text(_LETTERS, max_size=12))
 def test_tokenizer_splits_words_like_shlex(text: str) -> None:
@@ -26,6 +28,7 @@ def test_tokenizer_splits_words_like_shlex(text: str) -> None:
     assert Lines().add(f"{text}\n") == expected
 
 
+@pytest.mark.medium
 def test_quoted_value_of_thousands_of_lines_is_read_quickly() -> None:
     value = 'it\'s \\"here\\"\n' * 50_000
     lines = Lines()

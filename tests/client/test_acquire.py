@@ -196,6 +196,7 @@ def hold_without_block(lock: Any) -> Callable[[], object]:
     return lock.release
 
 
+@pytest.mark.medium
 @pytest.mark.filterwarnings("error::RuntimeWarning")
 @pytest.mark.parametrize("is_shared", [True, False])
 @pytest.mark.parametrize("hold", [hold_in_generator, hold_in_stack, hold_without_block])

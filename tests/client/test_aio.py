@@ -143,6 +143,7 @@ def test_cancelling_an_acquisition_at_any_moment_leaves_the_lock_free(run: Run) 
     run(work)
 
 
+@pytest.mark.medium
 def test_asyncio_timeout_and_client_timeout_both_stop_retries(run: Run) -> None:
 
     async def work(_: Client) -> None:

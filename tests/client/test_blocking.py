@@ -325,6 +325,7 @@ def test_closing_the_client_closes_idle_connections() -> None:
     node.end()
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(os.name == "nt", reason="Windows has no such signals")
 @pytest.mark.filterwarnings("ignore:waiting for the lock 'mine'")
 def test_ctrl_c_cancels_a_pending_lock_acquisition(

@@ -59,6 +59,7 @@ def occupy(world: World) -> list[Deferred[Any]]:
     return [call.addErrback(lambda _: None) for call in calls]
 
 
+@pytest.mark.medium
 @both_transports
 def test_crowd_is_served_in_order_on_a_limited_number_of_connections() -> None:
     world = World(A)
@@ -69,6 +70,7 @@ def test_crowd_is_served_in_order_on_a_limited_number_of_connections() -> None:
         assert abs(int(asked.target.removeprefix("/key/")) - position) < MAX_IN_FLIGHT
 
 
+@pytest.mark.medium
 @both_transports
 @pytest.mark.parametrize("reaction", [SILENT, led_by(B)], ids=["hung", "follower"])
 def test_queued_calls_learn_from_the_calls_ahead_of_them(reaction: Any) -> None:
@@ -105,6 +107,7 @@ def test_crowd_takes_turns_on_open_connections_while_few_new_ones_are_opened(
         call.addErrback(lambda _: None).cancel()
 
 
+@pytest.mark.medium
 @both_transports
 def test_retry_does_not_wait_for_the_whole_queue_again() -> None:
     world = World(A, B)
@@ -213,6 +216,7 @@ def close(client: Any) -> None:
         asyncio.run(closing)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["blocking", "aio"])
 def test_threads_and_tasks_wait_for_a_connection(kind: str, listener: Listener) -> None:
     """The node accepts no further connections, so all other calls must reuse one."""

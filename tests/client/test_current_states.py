@@ -110,6 +110,7 @@ def test_mirror_moves_forward_through_states_that_existed() -> None:
         shown.clear()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("key", ["p/watched", "elsewhere"])
 @pytest.mark.usefixtures("_nodes_of_each_age")
 def test_mirror_reaches_the_index_of_a_write(key: str, request) -> None:

@@ -105,6 +105,7 @@ def run_blocking(coroutine):
     return end.value.value
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["function", "generator", "context manager"])
 @pytest.mark.parametrize("flavour", ["blocking", "asyncio", "twisted"])
 def test_generated_function_sees_the_same_with_and_without(address, flavour, kind):
@@ -171,6 +172,7 @@ def drop():
 
 
 # Python itself complains about a cleanup that waits without asyncio.
+@pytest.mark.medium
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("cleanup_waits", [False, True])
 def test_slow_generator_keeps_its_lock_until_it_is_dropped(drop, cleanup_waits):

@@ -71,6 +71,7 @@ def test_another_node_may_know_more_than_one_that_has_just_started():
     assert write(world, SILENT, too_old(500, 0.1), done(501)) == 501
 
 
+@pytest.mark.medium
 def test_queued_calls_take_the_index_that_earlier_ones_have_learned():
     world, count = World(A), 4 * MAX_IN_FLIGHT
     world[A].otherwise = lambda asked: (

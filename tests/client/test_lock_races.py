@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
     from hraftd.client import Lock
 
+pytestmark = pytest.mark.medium
+
 NAME, TTL, STEP = "job", 3, 0.05
 
 #: A holder keeps its lock despite such delays in both directions, in seconds.

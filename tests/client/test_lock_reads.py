@@ -82,6 +82,7 @@ def test_each_page_of_a_listing_has_the_level_of_its_own_time(levels) -> None:
     assert levels == [None, FRESH]
 
 
+@pytest.mark.medium
 def test_exclusive_functions_of_the_other_clients(address: str, levels) -> None:
     with blocking.Client(address) as client:
         client.exclusive("job", 60)(lambda: (client.get("a"), [*client.items("a")]))()

@@ -33,6 +33,7 @@ def start_in_outage(path, prefix="k"):
     return mirror
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("outage", OUTAGES)
 def test_mirror_starts_from_its_cache_and_catches_up(path, outage, caplog):
     world, seen = World(A), []
@@ -153,6 +154,7 @@ def test_cache_does_not_hide_a_refusal(path, refusal):
         world.result_of(world.client.mirror("k", cache=path).start())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("refusal", [WRONG_PASSWORD, THROTTLED])
 def test_mirror_follows_again_once_its_password_works(refusal, caplog):
     world = RealWorld()

@@ -49,6 +49,7 @@ def test_client_knows_every_code() -> None:
     assert {code.value for code in ErrorCode} == CODES
 
 
+@pytest.mark.medium
 @gateway_errors
 @pytest.mark.parametrize("status", [404, 409, 410, 412])
 def test_gateways_4xx_says_nothing_about_the_data(status: int, content: Any) -> None:
@@ -65,6 +66,7 @@ def test_gateways_4xx_says_nothing_about_the_data(status: int, content: Any) -> 
         assert (raised.value.status, raised.value.code) == (status, None)
 
 
+@pytest.mark.medium
 @gateway_errors
 @pytest.mark.parametrize("status", [502, 503, 504])
 def test_gateways_5xx_leaves_the_outcome_unknown(status: int, content: Any) -> None:

@@ -88,6 +88,7 @@ def test_refusal_explains_a_permanent_key_and_names_no_holder(wait):
         take(world, world.client.lock("counter", TTL, wait=wait))
 
 
+@pytest.mark.medium
 def test_waits_that_end_by_themselves_are_not_logged(caplog):
     """The holders are a plain key with a TTL, a living program and a dead one."""
     world = RealWorld()

@@ -27,6 +27,7 @@ def assert_stays(world: RealWorld, seconds: float) -> None:
         world.pass_time(0.25)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("overlap", [0, 0.9, 1.2, 4])
 @pytest.mark.parametrize("new_ttl", [1, TTL, 4, 12])
 def test_only_the_successor_removes_the_key(overlap: float, new_ttl: float) -> None:

@@ -70,6 +70,7 @@ def test_get_without_an_etag_takes_the_index_from_a_listing(
     assert world.asked[1].target == "/key?prefix=k&limit=1&level=linearizable"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("status", [301, 307, 308, 400, 401, 403, 404, 405, 413])
 @pytest.mark.parametrize("method", ["set", "get", "remove"])
 def test_proxys_rejection_is_reported_at_once(status: int, method: str) -> None:
@@ -102,6 +103,7 @@ def test_rejection_is_reported_at_once_while_the_proxy_hides_the_leader() -> Non
         world.result_of(world.client.set("k", "v"), 0.01)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("scripts", "outcome"),
     [
@@ -143,6 +145,7 @@ def test_renewal_outlasts_a_proxys_rejections() -> None:
     assert world.result_of(world.client._renew(Absent("k"), Set("k", "v"))).succeeded
 
 
+@pytest.mark.medium
 def test_only_a_new_watch_fails_when_the_proxies_reject_it() -> None:
     world = World(A, B)
     world[A].script.append(HEAD + chunk(b""))

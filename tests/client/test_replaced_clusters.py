@@ -58,6 +58,7 @@ class ReplacedNode:
 NEW_INDEXES = [1, OLD_INDEX, OLD_INDEX + 1, 1000]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("new_index", NEW_INDEXES)
 @pytest.mark.parametrize("requests", range(6))
 def test_mirror_shows_only_states_that_existed(requests: int, new_index: int) -> None:
@@ -70,6 +71,7 @@ def test_mirror_shows_only_states_that_existed(requests: int, new_index: int) ->
     assert [state for state in shown if state not in (OLD, CHANGED, NEW)] == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("new_index", NEW_INDEXES)
 @pytest.mark.parametrize("requests", range(7))
 def test_export_reads_one_cluster_or_fails(requests: int, new_index: int) -> None:
@@ -78,6 +80,7 @@ def test_export_reads_one_cluster_or_fails(requests: int, new_index: int) -> Non
         assert world.result_of(read_prefix(world.client, "")) in (OLD, NEW)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("new_index", NEW_INDEXES)
 @pytest.mark.parametrize("status_is_allowed", [True, False])
 def test_wait_is_not_satisfied_by_an_index_of_the_old_cluster(

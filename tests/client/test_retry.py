@@ -61,6 +61,7 @@ TOO_LARGE = FakeResponse(413, {"error": "too large"})
 CONDITION_FAILED = FakeResponse(412, {"error": "not met", "value": "w", "index": 8})
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("request_", "nodes", "outcome", "asked"),
     [

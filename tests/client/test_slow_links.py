@@ -48,6 +48,7 @@ def transfer(world: World, direction: str) -> Any:
 both_directions = pytest.mark.parametrize("direction", ["upload", "download"])
 
 
+@pytest.mark.medium
 @both_directions
 @pytest.mark.parametrize("nodes", [[A], [A, B]], ids=["one node", "two nodes"])
 def test_slow_transfer_succeeds_on_its_first_connection(

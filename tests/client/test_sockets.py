@@ -134,6 +134,7 @@ def test_connection_is_reused_for_consecutive_requests(
     assert connection.recv(1) == b""
 
 
+@pytest.mark.medium
 def test_large_bodies_are_sent_and_received_intact(
     caller: Caller, listener: Listener
 ) -> None:
@@ -183,6 +184,7 @@ def test_restore_that_is_refused_during_its_upload_closes_its_connection(
             pass
 
 
+@pytest.mark.medium
 def test_request_to_an_unresponsive_node_times_out(caller: Caller) -> None:
     error = caller.start("get", "k", timeout=0.2).exception(DEADLINE)
     assert isinstance(error, Unavailable)

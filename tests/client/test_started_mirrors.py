@@ -136,6 +136,7 @@ def test_asyncio_mirror_can_be_reused_on_another_event_loop(
         len(mirror)
 
 
+@pytest.mark.medium
 @forks
 @pytest.mark.parametrize("kind", ["blocking", "asyncio"])
 def test_a_mirror_continues_in_both_processes_after_a_fork(
@@ -221,6 +222,7 @@ OUTAGES = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("outage", OUTAGES)
 def test_optional_mirror_starts_empty_and_fills_after_the_outage(
     outage: str, caplog: pytest.LogCaptureFixture

@@ -66,6 +66,7 @@ def detour() -> World:
     return world
 
 
+@pytest.mark.medium
 def test_unreachable_leader_delays_only_the_first_write(detour: World) -> None:
     detour[A].asked.clear()
     writes = 60
@@ -128,6 +129,7 @@ def test_suspect_is_used_again_when_the_other_nodes_cannot_help() -> None:
     assert world.result_of(world.client.set("k", "v"), 2) == 2
 
 
+@pytest.mark.medium
 def test_records_of_former_leaders_are_bounded() -> None:
     world = World(A)
     for port in range(1, 2 * MAX_ADDRESSES):
@@ -177,6 +179,7 @@ class OneName(World):
         return gatherResults([self.client.set("k", "v") for _ in range(count)])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("rotates", [False, True], ids=["fixed", "round robin"])
 @pytest.mark.parametrize("calls", [1, 2, 3, 4])
 def test_concurrent_calls_all_leave_a_hung_ip_address(

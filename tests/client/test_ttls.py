@@ -44,6 +44,7 @@ def test_ttl_can_be_read_and_changed(world: RealWorld) -> None:
         client.set("a", "2", ttl=1, keep_ttl=True)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("has_old_member", [False, True])
 def test_update_keeps_the_ttl(world: RealWorld, monkeypatch, has_old_member) -> None:
     client, result = world.client, world.result_of

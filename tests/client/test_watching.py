@@ -205,6 +205,7 @@ def test_watch_gets_compacted_changes_from_another_node(
     assert [change.value for change in seen] == ["1", "2"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("nodes", [(A, B), (B, A)])
 @pytest.mark.parametrize(
     "other",
@@ -331,6 +332,7 @@ def test_watch_that_cannot_start_raises_unavailable_within_the_timeout() -> None
         world.result_of(world.client.watch().__anext__(), 3.5)
 
 
+@pytest.mark.medium
 def test_open_watch_keeps_reconnecting_unless_its_reconnect_timeout_expires() -> None:
     for patience in (None, 5.0):
         world = World(A, timeout=3.0)

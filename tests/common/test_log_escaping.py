@@ -12,6 +12,7 @@ import unicodedata
 from types import SimpleNamespace
 from urllib.parse import quote
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from twisted.logger import Logger, globalLogPublisher, textFileLogObserver
@@ -20,6 +21,8 @@ from hraftd.common.log_escaping import escape_for_other_observers
 from hraftd.node.logs.log_lines import LogLines, StreamOutput
 from hraftd.replicated.runtime.hosting import _to_logging
 from tests.web.test_audit import Audited
+
+pytestmark = pytest.mark.medium
 
 FORGED = '\n  File "forged.py", line 1, in x\n2026-01-01T00:00:00+0000 node0 leads\n'
 TEXTS = st.lists(

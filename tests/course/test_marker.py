@@ -47,6 +47,7 @@ def test_mistake_is_told_in_a_short_story(marker_of, name):
         assert method in tell(run).splitlines()[-1]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("words", REMARKS)
 def test_safe_mistake_gets_its_remark(marker_of, words):
     marker = marker_of(edited(SOLUTION.read_text("utf-8"), *REMARKS[words]), 3)

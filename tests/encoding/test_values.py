@@ -115,6 +115,7 @@ def test_malformed_value_is_refused(data: bytes, why: str) -> None:
         decode_value(data)
 
 
+@pytest.mark.medium
 @given(st.sampled_from([b"", b"l", b"o", b"s"]), st.binary(max_size=40))
 @settings(max_examples=300, deadline=None)
 def test_value_decoder_accepts_only_canonical_encodings(

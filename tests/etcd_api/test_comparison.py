@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from hraftd.gateway.writes.version_gate import VersionGate
 from tests.etcd_api import WithNode
 from tests.etcd_api.comparison import EVERYTHING, REQUESTS, WAIT, comparable, recorded
+
+pytestmark = pytest.mark.medium
 
 
 class ComparisonTests(WithNode):

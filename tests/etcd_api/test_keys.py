@@ -286,6 +286,7 @@ class MixedVersionTests(SynchronousTestCase):
         body = json.dumps(fields).encode()
         return self.cluster.start(name, "POST", f"/v3/{method}", body)
 
+    @pytest.mark.medium
     def test_concurrent_puts_each_return_a_different_prev_kv(self) -> None:
         pending = [
             self.start(name, "kv/put", **kv("a", f"{name}{number}", prev_kv=True))

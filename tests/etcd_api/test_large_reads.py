@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
@@ -16,6 +17,8 @@ from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.grpc import Client, framed, message, parse
 from tests.tools.grpc_codes import Code
 from tests.web import Browser, OneNode
+
+pytestmark = pytest.mark.medium
 
 BUDGET = 200_000
 ALL = {"key": b64("\0"), "range_end": b64("\0")}

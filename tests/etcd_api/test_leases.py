@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.kv.codec import encode_command
@@ -61,6 +62,7 @@ class LeaseTests(WithNode):
         self.response_to("lease/grant", TTL=10, ID=7)
         assert self.keys() == []
 
+    @pytest.mark.medium
     def test_all_keys_of_a_lease_are_deleted_in_one_revision(self) -> None:
         """Any number of keys is deleted at once, on expiry and on revocation."""
         for lease in (1, 2):
@@ -191,6 +193,7 @@ class ClusterTests(SynchronousTestCase):
             revision = response.get("result", response)["header"]["revision"]
             assert int(revision) >= int(put.json["header"]["revision"])
 
+    @pytest.mark.medium
     def test_lease_ttl_is_paused_while_the_cluster_has_no_majority(self) -> None:
         group = self.cluster.group
         self.ask("lease/grant", TTL=3, ID=2)
@@ -201,6 +204,7 @@ class ClusterTests(SynchronousTestCase):
         assert all(store.record("etcd/lease/2") for store in group.stores.values())
         group.until(lambda: group.stores["b"].record("etcd/lease/2") is None, 120)
 
+    @pytest.mark.medium
     def test_leader_changes_do_not_keep_a_lease_alive(self) -> None:
         group = self.cluster.group
         self.ask("lease/grant", TTL=3, ID=2)

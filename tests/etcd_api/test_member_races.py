@@ -232,6 +232,7 @@ def run(seed: int) -> None:
     assert races.group.failures == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("number", range(30))
 def test_overlapping_calls_and_joins_take_effect_in_some_order(number: int) -> None:
     run(SEED + number)
@@ -369,6 +370,7 @@ def test_new_leader_admits_nobody_until_it_has_applied_its_log(
     assert "still applying its log" in cluster.join("d", "a").json["error"]
 
 
+@pytest.mark.medium
 def test_refused_removal_does_not_undo_an_overlapping_one() -> None:
     races, number = with_learner()
     refused = Request(REMOVE, "d", number)

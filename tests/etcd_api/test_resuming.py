@@ -222,6 +222,7 @@ def test_no_change_is_skipped_whatever_has_been_forgotten(seed: int) -> None:
         assert until < min(due, default=began + 1)
 
 
+@pytest.mark.medium
 def test_many_deletions_stay_bounded_and_cast_no_doubt_on_other_prefixes() -> None:
     rng, deletions = random.Random(0), Deletions(Tuning(deletion_bytes=10_000))
     names = [f"locks/{rng.getrandbits(64):x}" for _ in range(2000)]

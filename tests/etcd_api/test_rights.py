@@ -6,6 +6,7 @@ import json
 from itertools import product
 from typing import Any
 
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.kv.etcd.layout import name_of, shared_prefix
@@ -96,6 +97,7 @@ class RightsTests(SynchronousTestCase):
         connection.node.clock.advance(1)
         assert connection.transport.value().startswith(b"HTTP/1.1 403")
 
+    @pytest.mark.medium
     def test_token_is_accepted_in_the_grpc_metadata_header(self) -> None:
         login = {"name": "some", "password": f"some{SECRET}"}
         token = self.ask(None, "auth/authenticate", **login)[1]["token"]
@@ -133,6 +135,7 @@ class RightsTests(SynchronousTestCase):
             assert (code, answer["code"]) == (401, 16)
             assert answer["message"] == "etcdserver: invalid auth token"
 
+    @pytest.mark.medium
     def test_authenticate_returns_a_token_for_the_authorization_header(self) -> None:
         """Clients send the token as the entire header value."""
         name, password = "all", f"all{SECRET}"

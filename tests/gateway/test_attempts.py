@@ -162,6 +162,7 @@ def test_nothing_runs_twice_in_a_random_history(kind, seed):
     assert "attempt_too_old" in {refusal.code.value for refusal in refusals}
 
 
+@pytest.mark.medium
 @both
 @pytest.mark.parametrize(
     ("applied", "unapplied"),
@@ -213,6 +214,7 @@ def test_new_leader_first_applies_what_it_has_inherited():
     assert writes.runs()["late"] == 1
 
 
+@pytest.mark.medium
 @both
 @pytest.mark.parametrize("restarts", [False, True])
 def test_refusal_offers_an_index_that_works(kind, restarts):

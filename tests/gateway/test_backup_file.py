@@ -35,6 +35,7 @@ def read(*parts: bytes) -> list[bytes]:
     return pieces
 
 
+@pytest.mark.medium
 @given(
     pieces=st.lists(st.binary(min_size=1, max_size=50), min_size=1, max_size=5),
     cuts=st.lists(st.integers(0, 400), max_size=8),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from attrs import evolve
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
@@ -118,6 +119,7 @@ class ForwardTests(Scripted):
         [(_, (request, _), _)] = self.server.asked
         assert request == ClientRequest(encode_command(command))
 
+    @pytest.mark.medium
     def test_data_replaced_by_a_huge_write_is_freed_incrementally(self) -> None:
         store = KeyValueStore()
         Gateway(self.server, store, self.clock)

@@ -125,6 +125,7 @@ def test_older_leader_is_sent_no_list(is_known_in_time) -> None:
     assert forwarded(group) == ([], 3)
 
 
+@pytest.mark.medium
 def test_outcomes_are_true_whenever_the_leader_changes() -> None:
     rng, group, writes = Random(SEED), cluster(), {}
     gateways = {name: gateway(group, name) for name in "abc"}

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
+import pytest
+
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.writes.quota import MARGIN
 from hraftd.interfaces import Applied
@@ -56,6 +58,7 @@ class QuotaTests(Cluster):
         self.count_accepted(lambda n: put(f"large{n}", VALUE))
         self.count_accepted(lambda n: put(f"small{n}"))
 
+    @pytest.mark.medium
     def test_non_ascii_keys_count_in_full_unless_they_are_exempt(self) -> None:
         def wide(number: int) -> Set:
             return put(f"\U0001f600{number:0500}")
@@ -106,12 +109,14 @@ class QuotaTests(Cluster):
         assert "is full" in self.failureResultOf(outcomes[0]).getErrorMessage()
         assert self.size <= QUOTA
 
+    @pytest.mark.medium
     def test_locks_use_a_bounded_margin_and_are_renewed_beyond_it(self) -> None:
         self.fill()
         assert self.count_accepted(lambda n: lock(f"lock{n}")) > 10
         assert self.size <= QUOTA * (1 + MARGIN)
         assert self.accepts(put("lock0", "holder", HOUR // 2))
 
+    @pytest.mark.medium
     def test_prolonged_keys_leave_room_for_locks(self) -> None:
         self.fill()
         for number in range(30):
@@ -125,6 +130,7 @@ class QuotaTests(Cluster):
             assert self.accepts(Delete(f"seen{number}"))
         assert self.size <= QUOTA * (1 + MARGIN / 2)
 
+    @pytest.mark.medium
     def test_long_lived_keys_and_overwrites_leave_room_for_locks(self) -> None:
         self.fill()
         assert self.count_accepted(lambda n: lock(f"seen{n}", HOUR)) > 1
@@ -199,10 +205,12 @@ class QuotaTests(Cluster):
         code = self.error_at_the_election_after_a_restart(entries=20, deletes=20)
         assert code is None
 
+    @pytest.mark.medium
     def test_new_leader_applies_a_long_log_before_it_checks_a_write(self) -> None:
         code = self.error_at_the_election_after_a_restart(entries=90)
         assert code is ErrorCode.QUOTA_EXCEEDED
 
+    @pytest.mark.medium
     def test_full_disk_keeps_half_of_its_room_for_deletes(self) -> None:
         room = self.quota = 100_000
         assert self.accepts(Set((("old", VALUE), ("held", "v")), HOUR))

@@ -73,6 +73,7 @@ class Store(KeyValueStore):
         return [key for (_, key, record, _), _ in changes if record is None]
 
 
+@pytest.mark.medium
 @seeds
 def test_map_changed_in_bulk_equals_a_dictionary(seed: int) -> None:
     rng = Random(seed)
@@ -94,6 +95,7 @@ def test_map_changed_in_bulk_equals_a_dictionary(seed: int) -> None:
         assert records.size == sum(len(key) + len(model[key]) for key in model)
 
 
+@pytest.mark.medium
 @seeds
 def test_keys_expire_by_their_latest_deadline_and_then_by_name(seed: int) -> None:
     rng = Random(seed)
@@ -204,6 +206,7 @@ def test_revocation_removes_each_key_that_still_has_the_lease(seed: int) -> None
     assert store.values().keys() - {"etcd/created"} == values.keys() - {*expected}
 
 
+@pytest.mark.medium
 @seeds
 def test_restore_replaces_the_backups_leased_keys_with_the_live_ones(seed: int) -> None:
     def divide(store: Store) -> tuple[dict, dict]:
@@ -221,6 +224,7 @@ def test_restore_replaces_the_backups_leased_keys_with_the_live_ones(seed: int) 
     assert restored_leased | others == unleased | leased
 
 
+@pytest.mark.medium
 @seeds
 def test_deletions_are_remembered_alike_together_and_one_at_a_time(seed: int) -> None:
     rng = Random(seed)

@@ -261,6 +261,7 @@ def test_out_of_range_times_are_refused_when_decoding(encoded: bytes) -> None:
         decode_command(encoded)
 
 
+@pytest.mark.medium
 @given(
     st.sampled_from(
         [

@@ -2,10 +2,14 @@
 
 from random import Random
 
+import pytest
+
 from hraftd.common.tuning import Tuning
 from hraftd.kv.etcd.deletions import Deletions
 from hraftd.kv.etcd.layout import name_of, span_of
 from tests.tools.seeds import SEED
+
+pytestmark = pytest.mark.medium
 
 
 def test_churn_under_some_prefixes_does_not_concern_their_siblings():

@@ -114,6 +114,7 @@ def store_with_leases():
     return store
 
 
+@pytest.mark.medium
 def test_forecast_is_what_applying_adds_however_many_entries_are_in_flight() -> None:
     rng, store = Random(SEED), store_with_leases()
     forecast, in_flight, freed = Forecast(store), deque(), 0
@@ -196,6 +197,7 @@ def test_waiter_that_takes_a_lock_adds_nothing() -> None:
     assert store.growth(taking).size <= 0
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("ttl", [None, HOUR])
 @pytest.mark.parametrize("prefix", ["", "😀" + "k" * 50], ids=["ASCII", "emoji"])
 def test_very_many_keys_count_as_new(ttl, prefix) -> None:

@@ -142,6 +142,7 @@ def test_store_restored_from_a_snapshot_evicts_the_same_idempotency_keys() -> No
         assert [*store.snapshot()] == [*copy.snapshot()]
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(
     sys.version_info >= (3, 14), reason="the collector knows every dictionary there"
 )

@@ -22,6 +22,7 @@ NOW = datetime(2027, 1, 1, tzinfo=UTC).timestamp()
 SIXTEEN_DIGITS = int((NOW - 86_400) * 10**6)
 
 
+@pytest.mark.medium
 @given(
     first=st.sampled_from([1, 5 * 10**9, SIXTEEN_DIGITS]),
     lives=st.lists(
@@ -44,6 +45,7 @@ def test_no_index_is_repeated_whichever_copy_replaces_a_lost_cluster(
         assert index < 2**53, "JavaScript and jq can still read it exactly"
 
 
+@pytest.mark.medium
 @given(now=st.floats(NOW, 2 * NOW))
 def test_second_recovery_within_one_count_of_the_clock_warns(now: float) -> None:
     first = continue_index(1, now)
@@ -55,6 +57,7 @@ def test_indexes_have_at_most_14_digits_for_decades() -> None:
     assert continue_index(1, datetime(2057, 1, 1, tzinfo=UTC).timestamp()) < 10**14
 
 
+@pytest.mark.medium
 @given(known=st.integers(0, 10**17), now=st.floats(0, 2 * NOW))
 def test_index_rises_whatever_the_clock_says(known: int, now: float) -> None:
     index = continue_index(known, now)
@@ -64,6 +67,7 @@ def test_index_rises_whatever_the_clock_says(known: int, now: float) -> None:
         assert index == known + MAY_BE_LOST
 
 
+@pytest.mark.medium
 @given(
     known=st.integers(0, 2 * 10**15),
     now=st.floats(0, 2 * NOW),

@@ -127,6 +127,7 @@ def test_incremental_apply_gives_the_same_result_as_applying_at_once(
         assert changes_in(in_steps) == changes_in(at_once)
 
 
+@pytest.mark.medium
 @settings(max_examples=50, deadline=None)
 @given(SETS, WRITES | ONCE, st.integers(0, 9))
 def test_partly_applied_command_has_no_effect_if_abandoned(
@@ -181,6 +182,7 @@ def test_watchers_are_not_notified_of_a_partly_applied_command() -> None:
     assert late.positions == [1]
 
 
+@pytest.mark.medium
 @settings(deadline=None)
 @given(COMMANDS)
 def test_incremental_encoding_matches_one_shot_encoding(command: Command) -> None:

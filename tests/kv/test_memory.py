@@ -32,6 +32,7 @@ def shorten(records: OrderedRecords, key: str) -> None:
     records.put_all([key], [b"done"])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("way", ["directly", "in a draft", "while frozen"])
 @pytest.mark.parametrize("order", ["rising", "falling", "random"])
 @pytest.mark.parametrize(

@@ -79,6 +79,7 @@ def test_changing_a_ttl_does_not_notify_watchers() -> None:
     assert store.history.read(0, "", 1, 10, 1000) == ([], None)
 
 
+@pytest.mark.medium
 def test_large_prefix_deletion_runs_incrementally_but_is_atomic() -> None:
     store = KeyValueStore()
     pairs = tuple((f"b/{number}", "") for number in range(30_000))

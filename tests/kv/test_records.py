@@ -125,6 +125,7 @@ def test_changes_to_a_working_copy_are_invisible_until_it_replaces_the_original(
     assert [size for _, size in sizes(records)] == counted
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("step", [1, -1, 7919])
 def test_tree_leaves_stay_balanced_for_any_insertion_order(step: int) -> None:
     """Leaves are neither large nor nearly empty."""
@@ -189,6 +190,7 @@ def test_listing_keys_visits_only_the_relevant_tree_leaves(
     assert sum(sorted_keys) <= listed + 2 * SMALL_LEAVES.leaf_keys
 
 
+@pytest.mark.medium
 def test_sorted_key_cache_holds_only_a_few_tree_leaves() -> None:
     """The cache stays correct while keys are added and removed."""
     records = OrderedRecords(SMALL_LEAVES)
@@ -209,6 +211,7 @@ def test_sorted_key_cache_holds_only_a_few_tree_leaves() -> None:
     assert len(records._leaves) > SMALL_LEAVES.sorted_leaves
 
 
+@pytest.mark.medium
 def test_equal_states_have_equal_snapshots() -> None:
     """The bytes of a snapshot do not depend on how the state was reached."""
     one, other = KeyValueStore(), KeyValueStore()

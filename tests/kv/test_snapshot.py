@@ -444,6 +444,7 @@ def random_items(rng: Random) -> list[tuple[bytes, bytes]]:
     return items
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("leaf_keys", [1, 5, 100])
 def test_keys_are_loaded_or_refused_alike_however_they_are_chunked(leaf_keys) -> None:
     rng = Random(leaf_keys)

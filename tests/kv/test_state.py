@@ -118,6 +118,7 @@ def test_reading_a_single_value_never_exceeds_the_result_size_limit() -> None:
     )
 
 
+@pytest.mark.medium
 def test_transaction_stops_reading_once_its_result_is_too_large(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

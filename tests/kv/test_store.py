@@ -188,6 +188,7 @@ def test_replaced_state_is_freed_incrementally_after_a_restore(held: _Held) -> N
     held.assert_freed_incrementally()
 
 
+@pytest.mark.medium
 def test_state_replaced_by_one_restore_is_freed_during_the_next_restore(
     held: _Held,
 ) -> None:

@@ -42,6 +42,7 @@ def test_slow_disk_delays_a_save() -> None:
     assert time.monotonic() >= began + SLOW_SECONDS
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "remedy",
     [

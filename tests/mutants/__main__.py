@@ -56,7 +56,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--some", type=int, metavar="N", help="only so many, chosen by --first-seed"
     )
-    parser.add_argument("--tests", action="store_true", help="run quick tests instead")
+    parser.add_argument("--tests", action="store_true", help="run unit tests instead")
     options = parser.parse_args(arguments)
     mutants = [
         mutant

@@ -1,5 +1,5 @@
 """
-Plants a bug, and runs schedules of the simulator, or quick tests, until one fails.
+Plants a bug, and runs schedules of the simulator, or unit tests, until one fails.
 
 Each bug is planted in a separate process, which imports the module through
 :class:`_Planter`. That changes the source before it is compiled, so the files are never
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
     from types import CodeType, ModuleType
 
-#: The quick tests that should detect a bug. The simulator's tests depend on luck.
+#: The unit tests that should detect a bug. The simulator's tests depend on luck.
 _FOLDERS = ("tests/raft", "tests/scenarios", "tests/server", "tests/gateway")
 
 #: Seconds that a schedule may take. It takes up to six on a quiet machine.
@@ -116,7 +116,7 @@ def check_passes_without_bug(mutant: Mutant, seed: int) -> None:
 
 
 def failing_test(mutant: Mutant) -> str | None:
-    """Return the first quick test that fails with the bug, if one does."""
+    """Return the first quick or medium test that fails with the bug, if one does."""
     failed = re.search(r"^FAILED (\S+)", _run(mutant, "tested"), re.M)
     return failed and failed[1]
 

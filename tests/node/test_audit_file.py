@@ -68,6 +68,7 @@ def numbered(number: int) -> LogLine:
     return LogLine(0, "info", json.dumps({"index": number, "text": "x" * 100}))
 
 
+@pytest.mark.medium
 def test_lines_are_buffered_until_a_full_disk_has_space_again(tmp_path: Path) -> None:
     """They are then written even if no further request arrives."""
     if (missing := why_no_small_disk()) is not None:

@@ -172,6 +172,7 @@ def test_used_directory_is_refused_unless_a_node_has_long_been_there() -> None:
     start()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_used", [False, True])
 def test_files_of_etcd_that_appear_after_an_import_are_not_ignored(is_used) -> None:
     restore(DATA, holding(b"old"), log(ALONE))

@@ -27,6 +27,8 @@ from tests.cli.test_etcd_flags import (
 )
 from tests.security.authority import SERVER, Authority, pem_of
 
+pytestmark = pytest.mark.medium
+
 PEERS = f"{PEER_TLS} --peer-trusted-ca-file ca"
 CLIENTS = f"{TLS} --trusted-ca-file ca"
 CA = Authority("ca")

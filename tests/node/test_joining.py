@@ -237,6 +237,7 @@ class BootstrapTests(SynchronousTestCase):
         self.seconds(10)
         assert leader.status().configuration.voter_ids == set("abcd"), "d joined later"
 
+    @pytest.mark.medium
     def test_nodes_do_not_wait_if_every_address_responds(self) -> None:
         for server_id in "abcd":
             self.start(server_id)
@@ -537,6 +538,7 @@ class NotJoinedTests(Joining):
     def test_refused_connection_is_logged_as_a_warning(self) -> None:
         assert "connection refused" in self.warned()
 
+    @pytest.mark.medium
     def test_failed_join_warning_quotes_the_leaders_refusal_or_suggests_a_fix(
         self,
     ) -> None:

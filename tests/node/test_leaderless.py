@@ -104,6 +104,7 @@ class DiagnosisTests(SynchronousTestCase):
     def seconds(self, seconds: float) -> None:
         self.network.settle(*[0.025] * round(seconds * 40))
 
+    @pytest.mark.medium
     def test_node_removed_while_partitioned_learns_of_its_removal_from_its_peers(
         self,
     ) -> None:
@@ -139,6 +140,7 @@ class DiagnosisTests(SynchronousTestCase):
         self.seconds(QUERY_SECONDS + 2)
         assert "stop c, move its data directory aside" in self.c.status().leaderless
 
+    @pytest.mark.medium
     def test_recovery_is_suggested_once_after_a_minute_without_a_majority(self) -> None:
         events = self.enterContext(capturedLogs())
 

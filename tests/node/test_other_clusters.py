@@ -123,6 +123,7 @@ def test_only_member_of_a_cluster_looks_for_a_second_cluster_too() -> None:
     assert cluster.group.servers["a"].other_clusters
 
 
+@pytest.mark.medium
 def test_connected_members_are_not_asked_and_a_stop_cancels_the_check() -> None:
     cluster, agent = Cluster(), SilentAgent()
     check = start_check(cluster, "a:11000", "b:11000", "c:11000", "x:1", agent=agent)

@@ -30,6 +30,7 @@ def test_pid_file_is_removed_if_it_contains_our_own_pid_or_no_pid(
     assert not file.exists()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "is_stale"), [("twistd", False), ("twistd -n hraftd", True), ("x", True)]
 )

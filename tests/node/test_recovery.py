@@ -244,6 +244,7 @@ def test_recovery_uses_the_whole_log_and_the_latest_configuration(
         assert len(node.store) == 2
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("last_index", "trailing"), [(0, 0), (4, 0), (4, 2), (5, 100), (7, 0), (7, 3)]
 )
@@ -388,6 +389,7 @@ def test_recovered_cluster_that_has_run_looks_newer_only_after_a_write(
             )
 
 
+@pytest.mark.medium
 def test_recovery_that_crashes_at_any_step_changes_nothing_and_can_be_repeated(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

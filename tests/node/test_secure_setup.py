@@ -57,6 +57,7 @@ def test_certificate_covers_all_node_addresses_and_the_hosts_in_the_names_file(
     } <= {str(name.value) for name in names.value}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "junk",
     ["a b", "a,b", "a:11000", "https://a", "a # b", "a..b", "10.0.0.300", "\x1b[2J"],
@@ -104,6 +105,7 @@ LINES = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "reason", "content"),
     [

@@ -113,6 +113,7 @@ def test_argument_exceeding_its_size_limit_is_rejected() -> None:
         Carrying.question.read(pieces(bytes(100_000)))
 
 
+@pytest.mark.medium
 @settings(deadline=None)
 @given(
     st.dictionaries(

@@ -115,6 +115,7 @@ class BoxStreamTests(SynchronousTestCase):
         assert self.transport.producerState == "paused"
 
 
+@pytest.mark.medium
 @settings(deadline=None)
 @given(boxes=BOXES, cuts=st.lists(st.integers(1, 40), max_size=20))
 def test_amp_boxes_are_parsed_exactly_as_twisted_parses_them(

@@ -87,6 +87,7 @@ def test_any_json_result_round_trips_whatever_its_length(
     assert answer.read(response_box(request_, outcome)) == outcome
 
 
+@pytest.mark.medium
 def test_oversized_result_is_reported_as_an_unknown_outcome() -> None:
     """The write is not undone."""
     with pytest.raises(errors.LeadershipLost, match="index 7 is"):
@@ -243,6 +244,7 @@ def test_each_outcome_in_a_list_round_trips() -> None:
     assert elsewhere.leader == LEADER
 
 
+@pytest.mark.medium
 def test_only_large_listed_results_are_refused_when_room_runs_out() -> None:
     # Halving the size leaves hardly any room, however much there was.
     large = [Applied(1, "x" * (MAX_PACKED >> shift), 0) for shift in range(12)]

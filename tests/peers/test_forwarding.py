@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+import pytest
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError, fail, succeed
 from twisted.protocols import amp
 from twisted.protocols.amp import BadLocalReturn
@@ -154,6 +155,7 @@ class LeaderUnreachableTests(ForwardingTestCase):
         assert self.peer_links.is_linked("n2")
         assert self.leader.asked == []
 
+    @pytest.mark.medium
     def test_request_that_cannot_be_encoded_fails_before_it_is_sent(self) -> None:
         """Other requests are not affected."""
         for request in (
@@ -226,6 +228,7 @@ class LimitTests(ForwardingTestCase):
     def fill_window(self):
         return self.ask(ClientRequest(bytes(MAX_FORWARDED_BYTES + 1)))
 
+    @pytest.mark.medium
     def test_number_of_unanswered_requests_is_limited(self) -> None:
         """At 1,000 unanswered requests, no more are sent until one is answered."""
         outcomes = [self.peer_links.ask("n2", WRITE, 60) for _ in range(MAX_FORWARDED)]
@@ -274,6 +277,7 @@ class LimitTests(ForwardingTestCase):
         self.failureResultOf(sent, NotConnected)
         self.failureResultOf(unsent, errors.LeaderUnreachable)
 
+    @pytest.mark.medium
     def test_timed_out_requests_still_count_towards_the_forwarding_limit(self) -> None:
         """Otherwise clients that keep retrying would fill the leader's memory."""
         for _ in range(MAX_FORWARDED):
@@ -288,6 +292,7 @@ class LimitTests(ForwardingTestCase):
 
 
 class RaftTrafficTests(ForwardingTestCase):
+    @pytest.mark.medium
     def test_raft_rpcs_succeed_while_forwarded_writes_are_at_their_limit(self) -> None:
         for size in (MAX_FORWARDED_BYTES // MAX_FORWARDED, MAX_COMMAND):
             request = ClientRequest(bytes(size))

@@ -30,6 +30,7 @@ def by_twisted(**arguments: object) -> bytes:
     return amp.AmpBox({amp.ASK: b"1a", amp.COMMAND: b"Greeting", **box}).serialize()
 
 
+@pytest.mark.medium
 @settings(deadline=None)
 @given(
     st.lists(

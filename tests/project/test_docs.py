@@ -58,6 +58,7 @@ def anchors_of(page: str) -> set[str]:
     return {"-".join(re.findall(r"[a-z0-9]+", title.lower())) for title in titles}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("page", [*PAGES, "CHANGELOG.rst"])
 def test_links_lead_to_a_section_unless_they_mean_the_whole_page(page: str) -> None:
     for text, target, section in links_of(page):
@@ -161,6 +162,7 @@ def _part(value: ast.expr) -> str:
             return "{}"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "page", ["docs/reference/node.rst", "docs/reference/errors.rst"]
 )

@@ -18,6 +18,7 @@ QUOTATION = re.compile(rf"``([^`]+)``\s+in\s+``({NAME.pattern})``")
 NAMED = re.compile(rf"``({NAME.pattern})``")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("page", PAGES)
 def test_code_names_and_snippets_in_the_docs_exist_in_the_source(page: str) -> None:
     """Each name resolves to source lines, and each quotation occurs once."""

@@ -186,6 +186,7 @@ def citations(text: str) -> set[str]:
     return found
 
 
+@pytest.mark.medium
 def test_every_paper_section_cited_in_the_code_is_listed_in_the_docs() -> None:
     """
     Every section cited in hraftd's docstrings and comments has a row.

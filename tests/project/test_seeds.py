@@ -13,6 +13,7 @@ from tests.tools import seeds
 TESTS = Path(__file__).parents[1]
 
 
+@pytest.mark.medium
 def test_no_test_uses_an_unseeded_random_generator():
     unseeded = re.compile(r"\b(System)?Random\(\)")
     files = TESTS.rglob("test_*.py")

@@ -11,6 +11,8 @@ from hraftd.cli.etcd import flags
 from hraftd.common.spelling import ETCD, Spelling
 from tests.tools.spelling import NATIVE_ONLY, OPTION, native_options_in
 
+pytestmark = pytest.mark.medium
+
 ROOT = Path(hraftd.__file__).parent
 
 #: The packages whose messages a running node logs or sends.

@@ -16,6 +16,7 @@ from tests.raft.snapshots import snapshot_of
 rows = st.lists(st.integers(1, 7), max_size=20).map(lambda row: [1, *sorted(row)])
 
 
+@pytest.mark.medium
 @given(rows, st.data())
 @settings(max_examples=150, deadline=None)
 def test_log_lookups_agree_with_a_plain_list(
@@ -81,6 +82,7 @@ def diverging(draw: st.DrawFn) -> tuple[list[int], list[int]]:
     return common + tails[0], common + tails[1]
 
 
+@pytest.mark.medium
 @given(diverging())
 @settings(max_examples=150, deadline=None)
 def test_logs_converge_with_about_one_rejection_per_conflicting_term(

@@ -57,6 +57,7 @@ def test_formed_cluster_has_its_size_in_its_id_and_no_data(data: Path) -> None:
     assert commands_of(data / "formed") == {}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["remote", "remote.backup"])
 def test_journal_has_remote_calls_in_format_2_and_a_manifest(
     data: Path, name: str
@@ -72,6 +73,7 @@ def test_journal_has_remote_calls_in_format_2_and_a_manifest(
     assert b"after the checkpoint" in remote
 
 
+@pytest.mark.medium
 def test_log_has_remote_calls_that_no_checkpoint_covers(data: Path) -> None:
     assert b"in the log" in b"".join(commands_of(data / "remote").values())
     assert b"in the log" not in b"".join(replay(data / "remote").journal.checkpoint)

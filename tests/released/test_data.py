@@ -92,6 +92,7 @@ def listing(store: KeyValueStore) -> list[list[object]]:
     return [[key, held.value, held.index] for key, held in page.items]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("end", ["killed", "stopped"])
 def test_released_data_directory_can_be_read_and_appended_to(
     data: Path, end: str
@@ -108,6 +109,7 @@ def test_released_data_directory_can_be_read_and_appended_to(
     assert (after.snapshot, after.pieces) == (before.snapshot, before.pieces)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "data",
     [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_0_7],
@@ -125,6 +127,7 @@ def test_released_database_is_paired_with_its_write_ahead_log(data: Path) -> Non
         verify_pair(stopped, wal)
 
 
+@pytest.mark.medium
 def test_voters_learners_and_nonvoters_are_read_from_the_log_and_the_snapshot(
     data: Path,
 ) -> None:
@@ -145,6 +148,7 @@ def test_voters_learners_and_nonvoters_are_read_from_the_log_and_the_snapshot(
     assert {server.suffrage for server in in_log[3].servers} == all_kinds
 
 
+@pytest.mark.medium
 def test_replaying_snapshot_and_log_gives_the_original_state(data: Path) -> None:
     """An unfinished restore can be continued."""
     keys, _ = expected(data)

@@ -120,6 +120,7 @@ def ttls_of(keys: list[dict[str, Any]]) -> dict[str, float | None]:
 # What the archives contain.
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "letters"),
     [("log", "UBQWF"), ("snapshot", "BQWF"), ("recovered", "BQWF"), ("journal", "M")],
@@ -133,6 +134,7 @@ def test_logs_contain_every_command_of_wire_version_4(
         decode_command(command)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", DIRECTORIES)
 def test_logs_contain_every_batched_operation_and_every_etcd_request(
     data: Path, name: str
@@ -149,6 +151,7 @@ def test_logs_contain_every_batched_operation_and_every_etcd_request(
     }
 
 
+@pytest.mark.medium
 def test_snapshots_and_backups_have_formats_4_and_5(data: Path) -> None:
     assert chunks_of(data / "log") == []
     for name in ("snapshot", "recovered", *BACKUPS):
@@ -157,6 +160,7 @@ def test_snapshots_and_backups_have_formats_4_and_5(data: Path) -> None:
         assert chunks_of(data / name)[0][0] == 5, name
 
 
+@pytest.mark.medium
 def test_snapshot_contains_the_effects_of_the_commands(data: Path) -> None:
     store = load(chunks_of(data / "snapshot"))
     held = {key: (value, index) for key, value, index in listing(store)}
@@ -173,6 +177,7 @@ def test_snapshot_contains_the_effects_of_the_commands(data: Path) -> None:
     assert [key for key in held if key.startswith("first/a")] == ["first/ab"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["journal", "journal.backup"])
 def test_journal_has_a_checkpoint_and_later_entries(data: Path, name: str) -> None:
     journal = load(chunks_of(data / name)).journal
@@ -184,6 +189,7 @@ def test_journal_has_a_checkpoint_and_later_entries(data: Path, name: str) -> No
     assert b"after the checkpoint" in entries
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("data", "before", "after", "id_parts"),
     [(ARCHIVES[0], 10, 16, 1), *((later, 13, 13, 5) for later in ARCHIVES[1:])],
@@ -206,6 +212,7 @@ def test_recovered_cluster_has_the_indexes_and_the_id_of_its_release(
 # How the current code reads them.
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", [*DIRECTORIES, *BACKUPS, "journal", "journal.backup"])
 def test_replaying_gives_the_original_keys_indexes_and_ttls(
     data: Path, name: str

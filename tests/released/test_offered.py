@@ -109,6 +109,7 @@ def test_incompatible_signature_changes_are_detected() -> None:
     assert no_longer_taken(["a=1"], ["a=2"]) == "a is 2 by default"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("version", VERSIONS)
 def test_released_names_are_importable_and_accept_the_same_arguments(
     version: str,
@@ -175,6 +176,7 @@ Create a ``hraftd.node.Node``, and call ``node.startService()``.
     }
 
 
+@pytest.mark.medium
 def test_next_release_records_every_listed_member_and_no_wiring() -> None:
     recorded = promised(DOCS)
     for name, members in listed_members(DOCS).items():
@@ -304,6 +306,7 @@ def missing(before: Any, now: Any, where: str) -> list[str]:
             return [] if before == now else [f"{where}: {before} is {now}"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("version", VERSIONS)
 def test_released_routes_keep_their_parameters_statuses_and_fields(
     version: str,

@@ -53,6 +53,7 @@ def items_in(description: str) -> list[str]:
 # What the archives contain.
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", NAMES)
 def test_journal_has_format_3_and_fingerprints(data: Path, name: str) -> None:
     journal = load(chunks_of(data / name)).journal
@@ -65,6 +66,7 @@ def test_journal_has_format_3_and_fingerprints(data: Path, name: str) -> None:
     assert b"after the checkpoint" in zoned
 
 
+@pytest.mark.medium
 def test_log_has_calls_that_the_snapshot_lacks(data: Path) -> None:
     assert b"in the log" in b"".join(commands_of(data / "zoned").values())
 
@@ -72,6 +74,7 @@ def test_log_has_calls_that_the_snapshot_lacks(data: Path) -> None:
 # How the current code reads them.
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", NAMES)
 def test_unchanged_class_gets_every_zone_and_fold(data: Path, name: str) -> None:
     calendar = check_upgrade(Calendar, data / name)
@@ -102,6 +105,7 @@ class WithRenamedMember(Calendar):
     unit: NewerUnit = NewerUnit.CRATE
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("cls", "reason"), [(WithEditedCommand, "plan"), (WithRenamedMember, "unit")]
 )

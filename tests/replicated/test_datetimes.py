@@ -180,6 +180,7 @@ def formats(cluster, name):
     return journal.checkpoint[0][1], newest
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("batch", range(3))
 def test_generated_values_come_back_as_arguments_and_from_parts(batch):
     for seed in range(30):
@@ -189,6 +190,7 @@ def test_generated_values_come_back_as_arguments_and_from_parts(batch):
         assert picture(reloaded(keeper(hint)(values)).kept) == picture(values), seed
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("batch", range(3))
 def test_generated_values_come_back_from_a_remote_call(batch):
     for seed in range(30):
@@ -204,6 +206,7 @@ def test_generated_values_come_back_from_a_remote_call(batch):
         assert picture(result) == picture(value), seed
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(3))
 def test_generated_values_are_the_same_on_all_members(seed):
     hint, make = Types(Random(f"{SEED} members {seed}")).new()
@@ -262,6 +265,7 @@ def test_extension_of_the_user_is_not_taken_for_a_datetime():
     assert as_argument(Any, value) == value
 
 
+@pytest.mark.medium
 def test_large_container_behind_a_new_type_is_stored_in_small_parts():
     cls = keeper(NewType("Dates", list[datetime]))
     values = [LATE] * 2 * DEFAULT_TUNING.part_items
@@ -396,6 +400,7 @@ def old_members(monkeypatch):
     return names
 
 
+@pytest.mark.medium
 def test_old_member_gets_arguments_in_utc_and_no_checkpoint_with_zones(old_members):
     old_members.add("c")
     cluster = VirtualCluster(Diary)
@@ -448,6 +453,7 @@ def test_member_that_stays_silent_counts_as_old_and_delays_only_one_call(monkeyp
     assert cluster.now - before < 0.2
 
 
+@pytest.mark.medium
 def test_silent_member_changes_nothing_once_the_data_has_zones(monkeypatch):
     cluster = VirtualCluster(Diary)
     cluster.call("a", "keep", LATE)

@@ -88,6 +88,7 @@ def test_enum_member_is_renamed_in_a_rolling_restart_while_all_members_call(is_c
     assert not cluster.stopped
 
 
+@pytest.mark.medium
 def test_old_member_that_was_down_is_not_sent_the_changed_data():
     cluster = VirtualCluster(shop(ORIGINAL), trailing=0)
     cluster.call("a", "annotate", "to be dropped")
@@ -130,6 +131,7 @@ def names(cluster):
     return [[state.name for state in cluster.state(name).states] for name in "abc"]
 
 
+@pytest.mark.medium
 def test_members_of_an_idle_cluster_all_make_the_change_in_the_same_data():
     cluster, new = with_first_member_shifted()
     for name in "bc":
@@ -139,6 +141,7 @@ def test_members_of_an_idle_cluster_all_make_the_change_in_the_same_data():
     assert names(cluster) == [["RESERVED"]] * 3
 
 
+@pytest.mark.medium
 def test_change_that_depends_on_its_timing_stops_a_member_whose_advice_works():
     cluster, new = with_first_member_shifted()
     cluster.call("c", "pay")
@@ -175,6 +178,7 @@ def renamed_alone():
     return cluster, follow_advice(trial, "a", lambda entries: shop(RENAMED, entries))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("has_run", [True, False])
 @pytest.mark.parametrize("accident", [SHIFTED, Enum("State", "HELD LOST"), int])
 def test_switch_that_is_left_on_does_not_accept_a_later_edit(has_run, accident):

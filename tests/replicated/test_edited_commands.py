@@ -35,6 +35,7 @@ class New:
     count = Old.count
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("names", ["a", "ab", "abc", "abcd"])
 def test_only_a_majority_answers_during_a_rolling_restart(names):
     cluster, classes = VirtualCluster(Old, names), dict.fromkeys(names, Old)

@@ -43,6 +43,7 @@ def encoded(state):
     return checkpoint.chunks
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(SEED, SEED + 25))
 def test_object_is_restored_from_the_small_parts_that_it_was_split_into(
     seed, monkeypatch

@@ -138,6 +138,7 @@ def test_member_that_lags_does_not_trust_its_own_table():
     assert cluster.state("a").runs["early"] == 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("ran_before", [False, True])
 def test_attempt_that_waited_for_a_suspended_member_does_not_run_again(ran_before):
     callers = Callers()
@@ -166,6 +167,7 @@ def test_attempt_that_waited_for_a_suspended_member_does_not_run_again(ran_befor
     assert cluster.state("a").runs["repeated"] == 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("later_calls", [0, TABLE_KEYS])
 def test_attempt_that_a_cut_off_leader_held_does_not_run_again(
     later_calls, monkeypatch
@@ -231,6 +233,7 @@ class SilentMember(Resource):
         return json.dumps(self._content).encode()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("status", "content"),
     [

@@ -97,6 +97,7 @@ def test_arguments_and_results_have_their_annotated_types(member, shop):
     assert member.read(Shop.at, position - 1) == order
 
 
+@pytest.mark.medium
 def test_asyncio_caller(member):
     async def main():
         async with AsyncRemote(Shop, [member.address], timeout=DEADLINE) as shop:
@@ -109,6 +110,7 @@ def test_asyncio_caller(member):
     assert len(asyncio.run(main())) == 100
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("how", "kind", "text"),
     [
@@ -150,6 +152,7 @@ def test_private_fields_and_views_arrive(shop):
     assert shop.read(Shop.letters) == ["a", "b"]
 
 
+@pytest.mark.medium
 def test_number_of_values_is_limited_but_text_does_not_count(member, shop):
     shop.call(Shop.weigh, 1.0, '[{",' * 100_000)
     shop.call(Shop.weigh, 1.0, [""] * 9_990)
@@ -204,6 +207,7 @@ def test_result_that_cannot_be_sent_says_that_the_command_has_run(member, shop, 
     assert count(member) == before + 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("call", "error"),
     [
@@ -224,6 +228,7 @@ def test_mistake_is_found_before_anything_is_sent(call, error):
         call(shop)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("path", "body", "status", "text"),
     [
@@ -338,6 +343,7 @@ def test_call_runs_once_through_other_members_snapshots_and_restarts(members):
         assert count(each) == 1
 
 
+@pytest.mark.medium
 def test_retry_gets_its_outcome_after_the_command_has_been_retired(members):
     @dataclass
     class ClosedShop(Shop):

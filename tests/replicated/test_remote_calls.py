@@ -69,6 +69,7 @@ def test_large_outcomes_are_discarded_before_older_small_ones(monkeypatch):
     assert outcomes(calls, 3) == [b"x", b"", b"y" * 60]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("count", range(15))
 def test_reloaded_table_goes_on_like_the_original(count):
     original = filled(count, b"x" * 30)

@@ -49,6 +49,7 @@ def test_simulation_detects_broken_batch_deduplication(monkeypatch):
         exactly_once(range(30))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("calls", "reason"),
     [

@@ -84,6 +84,7 @@ def class_taking(hint):
     return make_dataclass("App", [("seen", str, "")], namespace={"show": command(show)})
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(SEED, SEED + 5))
 def test_command_receives_the_plain_value_from_local_and_remote_calls(seed):
     random = Random(seed)

@@ -12,6 +12,8 @@ from hraftd.replicated import Unavailable
 from tests.replicated.test_upgrades import assert_healthy, taking
 from tests.replicated.virtual import VirtualCluster
 
+pytestmark = pytest.mark.medium
+
 NAME, PHONE = ("name", str), ("phone", str, "0")
 
 

@@ -254,6 +254,7 @@ def released(request, tmp_path):
     return tmp_path / "released"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["journal", "journal.backup"])
 def test_released_data_passes_with_a_warning(released, name):
     before = files_in(released / "journal")
@@ -308,6 +309,7 @@ def test_missing_data_is_refused(tmp_path):
     assert not [*tmp_path.iterdir()]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["journal.backup", "journal/hraftd.sqlite3"])
 @pytest.mark.parametrize(
     "damage",

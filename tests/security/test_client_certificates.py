@@ -152,6 +152,7 @@ def test_certificate_has_the_current_rights_of_its_user(node: Node) -> None:
     assert link.status("PUT /key/app/x", None, "1") == 403
 
 
+@pytest.mark.medium
 def test_identical_requests_are_judged_by_their_own_connections(node: Node) -> None:
     add_user(node.directory, "anyone", ["read:other/"])
     app, other = node.connect(node.issue("app")), node.connect(node.issue("other"))
@@ -183,6 +184,7 @@ def test_browser_cannot_use_a_certificate(node: Node) -> None:
         assert link.status("GET /key/app/x", None, "", header) == 401
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("by_hand", [False, True])
 def test_certificate_ends_with_its_user_and_is_not_inherited(
     node: Node, by_hand: bool
@@ -212,6 +214,7 @@ def test_certificate_ends_with_its_user_and_is_not_inherited(
     assert [entry.name for entry in listed_certificates(node.directory)] == ["other"]
 
 
+@pytest.mark.medium
 def test_rotation_keeps_only_the_newest_certificate(node: Node) -> None:
     both = [node.issue("app", stem) for stem in ("old", "new")]
     old, new = map(node.connect, both)
@@ -235,6 +238,7 @@ def test_clients_are_asked_only_while_a_certificate_exists(node: Node) -> None:
     assert node.connect(files).status("GET /status") == 401
 
 
+@pytest.mark.medium
 def test_certificate_works_under_both_names_of_a_node_with_http_pem(node: Node) -> None:
     files = node.issue("app")
     contents = read_directory(node.directory)
@@ -247,6 +251,7 @@ def test_certificate_works_under_both_names_of_a_node_with_http_pem(node: Node) 
         assert node.connect(files, name).status("GET /status") == 200
 
 
+@pytest.mark.medium
 def test_certificate_is_never_a_nodes(node: Node) -> None:
     add_user(node.directory, NODE_NAME, ["write"])
     files = node.issue(NODE_NAME, "impostor")
@@ -265,6 +270,7 @@ def test_certificate_from_another_cluster_is_ignored(node: Node) -> None:
     assert link.status("GET /key/other/x", node.other) == 404
 
 
+@pytest.mark.medium
 def test_certificate_works_on_an_open_connection_once_the_node_knows_it(
     node: Node,
 ) -> None:

@@ -289,6 +289,7 @@ def test_short_admin_password_is_ignored_but_other_changes_take_effect(
     assert node.load_error == ""
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "trouble", ["no key", "damaged", pytest.param("readable", marks=posix), "expired"]
 )
@@ -318,6 +319,7 @@ def test_user_removal_takes_effect_despite_broken_certificates(
     assert node.load_error != ""
 
 
+@pytest.mark.medium
 def test_node_certificate_is_used_if_the_http_certificate_expired(
     directory: Path, monkeypatch: Any
 ) -> None:

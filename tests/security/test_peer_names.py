@@ -26,6 +26,7 @@ def files(tmp_path: Path) -> CertificateFiles:
     return CertificateFiles(str(pem), str(pem), str(ca))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("common_names", "hosts", "is_allowed"),
     [

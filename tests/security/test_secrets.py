@@ -93,6 +93,7 @@ ENCODINGS: dict[str, Callable[[str], bytes]] = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("spelling", SPELLINGS)
 @pytest.mark.parametrize("user", [f"app:{GENERATED}", f"admin:{CHOSEN}"])
 def test_variables_work_as_files_and_shells_leave_them(
@@ -133,6 +134,7 @@ def test_unusual_password_is_compared_exactly(password: str) -> None:
     assert users.find(basic_authorization(f"admin:{GENERATED}")) is None
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("encoding", ENCODINGS)
 def test_files_work_in_the_encodings_of_windows(
     node: ServedNode, secure: Path, tmp_path: Path, encoding: str
@@ -261,6 +263,7 @@ PLACES: dict[str, Callable[[str], object]] = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("place", PLACES)
 def test_error_does_not_show_a_misplaced_secret(
     place: str, capsys: pytest.CaptureFixture[str]

@@ -116,6 +116,7 @@ async def pause() -> None:
     await paused
 
 
+@pytest.mark.medium
 @ensureDeferred
 async def test_data_of_any_size_round_trips_and_both_ends_see_the_close() -> None:
     server, client = await connected()

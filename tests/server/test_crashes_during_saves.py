@@ -48,6 +48,8 @@ if TYPE_CHECKING:
 
     from hraftd.interfaces import PersistentState
 
+pytestmark = pytest.mark.medium
+
 #: With five voters, the others can elect leaders and commit without the follower.
 ME, OTHERS = "a", "bcde"
 MEMBERS = Configuration(tuple(map(member, ME + OTHERS)))

@@ -21,6 +21,8 @@ from tests.tools.servers import Group
 if TYPE_CHECKING:
     from tests.tools.servers import Message
 
+pytestmark = pytest.mark.medium
+
 NAMES = "abc"
 
 

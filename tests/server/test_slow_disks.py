@@ -89,6 +89,7 @@ def test_leader_reports_which_follower_has_a_slow_disk() -> None:
     assert group.leader().status().failures_tolerated == 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("seconds", "expected"), [(0.15, []), (0.5, ["slow_disk"])])
 def test_slow_disk_threshold_is_higher_for_large_saves(
     seconds: float, expected: list[str]
@@ -112,6 +113,7 @@ def test_followers_with_hung_disks_are_not_mistaken_for_broken_links(logged) -> 
     assert leader.counts.leaderships_given_up == 0
 
 
+@pytest.mark.medium
 def test_server_with_a_hung_disk_refuses_to_take_or_read_a_snapshot() -> None:
     group = cluster()
     group.disk("c").hold("save", "snapshot")
@@ -123,6 +125,7 @@ def test_server_with_a_hung_disk_refuses_to_take_or_read_a_snapshot() -> None:
     assert [error.type for error in errors] == [SnapshotImpossible] * 2
 
 
+@pytest.mark.medium
 def test_single_slow_sync_does_not_trigger_a_leadership_transfer() -> None:
     group = cluster()
     group.disk("a").hold()
@@ -132,6 +135,7 @@ def test_single_slow_sync_does_not_trigger_a_leadership_transfer() -> None:
     assert group.leader().status().term == 2
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seconds", [0.6, 1.5, 3.0])
 def test_equally_slow_disks_do_not_trigger_a_leadership_transfer(
     seconds: float,
@@ -146,6 +150,7 @@ def test_equally_slow_disks_do_not_trigger_a_leadership_transfer(
     assert "writes are delayed" in status.slow[0].message
 
 
+@pytest.mark.medium
 def test_leader_with_a_hung_disk_transfers_leadership(logged) -> None:
     group = cluster()
     old = group.leader()
@@ -242,6 +247,7 @@ def test_confirmed_read_waiting_for_its_read_index_survives_a_leader_change() ->
     assert results == [None]
 
 
+@pytest.mark.medium
 def test_a_follower_whose_disk_hangs_counts_as_failed(logged) -> None:
     group = cluster()
     leader, follower = group.leader(), group.servers["c"]
@@ -294,6 +300,7 @@ def test_follower_that_lost_acknowledged_entries_is_reported_and_repaired(
     assert group.servers["c"].last_applied == leader.last_applied
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seconds", [0.6, 2.0, 4.0])
 @pytest.mark.parametrize("names", ["abc", "abcde"])
 def test_leader_is_elected_even_if_all_disks_are_slow(

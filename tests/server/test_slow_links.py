@@ -14,6 +14,8 @@ from hraftd.server.timers import TICK
 from tests.server.test_slow_disks import cluster, slow_parts, write
 from tests.tools.servers import Group, Message, set_command
 
+pytestmark = pytest.mark.medium
+
 MEGABIT = 1_000_000 / 8
 
 

@@ -11,6 +11,8 @@ from hraftd.kv.commands import DeletePrefix, Set
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from tests.tools.servers import Group
 
+pytestmark = pytest.mark.medium
+
 THRESHOLD_BYTES = 20_000
 KEYS_PER_WRITE = 100
 VALUE = "v" * 100

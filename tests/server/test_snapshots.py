@@ -414,6 +414,7 @@ class RestartTests(SingleServerTestCase):
         assert self.group.stores["a"].applied[: len(journal)] == journal
         assert again.status().snapshot_index == 30
 
+    @pytest.mark.medium
     def test_snapshot_is_taken_only_after_the_whole_log_is_replayed(self) -> None:
         group = Group(policy=self.policy, make_store=Journal)
         log = [Entry(index, 1, b"%d" % index) for index in range(2, 3 * MAX_COMMITTED)]
@@ -677,6 +678,7 @@ class SupersededTests(BehindTestCase):
         self.write()
         assert self.take("c").last_index > snapshot.last_index
 
+    @pytest.mark.medium
     def test_snapshot_from_the_leader_aborts_a_local_snapshot_at_any_stage(
         self,
     ) -> None:

@@ -9,6 +9,8 @@ import pytest
 from hraftd.common.tuning import Tuning
 from tests.scenarios.script import check
 
+pytestmark = pytest.mark.medium
+
 HERE = Path(__file__).parent
 
 

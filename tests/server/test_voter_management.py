@@ -67,6 +67,7 @@ class VoterTestCase(SynchronousTestCase):
 
 
 class VoteTests(VoterTestCase):
+    @pytest.mark.medium
     def test_dead_members_are_replaced_one_after_the_other(self) -> None:
         """Members repeatedly die and others join, and the cluster keeps working."""
         self.die("c")
@@ -139,6 +140,7 @@ class VoteTests(VoterTestCase):
         assert self.a.status().term == term
         assert self.a.counts.votes_taken == 0
 
+    @pytest.mark.medium
     def test_long_unresponsive_member_is_removed_only_after_being_demoted(
         self,
     ) -> None:

@@ -7,6 +7,8 @@ from itertools import combinations, pairwise
 from typing import TYPE_CHECKING
 from xml.etree.ElementTree import fromstring
 
+import pytest
+
 from hraftd.simulator.diagram import _CHAR_WIDTH, draw
 
 if TYPE_CHECKING:
@@ -15,6 +17,7 @@ if TYPE_CHECKING:
 SVG = "{http://www.w3.org/2000/svg}"
 
 
+@pytest.mark.medium
 def test_diagram_shows_all_servers_and_messages(recording: Recording) -> None:
     """Messages are in order, lost ones have a cross, and text is escaped."""
     picture = fromstring(draw(recording, "a <command> & more", 0.0, 1e9))

@@ -15,6 +15,8 @@ from hraftd.peers.links import PeerLinks
 from hraftd.peers.outbound import OutboundPeer
 from hraftd.simulator.whole.schedule import WholeSchedule, _Broken
 
+pytestmark = pytest.mark.medium
+
 
 def _suspended(name: str) -> set[CoroutineType]:
     coroutines = (each for each in gc.get_objects() if type(each) is CoroutineType)
@@ -51,7 +53,6 @@ def test_node_that_ended_during_a_join_logs_nothing_later(monkeypatch) -> None:
     assert [(formatEvent(each), each.get("log_failure")) for each in events] == []
 
 
-@pytest.mark.medium
 @pytest.mark.skipif(os.name == "nt", reason="--whole needs POSIX")
 def test_finished_schedule_is_freed() -> None:
     """In a process of its own, because pytest keeps the events that are logged."""

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.usefixtures("_keep_the_log")
 
 
+@pytest.mark.medium
 def test_successful_run_reports_its_seeds_and_event_counts(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

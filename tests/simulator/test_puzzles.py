@@ -14,6 +14,8 @@ from hraftd.simulator.puzzles import PUZZLES, make_puzzle
 from tests.cli.real import run
 from tests.simulator.test_page import content_of
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.mark.parametrize("number", range(1, COUNT + 1))
 def test_each_puzzle_shows_a_violation_without_revealing_the_answer(
@@ -27,7 +29,6 @@ def test_each_puzzle_shows_a_violation_without_revealing_the_answer(
     assert "violated" not in str(puzzle["events"])
 
 
-@pytest.mark.medium
 def test_puzzle_command_prints_the_location_of_the_page() -> None:
     """It exits at once, without starting a node."""
     done = run("dev", "--puzzle", "1", "--no-browser")

@@ -40,6 +40,7 @@ def test_cluster_stays_correct_under_random_faults(number: int) -> None:
     Schedule(SEED + number, check=must_be_linearizable).run()
 
 
+@pytest.mark.medium
 def test_bootstrap_is_retried_if_the_first_entry_was_never_saved() -> None:
     """Here its disk hangs, and it comes back at another address."""
     schedule = Schedule(1712)
@@ -115,6 +116,7 @@ def test_every_kind_of_write_is_batched_under_heavy_client_load() -> None:
     raise AssertionError(f"not seen: {missing}")
 
 
+@pytest.mark.medium
 def test_liveness_check_detects_a_cluster_stuck_on_a_hung_disk(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -179,6 +181,7 @@ def test_run_fails_on_a_violation_even_if_its_exception_is_swallowed() -> None:
         schedule.run()
 
 
+@pytest.mark.medium
 def test_schedule_fails_if_the_cluster_does_not_recover(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -195,6 +198,7 @@ def test_schedule_fails_if_a_stopped_server_leaves_a_request_pending(
     _run_until_one_fails("stopped without responding to", range(TRIES), only=["stop"])
 
 
+@pytest.mark.medium
 def test_schedule_fails_if_a_membership_change_is_acknowledged_before_commit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -71,6 +71,7 @@ def test_file_needs_a_sync_of_its_content_and_of_its_name(
     assert outcomes(tmp_path, write, read) == expected
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("setting", "expected"), [("FULL", {1}), ("NORMAL", {0, 1})])
 def test_commit_survives_only_if_sqlite_really_synced_it(
     tmp_path: Path, setting: str, expected: set[object]

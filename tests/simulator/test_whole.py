@@ -58,6 +58,7 @@ sys.exit(main(sys.argv[1:]))
 """
 
 
+@pytest.mark.medium
 @not_on_windows
 def test_successful_run_reports_faults_and_calls(
     capsys: pytest.CaptureFixture[str],

@@ -247,6 +247,7 @@ class TestFailure:
             database.write_piece(piece)
         return database
 
+    @pytest.mark.medium
     @pytest.mark.parametrize(
         ("failing", "statement"),
         [
@@ -295,6 +296,7 @@ class TestFailure:
             database.write(None, (), None, LEADERS, snapshot_of(LEADERS, 50))
         assert reload(directory).pieces == contents(LEADERS)
 
+    @pytest.mark.medium
     @pytest.mark.parametrize(
         "write",
         [
@@ -472,6 +474,7 @@ class TestCrash:
                 again.write(None, (), None, OWN, later)
             assert reload(image).snapshot == later
 
+    @pytest.mark.medium
     @pytest.mark.parametrize(
         "tuning", [Tuning(discarded_rows=4), Tuning(discarded_bytes=75)]
     )
@@ -526,6 +529,7 @@ class TestSpace:
         database.close()
         assert (directory / FILE).stat().st_size < 2.2 * size
 
+    @pytest.mark.medium
     def test_deleted_data_is_not_overwritten_with_zeros(
         self, database: Database, directory: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:

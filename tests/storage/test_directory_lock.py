@@ -63,6 +63,7 @@ def test_child_that_was_forked_without_hooks_does_not_prevent_a_restart(tmp_path
         reload(tmp_path)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("platform", [sys.platform, "freebsd"])
 def test_lock_has_one_holder_at_a_time(tmp_path, monkeypatch, platform):
     monkeypatch.setattr(directory_lock, "sys", SimpleNamespace(platform=platform))

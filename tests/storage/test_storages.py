@@ -113,6 +113,7 @@ class TestLocalSnapshots:
         disk.save(commands(10, 2))
         assert disk.restart() == evolve(expected, entries=commands(7, 5))
 
+    @pytest.mark.medium
     @pytest.mark.parametrize(
         ("trailing_entries", "trailing_bytes", "first"),
         [
@@ -164,6 +165,7 @@ class TestLocalSnapshots:
         disk.save(commands(11, 2))
         assert disk.restart().entries == commands(11, 2)
 
+    @pytest.mark.medium
     @pytest.mark.parametrize(
         "wrong",
         [
@@ -327,6 +329,7 @@ class TestReadingBack:
             disk.read_piece(snapshot, 0)
         assert disk.read_piece(snapshot_of(later, 4), later[2].offset) == b" later"
 
+    @pytest.mark.medium
     @pytest.mark.parametrize(
         ("first", "last", "max_bytes", "end"),
         [
@@ -346,6 +349,7 @@ class TestReadingBack:
             assert disk.read(first, last, max_bytes) == entries[first - 1 : end]
             disk.restart()
 
+    @pytest.mark.medium
     @pytest.mark.parametrize("max_bytes", [ALL, 25_000, 20_480, 20_479])
     def test_byte_limit_is_exact_when_reading_many_entries(
         self, disk: Disk, max_bytes: int

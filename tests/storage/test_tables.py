@@ -55,6 +55,7 @@ INTACT = PersistentState(
 )
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("sql", "what"),
     [

@@ -22,6 +22,8 @@ from tests.tools.disks import FILE, NODE, WAL, commands
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.medium
+
 HEADER = 32
 FRAME = 24 + 4096
 
@@ -44,7 +46,6 @@ def check_mark(directory: Path) -> tuple[int, int]:
     return synced.salts
 
 
-@pytest.mark.medium
 def test_sync_marker_points_to_the_last_wal_frame(tmp_path: Path) -> None:
     """It does so for transactions of any size, and even after the log is rewound."""
     database = Database(tmp_path, NODE)

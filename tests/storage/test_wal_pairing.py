@@ -219,6 +219,7 @@ def test_refused_database_that_0_6_0_has_used_since_opens_with_a_warning(
     history.check_moments()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("sql", ["SELECT * FROM log", "ANALYZE", "VACUUM"])
 def test_killed_nodes_database_opens_after_another_program_has_merged_its_wal(
     memory: Path,  # noqa: F811

@@ -114,6 +114,7 @@ def is_listening(address: str) -> bool:
         return probe.connect_ex((host, int(port))) == 0
 
 
+@pytest.mark.medium
 def test_fixture_gives_each_test_a_fresh_store(tmp_path: Path) -> None:
     output = run(tmp_path, ISOLATION, PYTEST + ALONE, **NO_AUTOLOAD, **USERS_VARIABLES)
     # ISOLATION has three rounds of its first test, and four other tests.

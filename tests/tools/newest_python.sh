@@ -1,10 +1,9 @@
 #!/bin/bash
-# Runs the quick tests and trial on the newest version of Python:
+# Runs the quick and medium tests, and trial, on the newest version of Python:
 # tests/tools/newest_python.sh [PYTEST ARGUMENT ...]
 #
-# It adds the medium tests of edits to replicated classes. Those checks depend on
-# annotations, syntax trees and record classes, all of which change with Python. The first
-# run sets up build/newest, with the Python on the PATH or else with one from conda-forge.
+# The first run sets up build/newest, with the Python on the PATH or else with one from
+# conda-forge.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 version=3.15
@@ -29,9 +28,5 @@ install() {
 
 # Install again whenever the dependencies may have changed.
 cmp -s setup.py "$where/installed" || { install; cp setup.py "$where/installed"; }
-"$where/venv/bin/python" -m pytest -p no:cacheprovider "$@"
+"$where/venv/bin/python" -m pytest -p no:cacheprovider -m "not slow" "$@"
 "$where/venv/bin/trial" --reporter=summary tests
-"$where/venv/bin/python" -m pytest -p no:cacheprovider -m "medium and not slow" \
-    tests/replicated/edits \
-    tests/replicated/test_{classes,datetimes,deliberate_changes,fingerprints,inlining}.py \
-    tests/replicated/test_{inventories,properties,upgrade_check,upgrades,values}.py "$@"

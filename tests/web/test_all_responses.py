@@ -9,6 +9,8 @@ from twisted.python.failure import Failure
 
 from tests.web import Answer, OneNode, connect, received
 
+pytestmark = pytest.mark.medium
+
 TAGGED = b'If-None-Match: "3"'
 
 #: The expected status, the request line and a header.

@@ -182,6 +182,7 @@ class AnyNodeTests(SynchronousTestCase):
             assert cluster.ask("b", "GET", "/key?level=linearizable").json["keys"] == []
         cluster.catch_up()
 
+    @pytest.mark.medium
     def test_forwarded_writes_get_the_same_responses_as_on_the_leader(self) -> None:
         leader, follower = Cluster(), Cluster()
         codes = []

@@ -150,6 +150,7 @@ STREAMS = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", STREAMS)
 def test_watcher_gets_whole_changes_beside_stalled_ones(kind: str) -> None:
     request, write, value = STREAMS[kind]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
+import pytest
 from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
@@ -20,6 +21,8 @@ from tests.web.test_any_node import Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+pytestmark = pytest.mark.medium
 
 #: Random data, so it does not compress; the backup needs several 256 KiB chunks.
 VALUE = Random(1).randbytes(150_000).hex()

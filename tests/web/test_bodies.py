@@ -184,6 +184,7 @@ def run_in_small_steps(steps: Generator[None, None, object]) -> None:
         assert peak <= MOST_BYTES
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("case", SLOW)
 def test_pathological_body_is_refused_without_blocking_other_requests(
     case: str,
@@ -325,6 +326,7 @@ _PIECES = [
 ]
 
 
+@pytest.mark.medium
 @settings(deadline=None)
 @given(
     st.lists(st.sampled_from(_PIECES), max_size=14).map("".join)

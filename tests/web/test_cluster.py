@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from attrs import evolve
 from twisted.internet.address import IPv4Address
 from twisted.trial.unittest import SynchronousTestCase
@@ -287,6 +288,7 @@ class SnapshotTests(ScriptedServerTestCase):
 
 
 class RoutingTests(ScriptedServerTestCase):
+    @pytest.mark.medium
     def test_unknown_path_returns_404_for_any_method(self) -> None:
         for path in (
             *("//", "/favicon.ico", "/keys", "/status/x", "/join/x", "/Key"),

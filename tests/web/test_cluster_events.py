@@ -117,6 +117,7 @@ def test_existing_and_new_event_streams_show_the_same_failover_history(
     assert last_of(later)["a"]["state"] == "lost"
 
 
+@pytest.mark.medium
 def test_member_outage_is_recorded_even_without_subscribers(cluster: Cluster) -> None:
     """A removed node does not go on recording such events."""
     pass_time(cluster, 2.0)

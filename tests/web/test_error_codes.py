@@ -59,6 +59,7 @@ def check(answer: Answer, code: str) -> None:
     Draft202012Validator({**DESCRIPTION, **schema}).validate(answer.json)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("code", "sent"), ERRORS)
 def test_error_has_its_code(code: str, sent: tuple[str, ...]) -> None:
     check(SecureNodes(app="write:app/").ask(*sent), code)

@@ -28,6 +28,8 @@ from hraftd.web.site import HttpSite
 from tests.web import OneNode, received
 from tests.web.secure import Connection, Directory, request
 
+pytestmark = pytest.mark.medium
+
 KNOWN = set(KNOWN_HEADERS.values())
 
 #: The modules whose routes only twisted.web serves.
@@ -125,7 +127,6 @@ class RecordingHeaders(Headers):
         return super().getAllRawHeaders()
 
 
-@pytest.mark.medium
 def test_serving_a_fast_route_through_twisted_web_reads_only_known_headers() -> None:
     """Klein, the origin checks, the permissions and the audit log are covered too."""
     names: set[bytes] = set()

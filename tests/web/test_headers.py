@@ -100,6 +100,7 @@ def test_malformed_entity_tags_are_refused(name: str, value: bytes) -> None:
     assert refused.value.status == 400
 
 
+@pytest.mark.medium
 @given(st.binary(max_size=30))
 @settings(deadline=None)
 def test_random_if_match_header_is_either_parsed_or_refused(value: bytes) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from attrs import evolve
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
@@ -71,6 +72,7 @@ class KeyTests(OneNodeTestCase):
         answer = self.ask("GET", "/key/schl%C3%BCssel%20%F0%9F%97%9D")
         assert answer.body == '{"schlüssel 🗝": "wert ✓"}\n'.encode()
 
+    @pytest.mark.medium
     def test_value_is_limited_to_1_mib_of_utf8(self) -> None:
         """One byte more gets a 413, and nothing is set."""
         value = "é" * (1 << 19)
@@ -102,6 +104,7 @@ class SmallLimitsTests(OneNodeTestCase):
 class LongKeyTests(OneNodeTestCase):
     limits = Limits(max_key_bytes=64 * 1024)
 
+    @pytest.mark.medium
     def test_longest_allowed_key_fits_in_a_percent_encoded_path(self) -> None:
         key = "é" * (32 * 1024)
         self.set(**{key: "x"})

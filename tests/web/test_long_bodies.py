@@ -46,6 +46,7 @@ def outcome_of(body: bytes) -> tuple[object, int]:
 _TEXTS = st.text('a",:{}\\é \n', max_size=7)
 
 
+@pytest.mark.medium
 @settings(deadline=None)
 @given(
     st.lists(st.tuples(_TEXTS, _TEXTS), max_size=11),
@@ -79,6 +80,7 @@ def test_parsing_in_steps_gives_the_same_result_as_parsing_at_once(
     assert outcome_of(body)[0] == expected
 
 
+@pytest.mark.medium
 def test_each_step_parses_only_a_small_part_of_the_body() -> None:
     most = Limits()
     for value in ("x", 'a", "b": "', "\\", "é\n"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 
+import pytest
 from prometheus_client import REGISTRY
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.error import ConnectionDone
@@ -157,6 +158,7 @@ class OperationsTests(SynchronousTestCase):
 
     # HTTP.
 
+    @pytest.mark.medium
     def test_requests_are_counted_and_timed_by_route_and_method(self) -> None:
         """The counter also has a label for the status."""
         for path in ("/key/a", "/key/a", "/key/b%2Fc", "/key/d/e/f"):
@@ -179,6 +181,7 @@ class OperationsTests(SynchronousTestCase):
             metrics + 1
         )
 
+    @pytest.mark.medium
     def test_unknown_paths_and_methods_share_one_metric_label(self) -> None:
         """The number of labels stays bounded, whatever clients send."""
         for number in range(30):

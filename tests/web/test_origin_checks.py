@@ -38,6 +38,7 @@ def request(node: OneNode, line: str, *headers: str, body: str = "") -> Answer:
 LOCAL = "Host: localhost:11000"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "headers",
     [

@@ -127,6 +127,7 @@ def test_user_without_rights_can_see_the_cluster_state(
     assert nodes.ask(line).code == 401
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("line", "body", "allowed"), ALLOWED)
 def test_request_without_the_required_permission_gets_401_or_403(
     nodes: SecureNodes, line: str, body: str, allowed: str
@@ -268,6 +269,7 @@ def test_removed_user_is_refused_on_an_open_connection(nodes: SecureNodes) -> No
         assert connection.send(read).startswith(b"HTTP/1.1 200 ")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("line", ["POST /key?ttl=9", "POST /txn"])
 @pytest.mark.parametrize(
     ("rights", "code"), [("", 403), ("write:other/", 403), (None, 401)]

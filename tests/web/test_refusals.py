@@ -200,6 +200,7 @@ def test_these_tests_cover_every_error_that_maps_to_an_http_status() -> None:
     assert sent <= {type(error) for error, *_ in REFUSED}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("error", "status", "code", "sentence"), REFUSED)
 @pytest.mark.parametrize(("sent", "wanted", "_"), REQUESTS)
 def test_error_response_is_the_same_whether_or_not_the_request_was_forwarded(
@@ -222,6 +223,7 @@ def test_error_response_is_the_same_whether_or_not_the_request_was_forwarded(
     assert (len(asked) > 1) == isinstance(error, _ASKED_AGAIN)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("sent", "wanted", "too_late"), REQUESTS)
 def test_outcome_is_unknown_if_the_leader_does_not_respond(
     sent: tuple[str, str, bytes | None], wanted: object, too_late: str
@@ -274,6 +276,7 @@ def test_removed_node_serves_only_local_reads() -> None:
     assert not server.asked
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("default", "query", "code"),
     [
@@ -356,6 +359,7 @@ def test_state_machine_rejection_or_unknown_result_becomes_an_http_error(
     check(ask(server, ("POST", "/key", b'{"foo": "bar"}')), status, code, sentence)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("level", ["weak", "lease", "linearizable", "strong", "auto"])
 @pytest.mark.parametrize(
     ("error", "code", "sentence"),

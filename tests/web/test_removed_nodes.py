@@ -21,6 +21,8 @@ from tests.web.test_any_node import Cluster
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+pytestmark = pytest.mark.medium
+
 
 #: The manual says that these may be stale, or they describe the node itself.
 MAY_RESPOND = {
@@ -101,7 +103,6 @@ def seconds(cluster: Cluster, count: float) -> None:
     cluster.network.settle(*[0.025] * round(40 * count))
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("fast_path", [True, False])
 @pytest.mark.parametrize("way", WAYS)
 def test_every_route_refuses_unless_it_may_be_stale(
@@ -184,7 +185,6 @@ def test_node_still_knows_when_the_others_stop_responding(
     assert "use level=none" in cluster.ask("c", "GET", "/backup").json["error"]
 
 
-@pytest.mark.medium
 def test_node_serves_again_once_it_has_rejoined() -> None:
     cluster = remove_c(new_cluster(), removed_while_cut_off)
     cluster.group.heal()

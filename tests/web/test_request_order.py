@@ -20,6 +20,8 @@ from hraftd.web.site import HttpSite
 from tests.tools.seeds import SEED
 from tests.web import SLOW_HEADER, Answer, OneNode, received
 
+pytestmark = pytest.mark.medium
+
 #: The fast path leaves a request with this header to twisted.web.
 UNUSUAL = SLOW_HEADER.encode() + b"\r\n"
 

@@ -73,6 +73,7 @@ def during_upload(
     monkeypatch.setattr(RestoreUpload, "put", put_slowly)
 
 
+@pytest.mark.medium
 def test_replacing_a_cluster_twice_from_one_backup_repeats_no_index(
     backup: bytes,
 ) -> None:
@@ -124,6 +125,7 @@ def test_bump_raises_the_index_beyond_the_clock(backup: bytes, node: str) -> Non
     assert "ahead of the clock" in warning
 
 
+@pytest.mark.medium
 def test_following_the_warning_about_a_bump_repeats_no_index(backup: bytes) -> None:
     lost = Cluster()
     answer = lost.ask("a", "POST", f"/restore?bump_index={9 * 10**13}", backup)
@@ -141,6 +143,7 @@ def test_following_the_warning_about_a_bump_repeats_no_index(backup: bytes) -> N
     assert seen < index_of(from_old) < put(from_old)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("bump", ["", "-1", "1.5", "x", str(2**52), "9" * 40])
 def test_invalid_bump_changes_nothing(backup: bytes, bump: str) -> None:
     cluster = Cluster()
@@ -187,6 +190,7 @@ def test_key_that_is_written_during_the_upload_gets_a_higher_index_from_the_rest
     assert index_of(cluster) > cluster.wait(writes[0]).json["index"]
 
 
+@pytest.mark.medium
 def test_restore_is_refused_if_other_writes_may_overtake_its_index(
     backup: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

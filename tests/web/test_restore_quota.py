@@ -119,6 +119,7 @@ def test_header_gives_the_size_of_the_snapshot_despite_later_writes() -> None:
     assert json.loads(backup.split(b"\n")[1])["data_bytes"] == size
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("quota", [inf, 4 * QUOTA])
 @pytest.mark.parametrize("is_old", [False, True])
 def test_backup_of_a_larger_cluster_is_refused(quota: float, is_old: bool) -> None:
@@ -140,6 +141,7 @@ def test_leased_keys_that_stay_count_towards_the_quota() -> None:
     assert node.restore(backup).code == 200
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("lease", "prefix"), [(0, "k"), (2, "other")])
 def test_keys_that_a_restore_leaves_out_do_not_count(lease: int, prefix: str) -> None:
     backup, node = backup_of(180_000, lease=lease), Node()
@@ -148,6 +150,7 @@ def test_keys_that_a_restore_leaves_out_do_not_count(lease: int, prefix: str) ->
     assert node.store.data_bytes <= QUOTA
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("chunks", [1, 2, 5])
 def test_upload_is_dropped_if_its_client_leaves_while_a_chunk_is_in_flight(
     chunks: int,
@@ -193,6 +196,7 @@ def test_leader_drops_an_upload_that_stands_still() -> None:
     assert UPLOADED not in node.backup()
 
 
+@pytest.mark.medium
 def test_leader_keeps_a_slow_upload() -> None:
     node, backup = Node(), backup_of(180_000)
     StaleUploads(node.gateway, node.clock).startService()
@@ -230,6 +234,7 @@ def test_restore_borrows_from_the_budget_for_responses() -> None:
     assert budget.take(QUOTA // 2)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("release", ["0.8.0", "0.9.0", "current"])
 def test_backup_with_non_ascii_keys_is_measured_as_by_its_release(release) -> None:
     source, node = Node(inf), Node()

@@ -39,6 +39,7 @@ def generate(rng: Random, key: str) -> tuple[bytes, int, bool]:
     return text.encode(), status, has_close or version == "1.0" or status in (400, 413)
 
 
+@pytest.mark.medium
 def test_client_gets_every_response_up_to_the_last(fast_path: bool, tls: bool) -> None:
     served = Served(fast_path=fast_path, tls=tls)
     for seed in range(15):

@@ -87,6 +87,7 @@ def do(*operations: str) -> str:
     return '{"then": [' + ", ".join(operations) + "]}"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("body", "why"),
     [

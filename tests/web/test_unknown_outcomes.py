@@ -10,6 +10,8 @@ from hraftd.interfaces import ClientRequest
 from tests.project.pages import PAGES, text_of
 from tests.web.test_any_node import Cluster
 
+pytestmark = pytest.mark.medium
+
 IDEMPOTENT = {"Idempotency-Key": "first"}
 
 

@@ -7,6 +7,7 @@ import json
 from typing import TYPE_CHECKING
 from weakref import ref
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
@@ -185,6 +186,7 @@ class ResumeTests(Watched):
         resumed = self.watch("/watch?after=0", f"{name}: {own}")
         assert resumed.changes == [("set", "a", "1")]
 
+    @pytest.mark.medium
     def test_watcher_far_behind_receives_every_event(self) -> None:
         for index in range(100, 3100):
             self.node.store.apply(index, encode_command(Set((("a", "x" * 100),))))
@@ -328,6 +330,7 @@ class SlowTests(Watched):
         self.settle()
         assert slow.events == quick.events
 
+    @pytest.mark.medium
     def test_stream_pauses_if_replaying_past_events_fills_the_send_buffer(self) -> None:
         for number in range(100):
             self.put(a="x" * 10_000, b=str(number))
@@ -591,6 +594,7 @@ class CutOffTests(SynchronousTestCase):
         self.group.heal()
         self.group.until(lambda: self.group.servers["c"].health.has_leader)
 
+    @pytest.mark.medium
     def test_elections_do_not_end_a_stream(self) -> None:
         stream = Stream(self.site)
         for _ in range(2):
@@ -600,6 +604,7 @@ class CutOffTests(SynchronousTestCase):
         self.lose_leader(CUT_OFF_SECONDS + 1)
         assert stream.is_over
 
+    @pytest.mark.medium
     def test_watches_are_refused_or_closed_during_a_long_leader_outage(self) -> None:
         """That holds even if nobody was watching when the outage began."""
         self.lose_leader(CUT_OFF_SECONDS + 1)
@@ -612,6 +617,7 @@ class CutOffTests(SynchronousTestCase):
         self.clock.advance(ALIVE_SECONDS + 1)
         assert (stream.code, stream.is_over) == (200, False)
 
+    @pytest.mark.medium
     def test_etcd_watch_is_refused_on_an_isolated_node(self) -> None:
         cluster = Cluster()
         cluster.group.cut("c")
@@ -635,6 +641,7 @@ class ClusterTests(SynchronousTestCase):
         assert answer.code == 200
         return answer.json["index"]
 
+    @pytest.mark.medium
     def test_follower_with_a_hung_disk_closes_and_refuses_watches(self) -> None:
         stream = self.watch("c")
         self.group.disk("c").hold()
@@ -683,6 +690,7 @@ class ClusterTests(SynchronousTestCase):
         assert stream.changes == [("set", "a", "3")]
         assert self.watch("b", f"/watch?after={index - 1}").code == 410
 
+    @pytest.mark.medium
     def test_installing_a_snapshot_ends_watches_that_would_miss_changes(self) -> None:
         streams = [self.watch("c"), self.watch("c", "/watch?prefix=b")]
         streams[1].pause()

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
+pytestmark = pytest.mark.medium
+
 KILLED = 137
 TERMINATED = KILLED if sys.platform == "win32" else 143
 
@@ -119,7 +121,6 @@ def test_the_process_tree_is_terminated_when_hraftd_dies(
     assert (guard.outcome(), job.running()) == (Outcome(TERMINATED), [])
 
 
-@pytest.mark.medium
 @each_kind_of_tree
 def test_program_that_ignores_sigterm_is_killed_at_the_deadline(
     guard: Guard, job: Job

@@ -18,6 +18,8 @@ from tests import cli as commands
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
+pytestmark = pytest.mark.medium
+
 
 class FakeProgram:
     """Stands in for the supervisor; the test decides when the program ends."""

@@ -19,6 +19,8 @@ from . import python
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+pytestmark = pytest.mark.medium
+
 
 class Reactor:
     """Queues calls from other threads until the test runs them."""

@@ -69,6 +69,7 @@ def test_token_does_not_survive_disabling_or_its_user(node: EtcdNode) -> None:
     assert read(node, token) == 401
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("method", "fields"),
     [
@@ -151,6 +152,7 @@ def test_guess_counts_even_if_its_client_hangs_up(
     assert log_in(node, "root", "root" + SUFFIX) == 429
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("prefix", ["", "a long password, number "])
 def test_guesses_lock_out_only_the_user_that_they_are_for(
     node: EtcdNode, prefix: str
@@ -192,6 +194,7 @@ def test_throttled_address_cannot_find_the_typo_of_another(node: EtcdNode) -> No
     assert codes_of(node, [guess_from(node, "10.0.0.1", "root:typo")]) == [429]
 
 
+@pytest.mark.medium
 def test_one_address_cannot_fill_the_hashing_queue(node: EtcdNode) -> None:
     names = [f"user{number}" for number in range(USERS_PER_ADDRESS + 5)]
     for name in names:
@@ -306,6 +309,7 @@ def test_client_may_give_a_hash_that_is_cheap_enough(node: EtcdNode) -> None:
         assert node.call(node.root, "auth/user/changepw", **fields).code == 400
 
 
+@pytest.mark.medium
 def test_correct_password_is_hashed_only_once(node: EtcdNode) -> None:
     before = node.clock.thread_calls
     connections = [Connection(node) for _ in range(300)]
@@ -351,6 +355,7 @@ def certificate_of(name: str) -> bytes:
     return builder.sign(key, None).public_bytes(Encoding.DER)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("uses_common_names", "subject", "expected"),
     [

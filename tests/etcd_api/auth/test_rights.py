@@ -13,6 +13,8 @@ from tests.etcd_api.auth import EtcdNode
 from tests.etcd_api.grpc import Client, framed, message
 from tests.tools.grpc_codes import Code
 
+pytestmark = pytest.mark.medium
+
 #: The keys that requests and permissions name. Any gap between two ranges of them
 #: contains one of ``UNIVERSE``.
 KEYS = [bytes(it) for size in (1, 2) for it in product(b"\0ab\xff", repeat=size)]

@@ -6,6 +6,8 @@ import gzip
 import json
 from random import Random
 
+import pytest
+
 from hraftd.common.steps import run_to_completion
 from hraftd.etcd_api import protocol
 from hraftd.etcd_api.grpc import messages
@@ -127,6 +129,7 @@ class CallTests(WithClient):
         assert stream.status == (Code.OK, "")
         self.assert_released()
 
+    @pytest.mark.medium
     def test_gzip_is_accepted_up_to_the_size_limit(self):
         def put(data):
             call = self.client.begin("KV/Put", grpc_encoding="gzip")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from hraftd.gateway.pending import Pending
 from tests.etcd_api.grpc import WithClient, message
 
@@ -16,6 +18,7 @@ class DeadlineTests(WithClient):
             assert self.client.put(b"a", grpc_timeout="1S").response
         assert self.node.store.get("etcd/key/late") is None
 
+    @pytest.mark.medium
     def test_waiting_work_is_cancelled_at_the_deadline(self):
         client, waits = self.client, []
         client.put(b"a")

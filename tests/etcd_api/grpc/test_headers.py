@@ -40,6 +40,7 @@ def test_decoder_follows_an_encoder_through_evictions_and_resizing():
     assert check_blocks(blocks, max_bytes=1 << 20) == len(blocks)
 
 
+@pytest.mark.medium
 def test_decoder_agrees_with_hpack_about_mutated_blocks():
     rng, refused = Random(SEED), 0
     for _ in range(300):

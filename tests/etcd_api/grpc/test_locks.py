@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 from tests.etcd_api.grpc import Client, WithClient, framed, message, parse
 from tests.tools.grpc_codes import Code
 from tests.tools.seeds import SEED
@@ -41,6 +43,7 @@ class LockTests(WithClient):
         self.client.settle()
         self.client.wait()
 
+    @pytest.mark.medium
     def test_lock_passes_in_order_of_arrival_whatever_its_clients_do(self):
         random, queue, waiting, granted = Random(SEED), [], {}, 0
         for lease in LEASES:

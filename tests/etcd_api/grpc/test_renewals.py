@@ -50,6 +50,7 @@ class RenewalTests(WithClient):
         self.client.wait(0.2)
         return [(it[ID][0], sum(it[TTL])) for it in self.stream.messages]
 
+    @pytest.mark.medium
     def test_renewals_and_their_repeats_share_entries_and_keep_their_order(self):
         for lease in range(1, 121):
             self.client.call("Lease/LeaseGrant", message((1, 60), (2, lease)))
@@ -155,6 +156,7 @@ class RenewalTests(WithClient):
         self.client.wait()
         assert self.grants_in_flight(50) == MAX_THROTTLED_GRANTS
 
+    @pytest.mark.medium
     def test_few_grants_are_in_flight_after_renewals_were_late(self):
         self.renew_many_in(LATE_SECONDS / 2)
         self.renew_many_in(6 * LATE_SECONDS)

@@ -7,6 +7,8 @@ from hashlib import sha256
 from io import BytesIO
 from itertools import count
 
+import pytest
+
 from hraftd.etcd_api.snapshots.bbolt import Reader
 from hraftd.etcd_api.snapshots.saving import SnapshotFile
 from hraftd.kv.codec import encode_command
@@ -159,6 +161,7 @@ class SavingTests(WithClient):
         assert audited == [(None, 401), ("writer", 403)]
 
 
+@pytest.mark.medium
 def test_no_step_looks_at_more_than_a_few_thousand_keys(monkeypatch) -> None:
     store, keys = KeyValueStore(), 8000
     pairs = tuple((f"etcd/key/{n}", "") for n in range(keys))
