@@ -7,7 +7,7 @@ import pytest
 from hraftd.gateway.client_requests import TRANSFER_SECONDS
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.commands import DeletePrefix
-from tests.node.test_founders import Cluster, cluster
+from tests.node.joining.test_founders import Cluster, cluster
 
 __all__ = ["cluster"]
 

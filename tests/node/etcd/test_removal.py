@@ -6,7 +6,7 @@ import pytest
 
 from hraftd.gateway.etcd.roster import numeric_id
 from hraftd.raft.configuration import MembershipConflict, Server
-from tests.node.test_founders import PATIENCE, Cluster, cluster, host_of
+from tests.node.joining.test_founders import PATIENCE, Cluster, cluster, host_of
 
 __all__ = ["cluster"]
 

@@ -9,7 +9,7 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.etcd_api.etcd_files import database, key_value, log, position, restore
-from tests.node.test_founders import Cluster, host_of
+from tests.node.joining.test_founders import Cluster, host_of
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -11,7 +11,7 @@ from twisted.web.server import Site
 from hraftd.node.joining import other_clusters
 from hraftd.node.joining.other_clusters import CHECK_SECONDS, OtherClusterCheck
 from hraftd.server.identity.other_clusters import find_other_clusters
-from tests.node.test_joining import Fixed, SilentAgent
+from tests.node.joining.test_joining import Fixed, SilentAgent
 from tests.web.test_any_node import Cluster
 
 if TYPE_CHECKING:

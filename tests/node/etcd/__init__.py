@@ -1,0 +1,1 @@
+"""Tests of a node that has etcd's flags or data."""

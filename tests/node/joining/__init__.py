@@ -1,0 +1,1 @@
+"""Tests of how a node joins its cluster, and diagnoses a missing leader."""

@@ -1,0 +1,1 @@
+"""Tests of a node's limits on memory, data and file descriptors."""
