@@ -53,6 +53,7 @@ LOG = numbered(7, (1, NoOp()), (1, b"a command"), (3, MEMBERS), (3, b""))
 class TestPayload:
     """The payload of a single entry."""
 
+    @pytest.mark.medium
     @given(PAYLOADS)
     @settings(max_examples=150, deadline=None)
     def test_payload_round_trips_and_its_encoding_is_canonical(
@@ -62,6 +63,7 @@ class TestPayload:
         assert decode_payload(data) == payload
         assert encode_payload(decode_payload(data)) == data
 
+    @pytest.mark.medium
     @given(st.binary(max_size=60))
     @settings(max_examples=300, deadline=None)
     def test_payload_decoder_accepts_only_canonical_encodings(
@@ -162,6 +164,7 @@ class TestEntries:
     """Many entries packed into one byte string."""
 
     @pytest.mark.medium
+    @pytest.mark.medium
     @given(st.integers(1, 2**60), st.lists(st.tuples(TERMS, PAYLOADS), max_size=6))
     @settings(max_examples=150, deadline=None)
     def test_packed_entries_round_trip_with_their_indexes(
@@ -179,6 +182,7 @@ class TestEntries:
             b"\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x0aCa command"
         )
 
+    @pytest.mark.medium
     @given(st.binary(max_size=60).map(lambda data: b"\x01" + data))
     @settings(max_examples=300, deadline=None)
     def test_entry_decoder_accepts_only_canonical_encodings(self, data: bytes) -> None:
