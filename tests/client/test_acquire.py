@@ -5,14 +5,23 @@ from __future__ import annotations
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import chain, repeat
 from random import Random
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from hraftd.client import Closed, LockLost, NotAcquired, aio, blocking
+from hraftd.client import (
+    Client,
+    Closed,
+    LockLost,
+    NotAcquired,
+    aio,
+    blocking,
+)
+from tests.client import A
 from tests.client.test_locks import RealWorld
 from tests.tools.processes import until
 
@@ -119,6 +128,35 @@ def test_callers_that_share_an_object_stop_waiting_on_cancel_or_close() -> None:
     world.client.close()
     with pytest.raises(Closed):
         world.result_of(third)
+
+
+@pytest.mark.parametrize("transport", ["sockets", "treq"])
+def test_release_after_closing_leaves_no_key_and_no_connection(transport: str) -> None:
+    world = RealWorld()
+    reactor, clock = world.network.reactor, world.clock
+    # The client uses treq, with its own pool, if a reactor cannot wait for sockets.
+    clock.nameResolver, clock.connectTCP = reactor.nameResolver, reactor.connectTCP
+    client = Client(A, reactor=clock if transport == "treq" else reactor)
+    lock = client.lock("job", 60)
+    assert world.result_of(lock.acquire())
+    world.result_of(client.close())
+    world.result_of(lock.release())
+    world.pass_time()
+    assert not world.network.open_connections
+    assert world.get("job") is None
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("readings", range(10))
+def test_program_may_be_suspended_at_any_point_of_acquiring(readings: int) -> None:
+    world, ttl = RealWorld(), 3
+    lock = world.client.lock("job", ttl)
+    offsets = chain(repeat(0, readings), repeat(ttl))
+    lock._seconds = lambda: world.clock.seconds() + next(offsets)
+    assert world.result_of(lock.acquire())
+    with suppress(LockLost):
+        world.result_of(lock.release())
+    assert world.result_of(lock.acquire())
 
 
 def test_error_says_when_this_client_is_the_holder() -> None:

@@ -289,3 +289,12 @@ def test_admitted_call_does_not_queue_again_for_a_node_that_it_would_skip() -> N
     endpoints.suspects.add(A, Suspect("refused", False))
     assert round_.route() == [B, A]
     assert round_.reconsider() == (A, False)
+
+
+def test_call_that_turns_to_a_better_node_can_still_try_its_first_choice() -> None:
+    endpoints = World(A, B).client._session.endpoints
+    round_ = Round(endpoints, RequestKind.LOCAL, lambda: 0.0)
+    assert round_.next_target() == (A, False)
+    endpoints.suspects.add(A, Suspect("refused", False))
+    assert round_.reconsider() is None
+    assert list(iter(round_.next_target, None)) == [(B, False), (A, False)]

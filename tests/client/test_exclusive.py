@@ -308,6 +308,17 @@ def test_busy_lock_skips_a_generator_only_if_nothing_has_run(
             pass
 
 
+@pytest.mark.parametrize("kind", ["function", "generator"])
+def test_skipped_call_is_logged_with_the_holder(
+    client: blocking.Client, caplog: pytest.LogCaptureFixture, kind: str
+) -> None:
+    key = next(KEYS)
+    job = client.exclusive(key, 60, wait=0)(bodies(pytest.fail, print)[kind])
+    with client.lock(key, 60, holder="rival"), caplog.at_level("INFO"):
+        assert list(job() or ()) == []
+    assert f"is skipped: the lock {key!r} is held by rival" in caplog.text
+
+
 def test_started_generator_is_closed_under_the_lock(client: blocking.Client) -> None:
     def primed() -> Any:
         next(generator)

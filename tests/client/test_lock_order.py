@@ -98,3 +98,17 @@ def test_queue_lists_only_its_waiters():
     leave(world, holder)
     world.result_of(waiting)
     assert world.result_of(world.client.list("job/waiting/")).items == ()
+
+
+def test_waiter_ignores_other_keys_that_begin_with_the_name_of_its_lock():
+    world = RealWorld()
+    holder = take(world, world.client.lock("job", 60))
+    waiting = world.other.lock("job", 60).acquire()
+    world.pass_time(0.1)
+    entries = world.result_of(world.client.list("job/waiting/")).items
+    leave(world, take(world, world.client.lock("job2", 60)))
+    world.pass_time(0.5)
+    # Another attempt would have rewritten the waiter's entry.
+    assert world.result_of(world.client.list("job/waiting/")).items == entries
+    leave(world, holder)
+    assert world.result_of(waiting, 0.1)

@@ -25,6 +25,7 @@ from tests.client import (
     busy,
     chunk,
     done,
+    found,
     led_by,
 )
 from tests.tools.network import LOCALHOST
@@ -87,6 +88,12 @@ def test_detour_ends_once_the_leader_is_reachable(detour: World, leader: str) ->
     detour.pass_time(RELAXED_INTERVAL + 0.1)
     write_at_once(detour)
     assert write_at_once(detour) == 6
+
+
+def test_detour_applies_only_to_writes(detour: World) -> None:
+    detour[A].script.append(found("k", "v", FORWARDED))
+    assert detour.result_of(detour.client.get("k")).value == "v"
+    assert "forward" not in detour[A].asked[-1].target
 
 
 def test_first_write_is_forwarded_within_even_a_short_timeout() -> None:

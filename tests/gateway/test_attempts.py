@@ -191,6 +191,19 @@ def test_held_forward_does_not_run_again(kind, applied, unapplied):
     assert attempts.runs()["late"] == 1
 
 
+def test_briefly_held_first_attempt_runs_however_fast_the_table_forgets():
+    writes, held = Writes(), []
+    writes.cluster.lead("a")
+    writes.fill("a", 1)
+    writes.hold_forwards("b", held)
+    writes.send("b", "late", writes.index("a"))
+    writes.cluster.until(lambda: held)
+    writes.fill("a")
+    writes.deliver(held[0])
+    writes.cluster.run(0.1)
+    assert writes.runs()["late"] == 1
+
+
 def test_new_leader_first_applies_what_it_has_inherited():
     writes, held = Writes(), []
     cluster, since = writes.cluster, writes.index("a")

@@ -1,5 +1,6 @@
 """The addresses at which a node with etcd's users accepts a member."""
 
+from contextlib import nullcontext
 from unittest.mock import Mock
 
 import pytest
@@ -8,7 +9,8 @@ from hraftd.gateway.etcd.roster_keeper import RosterKeeper
 from hraftd.kv.accounts import Accounts
 from hraftd.kv.codec.encoder import encode_command
 from hraftd.kv.commands import SetAccounts
-from hraftd.raft.configuration import Configuration, Server
+from hraftd.raft.configuration import Configuration, MembershipConflict, Server
+from hraftd.raft.errors import ChangeInProgress
 
 MEMBERS = Configuration((Server("a", "a:1"), Server("b", "b:1")))
 
@@ -41,3 +43,26 @@ def test_list_counts_only_if_it_moves_this_node(own, listed, counts):
     assert is_banned(Server("stranger", "c:2"))
     server.configuration = Configuration((Server("a", own), Server("b", "b:3")))
     assert is_banned(Server("b", "b:2"))
+
+
+@pytest.mark.parametrize(
+    ("name", "address", "is_enabled", "is_established", "error"),
+    [
+        ("a", "a:1", False, True, MembershipConflict),
+        ("a", "a:1", True, True, MembershipConflict),
+        ("b", "b:1", True, False, None),
+        ("b", "b:2", False, True, None),
+        ("b", "b:2", False, False, ChangeInProgress),
+        ("b", "b:2", True, True, MembershipConflict),
+    ],
+)
+def test_join_request_cannot_change_the_leader_or_move_a_protected_member(
+    name, address, is_enabled, is_established, error
+):
+    server, _, _ = start(is_enabled=is_enabled)
+    server.server_id, server.is_established_leader = "a", is_established
+    server.consensus.log = Mock(memory_index=0, between=lambda *_: [])
+    [screen] = server.screen_joins.call_args.args
+    wanted = Server(name, address, http="elsewhere:1")
+    with pytest.raises(error) if error else nullcontext():
+        assert screen(wanted, Mock()) == wanted

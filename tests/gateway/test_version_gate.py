@@ -9,8 +9,15 @@ from hraftd.errors import Overloaded
 from hraftd.gateway.backups.backup_file import BackupHeader
 from hraftd.gateway.backups.streaming import Backups
 from hraftd.gateway.client_requests import Gateway
+from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.writes.version_gate import VersionGate
-from hraftd.kv.commands import BATCH_VERSION, NEWEST_VERSION, BackupChunk, Delete
+from hraftd.kv.commands import (
+    BATCH_VERSION,
+    NEWEST_VERSION,
+    BackupChunk,
+    Delete,
+    RequireVersion,
+)
 from hraftd.kv.results import BackupRejected
 from hraftd.kv.store import KeyValueStore
 from hraftd.peers.hello import WIRE_VERSION
@@ -86,6 +93,23 @@ class GateTests(GatedCluster):
         self.seen["a"].update(b=newer, c=newer)
         refused = self.failureResultOf(self.a.propose(b"V%cT" % newer), Overloaded)
         assert str(refused.value).endswith(f"version {newer}; upgrade or start a")
+
+    def test_follower_does_not_rely_on_the_leader_to_check_versions(self) -> None:
+        """The leader may be too old to have a gate."""
+        self.a.admission.check_command = lambda _: None
+
+        def forward() -> Deferred:
+            command = RequireVersion(BATCH_VERSION)
+            writing = self.requests["b"].write(command, OnFollower.FORWARD)
+            self.group.ticks(8)
+            return writing
+
+        self.seen["b"]["a"] = BATCH_VERSION - 1
+        refusal = self.failureResultOf(forward(), Refusal).value
+        assert refusal.code is ErrorCode.MEMBER_OUTDATED
+        assert self.required() == [1, 1, 1]
+        self.seen["b"]["a"] = BATCH_VERSION
+        self.successResultOf(forward())
 
     def test_newly_added_member_of_unknown_version_disables_batching(self) -> None:
         self.group.join("d")

@@ -335,6 +335,18 @@ def test_watch_is_closed_when_its_user_loses_read_permission() -> None:
     assert not admin.transport.disconnecting
 
 
+@pytest.mark.parametrize("user", [None, "app", "app:wrong"])
+def test_watch_that_needed_no_rights_survives_a_change_of_users(
+    user: str | None,
+) -> None:
+    nodes = SecureNodes(insecure_too=True, app="read:app/")
+    watch = nodes.connect(is_plain=True)[0]
+    assert watch.send(request("GET /watch", user)).startswith(b"HTTP/1.1 200 ")
+    nodes.directory.change()
+    watch.node.clock.advance(0)
+    assert not watch.transport.disconnecting
+
+
 def test_page_event_stream_is_closed_when_its_user_is_removed() -> None:
     """Any existing user may keep the page open."""
     nodes = SecureNodes(prometheus="")

@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 from attrs import evolve
+from twisted.internet.defer import fail
 from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.common.tuning import SharedTuning, Tuning
+from hraftd.errors import DiskStalled, Overloaded, Stopped
 from hraftd.gateway.backups import streaming as backups
 from hraftd.gateway.backups.backup_file import BackupReader
 from hraftd.gateway.backups.streaming import RestoreUpload
@@ -248,16 +250,37 @@ def test_follower_does_not_add_the_offset_of_a_later_restore(backup: bytes) -> N
     assert cluster.wait(write).json["index"] == index
 
 
-def test_write_through_an_older_leader_is_unknown_rather_than_given_a_wrong_index(
-    backup: bytes, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A restore through the follower still succeeds, and so does a later write."""
+def omit_offsets(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make leaders answer forwarded writes as older releases do."""
     for_follower = RaftServer._for_follower
     monkeypatch.setattr(
         RaftServer,
         "_for_follower",
         lambda *arguments: evolve(for_follower(*arguments), index_offset=None),
     )
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("error", [DiskStalled, Overloaded, Stopped])
+@pytest.mark.parametrize("is_leader_older", [False, True])
+def test_committed_write_has_not_failed_even_if_the_follower_cannot_apply_it(
+    monkeypatch: pytest.MonkeyPatch, is_leader_older: bool, error: type[Exception]
+) -> None:
+    if is_leader_older:
+        omit_offsets(monkeypatch)
+    cluster = Cluster()
+    follower = cluster.group.servers["b"]
+    monkeypatch.setattr(follower, "until_applied", lambda _: fail(error("cannot wait")))
+    answer = cluster.ask("b", "PUT", "/key/key?forward", b"value")
+    assert index_of(cluster)
+    assert answer.code == (504 if is_leader_older else 200)
+
+
+def test_write_through_an_older_leader_is_unknown_rather_than_given_a_wrong_index(
+    backup: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A restore through the follower still succeeds, and so does a later write."""
+    omit_offsets(monkeypatch)
     cluster = Cluster()
     hold_entries_for_b(cluster)
     restore(cluster, backup)

@@ -5,6 +5,11 @@ from __future__ import annotations
 import json
 from unittest.mock import patch
 
+import pytest
+from twisted.internet.defer import Deferred
+
+from hraftd.etcd_api.auth.changes import _QUEUE_SECONDS
+from hraftd.etcd_api.execution import EtcdRequests
 from hraftd.web.root import Root
 from tests.etcd_api import kv
 from tests.etcd_api.auth import EtcdNode
@@ -40,6 +45,42 @@ def test_queued_change_needs_the_rights_that_earlier_ones_leave() -> None:
     calls = [(ops, "role/add", "a"), (ops, "role/add", "b")]
     calls += [(node.root, "user/delete", "ops"), (ops, "role/add", "c")]
     assert at_once(node, *calls) == [200, 200, 200, 401]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("seconds", "disconnects", "codes"),
+    [(_QUEUE_SECONDS - 1, False, [200]), (_QUEUE_SECONDS, False, [503]), (0, True, [])],
+    ids=["in time", "timed out", "abandoned"],
+)
+def test_queued_change_is_dropped_if_it_times_out_or_is_abandoned(
+    seconds: float, disconnects: bool, codes: list[int]
+) -> None:
+    node, fresh = EtcdNode(), Deferred()
+    with patch.object(EtcdRequests, "until_fresh", lambda _: fresh):
+        connection = node.open("POST /v3/auth/role/add", '{"name": "late"}')
+    if disconnects:
+        connection.lose()
+    node.clock.advance(seconds)
+    fresh.callback(None)
+    node.clock.pump([0.025] * 8)
+    assert [it.code for it in received(connection.transport.value())] == codes
+    assert (node.store.accounts is not None) == (codes == [200])
+
+
+@pytest.mark.medium
+def test_enabling_is_refused_until_this_node_has_saved_the_users() -> None:
+    node, disk = EtcdNode(), Deferred()
+    disk.addCallback(lambda _: node.server.take_snapshot())
+    with patch.object(node.server, "take_snapshot", return_value=disk):
+        node.add_user("root")
+        connection = node.open("POST /v3/auth/enable", "{}")
+        node.clock.pump([0.5] * 8)
+    [refusal] = received(connection.transport.value())
+    assert not node.store.accounts.is_enabled
+    assert f"{node.server.server_id} may not know" in refusal.json["message"]
+    disk.callback(None)
+    node.manage("enable")
 
 
 def test_fast_path_serves_a_token_until_it_ends() -> None:
