@@ -31,6 +31,28 @@ class SingleServerTests(SynchronousTestCase):
         self.group.ticks(100)
         assert self.group.failures == ["the disk is full"]
 
+    def test_failed_server_stops_its_timers(self) -> None:
+        self.failureResultOf(self.group.settled(self.server.propose(b"\xff")))
+        ticks = self.server.consensus.now
+        self.group.ticks(5)
+        assert self.server.consensus.now == ticks
+
+    def test_only_the_first_failure_is_reported(self) -> None:
+        self.group.disk("a").hold()
+        answer = self.group.settled(self.server.propose(set_command("k", "v")))
+        self.patch(self.server.consensus, "tick", lambda: 1 / 0)
+        self.group.ticks(2)
+        self.failureResultOf(answer, LeadershipLost)
+        self.group.disk("a").finish(error=StorageError("the disk is full"))
+        assert self.group.failures == ["division by zero"]
+
+    def test_take_runs_a_turn_without_waiting_for_the_reactor(self) -> None:
+        self.group.disk("a").hold()
+        self.server.propose(set_command("k", "v"))
+        assert self.group.disk("a").waits() == 0
+        self.server.take()
+        assert self.group.disk("a").waits() == 1
+
     def test_command_that_cannot_be_applied_stops_the_server(self) -> None:
         """A server never skips a committed command."""
         answer = self.server.propose(b"\xffno command")
@@ -79,3 +101,15 @@ def test_error_in_any_step_of_the_driver_loop_stops_the_server(
     group.ticks(60)
     assert set(group.failures) == {f"half of {step}"}
     assert a.has_failed
+
+
+def test_transfer_ends_on_time_although_no_message_arrives() -> None:
+    group = Group()
+    a, errors = group.first("a"), []
+    group.join("b")
+    group.holds = lambda _: not a.leads
+    group.settled(a.transfer_leadership("b").addErrback(errors.append))
+    group.ticks(2 * group.timing.election_timeout - 1)
+    assert errors == []
+    group.ticks(2)
+    assert [error.type for error in errors] == [LeadershipLost]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import permutations
+from itertools import combinations, permutations, product
 
 import pytest
 from hypothesis import given
@@ -18,7 +18,7 @@ from hraftd.raft.log import Log
 from hraftd.raft.messages import HardState, Piece, Snapshot
 from hraftd.raft.snapshot_digest import SnapshotDigest
 from hraftd.server.identity.cluster import ClusterIdentity
-from hraftd.server.identity.cluster_ids import ClusterId
+from hraftd.server.identity.cluster_ids import ClusterId, missed_recovery
 from hraftd.server.identity.pending_recovery import LISTEN_SECONDS
 from hraftd.server.raft_server import RaftServer
 from hraftd.server.timers import TICK
@@ -54,6 +54,12 @@ def test_different_histories_refuse_each_other_and_name_the_outdated_node(
     reason = refusal(ours, theirs, "peer")
     assert reason.startswith(f"me belongs to cluster {ours}, not to {theirs}: ")
     assert f"stop {outdated}, move its data directory aside" in reason
+
+
+def test_only_an_earlier_history_of_the_same_cluster_has_missed_a_recovery() -> None:
+    ids = [*HISTORIES, PENDING, "other.3.7.1500.aa"]
+    missed = {pair for pair in product(ids, repeat=2) if missed_recovery(*pair)}
+    assert missed == set(combinations(HISTORIES, 2))
 
 
 def test_refusal_of_an_unrelated_cluster_does_not_advise_discarding_data() -> None:

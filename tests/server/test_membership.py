@@ -256,7 +256,9 @@ class ShutdownTransferTests(ChangesTestCase):
     def test_leadership_handover_does_nothing_on_a_server_that_is_not_the_leader(
         self,
     ) -> None:
-        self.successResultOf(self.b.hand_over(1.0))
+        with capturedLogs() as logged:
+            self.successResultOf(self.b.hand_over(1.0))
+        assert logged == []
         assert self.a.status().role == "leader"
         self.a.stopService()
         assert self.successResultOf(self.a.hand_over(1.0)) is None

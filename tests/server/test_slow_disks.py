@@ -90,6 +90,20 @@ def test_leader_reports_which_follower_has_a_slow_disk() -> None:
 
 
 @pytest.mark.medium
+def test_leader_reports_the_recovery_only_of_a_follower_that_responds(logged) -> None:
+    group = cluster()
+    slow_down(group, "bc", 0.3)
+    keep_writing(group, 3)
+    assert slow_parts(group.leader()) == [("slow_disk", "b"), ("slow_disk", "c")]
+    slow_down(group, "b", 0)
+    group.kill("c")
+    keep_writing(group, RECOVERED_SECONDS + 3)
+    # Both the leader and the follower itself log the recovery.
+    assert logged().count("the disk of b is no longer slow") == 2
+    assert "the disk of c is no longer slow" not in logged()
+
+
+@pytest.mark.medium
 @pytest.mark.parametrize(("seconds", "expected"), [(0.15, []), (0.5, ["slow_disk"])])
 def test_slow_disk_threshold_is_higher_for_large_saves(
     seconds: float, expected: list[str]

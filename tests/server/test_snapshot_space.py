@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from math import inf
+
 import pytest
-from twisted.internet.defer import fail, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -13,6 +15,7 @@ from hraftd.interfaces import InsufficientSpace
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set, Timestamped
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
+from hraftd.server.timers import TICK
 from tests.tools.servers import Group
 
 #: More ticks than a snapshot waits for further deletes, or for another attempt.
@@ -139,6 +142,44 @@ class FullDiskTests(SpaceTestCase):
         assert self.snapshots_after_a_while() == 1
 
 
+class CrowdedDiskTests(SpaceTestCase):
+    """The disk is not full yet, but the log is using up the room for a snapshot."""
+
+    def snapshots_with_room_for(self, values: int) -> int:
+        before = self.a.snapshots_taken
+        self.a.health.record_disk_room(values * VALUE_BYTES, inf, "enlarge it")
+        self.group.turn()
+        return self.a.snapshots_taken - before
+
+    def test_garbage_is_freed_once_it_has_taken_half_of_the_spare_room(self) -> None:
+        self.load(10)
+        self.load(5)
+        assert self.snapshots_with_room_for(10 + 6) == 0
+        assert self.snapshots_with_room_for(10 + 4) == 1
+        self.assert_no_log_is_left()
+
+    def test_snapshot_must_free_a_minimum_and_a_share_of_its_own_size(self) -> None:
+        self.run_command(Delete("absent"))
+        assert self.snapshots_with_room_for(0) == 0
+        self.load(40)
+        self.take()
+        self.load(2)
+        assert self.snapshots_with_room_for(40) == 0
+        self.load(1)
+        assert self.snapshots_with_room_for(40) == 1
+
+    def test_garbage_is_freed_for_new_data_unless_that_fits_twice(self) -> None:
+        self.load(5)
+        self.load(5)
+        room = 20 * VALUE_BYTES
+        self.storage("a").room_to_take = lambda _: succeed(room)
+        for size, snapshots in [(room // 2, 0), (room // 2 + 1, 1)]:
+            answer = self.group.settled(self.a.disk_room_for(size))
+            assert self.successResultOf(answer) == room
+            assert self.a.snapshots_taken == snapshots
+        self.assert_no_log_is_left()
+
+
 class OwnSnapshotTests(SpaceTestCase):
     policy = SnapshotPolicy(threshold_entries=20)
 
@@ -151,6 +192,26 @@ class OwnSnapshotTests(SpaceTestCase):
         assert self.logged("cannot take a snapshot") == 1
         self.storage("a").room_to_take = succeed
         assert self.snapshots_after_a_while() == 1
+
+    def test_small_snapshot_does_not_wait_for_a_measurement(self) -> None:
+        self.storage("a").room_to_take = lambda _: Deferred()
+        self.successResultOf(self.take())
+        self.load(2)
+        self.assertNoResult(self.take())
+
+    @pytest.mark.medium
+    def test_backoff_grows_with_the_failed_attempt_within_limits(self) -> None:
+        for attempt_seconds, backoff_seconds in [(0, 2), (1, 10), (8, 60)]:
+            self.setUp()
+            measured = Deferred()
+            self.storage("a").room_to_take = lambda _, answer=measured: answer
+            self.load(20)
+            self.group.ticks(round(attempt_seconds / TICK))
+            measured.errback(SnapshotImpossible("there is no room"))
+            self.storage("a").room_to_take = succeed
+            self.group.ticks(round((backoff_seconds - 1) / TICK))
+            assert self.a.snapshots_taken == 0
+            self.group.until(lambda: self.a.snapshots_taken, ticks=round(2 / TICK))
 
     def test_disk_that_fills_up_during_a_snapshot_stops_nothing(self) -> None:
         attempts = []

@@ -10,9 +10,11 @@ import pytest
 from attrs import evolve
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.common.spelling import NATIVE
 from hraftd.interfaces import ReadConfirmation, ReadIndex
 from hraftd.raft.configuration import Suffrage
 from hraftd.server.monitoring.stats import BOUNDS, Durations
+from hraftd.server.monitoring.status import removed
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
 from tests.tools.servers import Group, member, set_command
@@ -258,3 +260,9 @@ class StatisticsTests(SynchronousTestCase):
         assert installing
         assert follower.counts.snapshots_restored == 1
         assert follower.snapshots_taken == 0
+
+
+def test_removed_server_is_told_to_join_another_member_with_a_known_address() -> None:
+    members = [member("me"), evolve(member("a"), http=""), member("b")]
+    assert member("b").http in removed("me", members, NATIVE).reason
+    assert "ADDRESS" in removed("me", members[:2], NATIVE).reason
