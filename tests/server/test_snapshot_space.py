@@ -5,15 +5,17 @@ from __future__ import annotations
 from math import inf
 
 import pytest
+from attrs import evolve
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.tuning import Tuning
-from hraftd.errors import SnapshotImpossible
+from hraftd.errors import DiskStalled, SnapshotImpossible
 from hraftd.interfaces import InsufficientSpace
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set, Timestamped
+from hraftd.raft.messages import InstallSnapshot, Piece
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
 from tests.tools.servers import Group
@@ -251,3 +253,15 @@ class ReceivedSnapshotTests(SpaceTestCase):
         snapshot = self.successResultOf(self.take())
         self.group.until(lambda: status().last_applied == snapshot.last_index)
         assert self.group.failures == []
+
+    def test_follower_needs_no_room_for_a_snapshot_whose_entries_it_has(self) -> None:
+        self.storage("c").room_to_receive = lambda _: succeed(0)
+        self.load(2)
+        self.group.tell()
+        known, c = self.successResultOf(self.take()), self.group.servers["c"]
+        request = InstallSnapshot(
+            known.last_term, "a", known, Piece(0, b"x"), done=False
+        )
+        self.successResultOf(self.group.settled(c.handle(request)))
+        later = evolve(known, last_index=known.last_index + 1)
+        self.failureResultOf(c.handle(evolve(request, snapshot=later)), DiskStalled)
