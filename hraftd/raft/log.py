@@ -346,9 +346,7 @@ class Log:
             the snapshot replaced them all, the index that follows the snapshot.
         :raises ValueError: if the log does not hold the snapshot's last entry.
         """
-        if snapshot.last_index > self.last_index or not self.matches(
-            snapshot.last_index, snapshot.last_term
-        ):
+        if not self.matches(snapshot.last_index, snapshot.last_term):
             raise ValueError(
                 f"the log does not contain entry {snapshot.last_index} with term "
                 f"{snapshot.last_term}"
