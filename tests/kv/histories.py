@@ -3,6 +3,9 @@ Generates histories of every command from the types of their fields.
 
 A new command or part is covered as soon as it is declared. Values come from small sets,
 so that commands often meet each other's keys, leases and indexes.
+
+A *narrow* history has only a few commands and keys, and no command that is newer than
+some wire version (swarm testing). It stays in states that other histories soon leave.
 """
 
 from contextlib import suppress
@@ -17,10 +20,11 @@ from msgspec.structs import fields
 
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.accounts import Accounts
-from hraftd.kv.codec import decode_command, encode_command
-from hraftd.kv.commands import NEWEST_VERSION, BackupChunk, Command, Timestamped
+from hraftd.kv.codec import command_version, decode_command, encode_command
+from hraftd.kv.commands import NEWEST_VERSION, BackupChunk, Command, Delete, Timestamped
 from hraftd.kv.declarations import DECLARATIONS, needs_time
 from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.layout import FLOOR, FLOOR_NEEDED
 from hraftd.kv.etcd.requests import Operation
 from hraftd.kv.staged_backup import encode_restore_name
 
@@ -58,26 +62,46 @@ def kinds_in(part):
 class History(Random):
     """Chooses the next entry of a store's log."""
 
-    def __init__(self, seed, store):
+    def __init__(self, seed, store, *, is_narrow):
         super().__init__(seed)
         self.log_index, self.kinds = 0, set()
         self._store, self._now = store, 0
         #: The rest of a restore, whose chunks come between other commands.
         self._upload = []
+        self._commands = *get_args(Command), *[EtcdCommand] * 6
+        self._texts, self._version = _TEXTS, NEWEST_VERSION
+        if is_narrow:
+            self._version = self.randint(
+                DECLARATIONS[BackupChunk].version, NEWEST_VERSION
+            )
+            known = [
+                it for it in self._commands if DECLARATIONS[it].version <= self._version
+            ]
+            self._commands = Timestamped, BackupChunk, *self.sample(known, 3)
+            self._texts = self.sample(_TEXTS, 2)
 
     def next_entry(self):
         self.log_index += 1
         # The longest step is an outage.
         self._now += self.choice((0, 0, 5, 5, 300, 900))
-        kind = self.choice((*get_args(Command), *[EtcdCommand] * 6))
+        kind = self.choice(self._commands)
         while True:
             with suppress(CodecError, ValueError):
                 command = self._command(kind)
                 encoded = encode_command(command)
-                self.kinds |= kinds_in(decode_command(encoded))
-                return encoded
+                if command_version(encoded) <= self._version:
+                    self.kinds |= kinds_in(decode_command(encoded))
+                    return encoded
 
     def _command(self, kind):
+        revisions = self._store.history.revisions
+        # A restore drops the announcement, so a node repeats it.
+        if revisions.needs_floor and not revisions.announced:
+            return Delete(FLOOR_NEEDED)
+        if self.random() < 0.04:
+            return Delete(
+                FLOOR if revisions.needs_floor else self.choice((FLOOR, FLOOR_NEEDED))
+            )
         if kind is Timestamped:
             return Timestamped(self._now)
         is_chunk = kind is BackupChunk or (self._upload and self.random() < 0.1)
@@ -85,7 +109,8 @@ class History(Random):
         return Timestamped(self._now, command) if needs_time(command) else command
 
     def _chunk(self):
-        if not self._upload:
+        # A client usually starts again if the store has dropped its upload.
+        if not (self._upload and (self._store.is_restoring or self.random() < 0.2)):
             offset = self._store.restore_offset + self.choice((0, 1000))
             name = encode_restore_name(f"restore{self.log_index}", offset)
             chunks = enumerate([*self._store.snapshot(), b""])
@@ -126,12 +151,12 @@ class History(Random):
             case types.TupleType():
                 return tuple(self._value(each, depth) for each in kind.item_types)
             case types.DictType():
-                return {self.choice(_TEXTS): self._value(kind.value_type, depth)}
+                return {self.choice(self._texts): self._value(kind.value_type, depth)}
             case types.LiteralType():
                 return self.choice(kind.values)
         recent = self._store.client_index(self.log_index - self.randrange(2))
         choices = {
-            types.StrType: _TEXTS,
+            types.StrType: self._texts,
             types.BytesType: (b"a", b"b", b"\xff"),
             types.IntType: (0, *_LEASES, recent),
             types.BoolType: (False, True),

@@ -3,9 +3,10 @@
 from collections import Counter
 
 import pytest
+from attrs import evolve
 
 from hraftd.common.steps import run_to_completion
-from hraftd.common.tuning import Tuning
+from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
 from hraftd.kv.declarations import DECLARATIONS
 from hraftd.kv.store import KeyValueStore
 from hraftd.simulator.whole.checks.states import State
@@ -15,10 +16,17 @@ from tests.tools.seeds import SEED
 
 pytestmark = pytest.mark.medium
 
-#: Short histories too, because a store soon reaches the newest wire version.
-LENGTHS = (*[15] * 12, *[250] * 3)
+#: The lengths of the narrow histories, and of those with every command.
+NARROW, WIDE = 40, 250
 
-PLAIN = Tuning(shortcuts=False)
+#: Limits that a history reaches: it abandons uploads and forgets idempotency keys.
+SMALL = SharedTuning(
+    idempotency_keys=3,
+    idempotency_chunk_keys=1,
+    expired_at_once=2,
+    stale_upload_entries=1,
+)
+
 IN_SLICES = Tuning(
     many_keys=2, step_keys=1, keys_at_once=1, decoded_parts=1, etcd_step_keys=1
 )
@@ -31,10 +39,16 @@ LISTENERS = {
 }
 
 
-def histories():
-    for number, length in enumerate(LENGTHS):
-        judge = KeyValueStore(PLAIN)
-        yield judge, History(f"{SEED} {number}", judge), range(1, length + 1)
+def histories(narrow=30):
+    for number, length in enumerate([WIDE] * 3 + [NARROW] * narrow):
+        shared = SMALL if number % 4 else SharedTuning()
+        judge = KeyValueStore(Tuning(shared=shared, shortcuts=False))
+        history = History(f"{SEED} {number}", judge, is_narrow=length == NARROW)
+        yield judge, history, range(1, length + 1)
+
+
+def replica_of(judge, tuning=DEFAULT_TUNING):
+    return KeyValueStore(evolve(tuning, shared=judge.tuning.shared))
 
 
 def observe(store, log_index):
@@ -66,16 +80,19 @@ def facts(store):
 def test_store_that_is_replaced_by_its_snapshot_goes_on_like_one_that_is_not():
     kinds, seen = set(), set()
     for judge, history, indexes in histories():
-        store = KeyValueStore()
+        store = replica_of(judge)
         for index in indexes:
             entry, before = history.next_entry(), judge.client_index(index - 1)
             assert store.apply(index, entry) == judge.apply(index, entry)
             assert changes_after(store, before) == changes_after(judge, before)
             if history.random() < 0.3:
-                chunks, store = list(store.snapshot()), KeyValueStore()
+                chunks, store = list(store.snapshot()), replica_of(judge)
                 load(store, chunks)
                 seen.add((store.is_restoring, store.restore_offset > 0))
             assert observe(store, index) == observe(judge, index)
+            # Otherwise a late retry of a forgotten write would be applied again.
+            forgotten = judge.idempotency_table.forgotten_index
+            assert store.idempotency_table.forgotten_index >= forgotten
         kinds |= history.kinds
     assert kinds == set(DECLARATIONS)
     assert len(seen) == 4
@@ -83,7 +100,7 @@ def test_store_that_is_replaced_by_its_snapshot_goes_on_like_one_that_is_not():
 
 def test_later_snapshot_tells_listeners_what_the_log_would_or_to_start_over():
     for judge, history, indexes in histories():
-        store, applied = KeyValueStore(), 0
+        store, applied = replica_of(judge), 0
         known = listen(store)
         for index in indexes:
             entry = history.next_entry()
@@ -103,8 +120,8 @@ def test_later_snapshot_tells_listeners_what_the_log_would_or_to_start_over():
 
 def test_slices_and_shortcuts_have_the_effect_of_the_plain_path():
     sliced = 0
-    for judge, history, indexes in histories():
-        store = KeyValueStore(IN_SLICES)
+    for judge, history, indexes in histories(narrow=100):
+        store = replica_of(judge, IN_SLICES)
         known = listen(store)
         for index in indexes:
             entry, before = history.next_entry(), judge.client_index(index - 1)
