@@ -233,3 +233,15 @@ def test_many_deletions_stay_bounded_and_cast_no_doubt_on_other_prefixes() -> No
     for after, name in enumerate(names):
         span = span_of(name.encode(), b"")
         assert deletions.since(span, after) or not deletions.is_complete(span, after)
+
+
+def test_forgotten_deletions_cast_doubt_on_a_range_but_not_on_an_existing_key() -> None:
+    store = KeyValueStore(Tuning(deletion_bytes=1, deletion_prefix_length=1))
+    requests = Put(b"a1"), Put(b"a2"), Put(b"a3"), DeleteRange(b"a2", b"b")
+    for index, request in enumerate(requests, 1):
+        store.apply(index, encode_command(Timestamped(0, EtcdCommand.of(request))))
+    [change] = run_to_completion(changes_at(store, span_of(b"a1", b""), 1))
+    assert change[:2] == (1, KEYS + "a1")
+    for span in span_of(b"a", b"b"), span_of(b"a2", b""):
+        with pytest.raises(Forgotten):
+            run_to_completion(changes_at(store, span, 1))

@@ -1,6 +1,7 @@
 """A batch of etcd's writes, judged by a store that gets an entry for each of them."""
 
 import json
+from itertools import product
 
 import pytest
 
@@ -12,9 +13,18 @@ from hraftd.kv.commands import (
     RequireVersion,
     Timestamped,
 )
-from hraftd.kv.etcd.batches import EtcdBatch, batched_parts, decode_results
+from hraftd.kv.etcd.batches import MAX_PARTS, EtcdBatch, batched_parts, decode_results
 from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import DeleteRange, Grant, KeepAlive, Put
+from hraftd.kv.etcd.requests import (
+    Compare,
+    DeleteRange,
+    Grant,
+    KeepAlive,
+    Operation,
+    Put,
+    Range,
+    Txn,
+)
 from hraftd.kv.growth import Forecast
 from hraftd.kv.records import index_in
 from hraftd.kv.results import plain
@@ -72,6 +82,29 @@ def test_command_that_would_read_too_much_is_skipped_and_the_others_are_not():
     requests = swap, swap, swap, DeleteRange(b"a", b"z"), Put(b"b")
     results = decode_results(store.apply(1, batch(*requests, read_bytes=1000)))
     assert [it and it.revision for it in results] == [1, 2, None, None, 5]
+
+
+@pytest.mark.parametrize("outer", [None, "success", "failure"])
+def test_every_part_of_a_transaction_counts_towards_the_limits_of_a_batch(outer):
+    def is_applied(field, parts, read_bytes=1 << 20):
+        txn = Txn(**{field: parts})
+        if outer:
+            txn = Txn(**{outer: [Operation(request_txn=txn)]})
+        entry = batch(Put(b"a", bytes(600)), txn, read_bytes=read_bytes)
+        return decode_results(KeyValueStore().apply(1, entry))[1] is not None
+
+    operations = (
+        lambda *keys: Operation(request_range=Range(*keys)),
+        lambda *keys: Operation(request_delete_range=DeleteRange(*keys)),
+    )
+    for field, part in (
+        ("compare", Compare),
+        *product(["success", "failure"], operations),
+    ):
+        assert is_applied(field, [part(b"a")] * MAX_PARTS)
+        assert not is_applied(field, [part(b"a")] * (MAX_PARTS + 1))
+        assert not is_applied(field, [part(b"a")], read_bytes=600)
+        assert not is_applied(field, [part(b"a", b"z")])
 
 
 def test_replicas_that_differ_only_in_their_offsets_have_different_checksums():

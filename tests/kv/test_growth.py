@@ -186,6 +186,16 @@ def test_purpose_of_a_write(command, purpose) -> None:
     assert store.growth(command).purpose is purpose
 
 
+@pytest.mark.parametrize(("extra", "purpose"), [(0, Purpose.LOCK), (1, Purpose.INSERT)])
+def test_size_of_a_lock_is_limited_in_both_apis(extra, purpose) -> None:
+    store, size = Store(), SMALL_BYTES + extra
+    store.run(EtcdCommand.of(etcd.Grant(1, 60)))
+    native = Transaction((Absent("a"),), (put("a", "x" * (size - len("a")), MINUTE),))
+    value = b"x" * (size - len("etcd/key/a\n"))
+    for command in native, etcd_put(b"a", value, lease=1, compare=[etcd.Compare(b"a")]):
+        assert store.growth(command).purpose is purpose
+
+
 def test_waiter_that_takes_a_lock_adds_nothing() -> None:
     store, entry = Store(), "lock/waiting/0000000000000007-0123456789abcdef"
     store.run(put(entry, "host", HOUR))

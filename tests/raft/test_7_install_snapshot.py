@@ -670,3 +670,13 @@ def test_leader_with_another_history_is_not_followed(
     with pytest.raises(ProtocolViolation, match="differs at entry 4"):
         core.handle(foreign)
     assert core.leader_id is None
+
+
+def test_committed_entries_are_not_work_while_the_snapshot_is_saved() -> None:
+    core = server(term=3)
+    core.max_unsynced_bytes = 1000
+    send(core, *requests(at(5, 2)))
+    assert core.ready().must_save
+    append(core, (5, 2), make(6, 3), commit=6)
+    assert core.ready().committed == ()
+    assert not core.has_ready()

@@ -66,6 +66,13 @@ def test_staleness_is_the_time_since_the_state_machine_was_last_up_to_date() -> 
     assert [core.ticks_since_current(applied) for applied in (1, 5, 9)] == [3, 2, 1]
 
 
+def test_overtaken_request_does_not_make_a_stale_follower_look_current() -> None:
+    core = server("b")
+    for commit_index in (9, 1):
+        core.handle(AppendEntries(1, "a", 1, 1, (), commit_index))
+    assert [core.ticks_since_current(applied) for applied in (1, 9)] == [None, 0]
+
+
 def test_leader_staleness_grows_until_a_majority_responds() -> None:
     core = leading()
     assert core.ticks_since_current(2) == 0

@@ -10,7 +10,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from hraftd.raft.configuration import Configuration
+from hraftd.raft.configuration import Configuration, Server
 from hraftd.raft.consensus import ConsensusModule
 from hraftd.raft.leader import Leader
 from hraftd.raft.log import Log
@@ -282,6 +282,13 @@ def test_saved_entries_can_be_applied_while_another_save_is_running() -> None:
     core.ready()
     append(core, 2, (3, 2), commit=3)
     assert [entry.index for entry in core.ready().committed] == [1, 2]
+
+
+def test_follower_is_given_only_the_new_address_of_a_leader_that_has_moved() -> None:
+    core = server()
+    moved = core.configuration.with_server(Server("b", "new:12000", "new:11000"))
+    core.handle(AppendEntries(2, "b", 1, 1, (Entry(2, 2, moved),), 0))
+    assert save(core).servers == moved.servers
 
 
 def test_ready_object_lists_the_members_when_the_configuration_changes() -> None:

@@ -15,7 +15,7 @@ import pytest
 from attrs import evolve
 
 from hraftd.common.tuning import Tuning
-from hraftd.interfaces import PersistentState, StorageError
+from hraftd.interfaces import Lineage, PersistentState, StorageError
 from hraftd.raft.messages import Entry, HardState, Piece
 from hraftd.storage import database_file
 from hraftd.storage.database import Database
@@ -541,3 +541,21 @@ class TestSpace:
         database.open()
         take(database, OWN, 3900)
         assert (directory / WAL).stat().st_size < 1_000_000
+
+
+@pytest.mark.parametrize(
+    "growth", [(commands(1, 1),), ((), None, LEADERS, snapshot_of(LEADERS, 50))]
+)
+def test_log_cannot_grow_until_its_floors_are_written(
+    database: Database, directory: Path, growth: tuple[Any, ...]
+) -> None:
+    obstacle = directory / f"{FILE}-floors"
+    obstacle.mkdir()
+    with pytest.raises(StorageError, match="cannot write"):
+        database.write_floors(CLUSTER, {}, Lineage())
+    obstacle.rmdir()
+    database.write(HardState(9), ())
+    with pytest.raises(StorageError, match="cannot write"):
+        database.write(None, *growth)
+    database.write_floors(CLUSTER, {}, Lineage())
+    database.write(None, *growth)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.interfaces import StorageError
+from hraftd.interfaces import Lineage, StorageError
 from hraftd.raft.messages import Position
 from hraftd.storage.floor_file import FloorFile
 
@@ -75,3 +75,4 @@ def test_format_1_is_read(tmp_path: Path) -> None:
     )
     (tmp_path / "db-floors").write_bytes(line)
     assert reopened(tmp_path).read("cluster") == {"a": Position(2, 7)}
+    assert reopened(tmp_path).lineage == Lineage()

@@ -6,6 +6,7 @@ Its use at startup is tested with damaged logs, in :mod:`tests.storage.test_wal_
 
 from __future__ import annotations
 
+import struct
 from contextlib import closing
 from shutil import copytree, ignore_patterns
 from typing import TYPE_CHECKING
@@ -17,7 +18,7 @@ from hraftd.interfaces import StorageError
 from hraftd.raft.messages import Entry
 from hraftd.storage.database import Database
 from hraftd.storage.wal_mark import SyncMark
-from tests.tools.disks import FILE, NODE, WAL, commands
+from tests.tools.disks import FILE, MARK, NODE, WAL, change, commands, refusal, reload
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -95,3 +96,24 @@ def test_deleted_wal_is_noticed_even_if_its_last_page_is_unchanged(
             copytree(running, killed, ignore=ignore_patterns(WAL))
         with pytest.raises(StorageError, match="missing or has been replaced"):
             Database(killed, NODE).open()
+
+
+def test_merged_database_does_not_excuse_the_lost_wal_of_an_earlier_release(
+    tmp_path: Path,
+) -> None:
+    """Up to 0.6.0, the witness can be any page, and the database has no stamp."""
+    running, killed = tmp_path / "running", tmp_path / "killed"
+    with closing(Database(running, NODE)) as database:
+        database.open()
+        database.write(None, commands(1, 1))
+        copytree(running, killed)
+    change(killed, "PRAGMA wal_checkpoint")
+
+    def mark_missing_page(number: int) -> None:
+        fields = struct.pack(">6I", 1, 1, 1, 4096, number, 0)
+        (killed / MARK).write_bytes(fields + crc32(fields).to_bytes(4))
+
+    mark_missing_page(2)
+    assert "missing or has been replaced" in refusal(killed)
+    mark_missing_page(1)
+    assert len(reload(killed).entries) == 1

@@ -1,0 +1,70 @@
+"""The work of etcd's commands is done in steps, and limited alike on all nodes."""
+
+from math import inf
+
+import pytest
+
+from hraftd.common.steps import run_to_completion
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Timestamped
+from hraftd.kv.etcd.commands import EtcdCommand, evaluate
+from hraftd.kv.etcd.layout import LEASES, name_of
+from hraftd.kv.etcd.leases import expire
+from hraftd.kv.etcd.requests import (
+    Compare,
+    DeleteRange,
+    Grant,
+    Operation,
+    Put,
+    Range,
+    Revoke,
+    Txn,
+)
+from hraftd.kv.etcd.view import View
+from hraftd.kv.store import KeyValueStore
+
+KEYS = [b"k%02d" % number for number in range(60)]
+ALL = b"k", b"l"
+STEP = 2
+
+#: Requests with their work. It decides whether a command in the log is refused, so
+#: these numbers must never change.
+REQUESTS = {
+    "compare range": (Txn([Compare(*ALL, version=1)]), 140),
+    "compare keys": (Txn([Compare(key, version=1) for key in KEYS]), 120),
+    "compare absent keys": (Txn([Compare(key + b"x") for key in KEYS]), 60),
+    "read range": (Txn([], [Operation(request_range=Range(*ALL))]), 322),
+    "read keys": (Txn([], [Operation(request_range=Range(key)) for key in KEYS]), 420),
+    "put keys": (Txn([], [Operation(request_put=Put(key)) for key in KEYS]), 420),
+}
+
+
+@pytest.fixture(scope="module")
+def view():
+    store, requests = (
+        KeyValueStore(),
+        [Grant(1, 1), *(Put(key, lease=1) for key in KEYS)],
+    )
+    for index, request in enumerate(requests, 1):
+        store.apply(index, encode_command(Timestamped(0, EtcdCommand.of(request))))
+    return lambda limit=inf: View(store.etcd_state, index, index + 1, limit, STEP)
+
+
+@pytest.mark.parametrize("name", REQUESTS)
+def test_request_is_refused_exactly_if_its_work_exceeds_the_limit(view, name):
+    request, work = REQUESTS[name]
+    unlimited, enough, too_little = (
+        run_to_completion(evaluate(view(limit), request, None))
+        for limit in (inf, work, work - 1)
+    )
+    assert unlimited == enough != too_little
+
+
+def test_request_with_many_keys_takes_many_steps(view):
+    for request in DeleteRange(*ALL), Revoke(1), *(it for it, _ in REQUESTS.values()):
+        assert len([*evaluate(view(), request, None)]) >= len(KEYS) // STEP, request
+
+
+@pytest.mark.parametrize("due", [[f"{LEASES}1"], [*map(name_of, KEYS)]])
+def test_expiry_of_many_keys_takes_many_steps(view, due):
+    assert len([*expire(view(), due, 9000)]) >= len(KEYS) // STEP
