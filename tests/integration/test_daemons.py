@@ -68,3 +68,41 @@ def test_daemon_keeps_its_files(processes, tmp_path, use, calls, how):
     assert done.stdout == f"new {calls}\n", done.stderr
     assert "Traceback" not in done.stderr
     assert [it.read_text() for it in tmp_path.glob("*.txt")] == ["record\n"] * 20
+
+
+RACE = """
+import os, sys, threading
+from hraftd.client.threaded.background import Background
+
+background = Background()
+started, next_iteration = threading.Event(), threading.Event()
+
+def interfere(seconds):
+    started.wait()
+    background.reactor.runUntilCurrent = park
+    if sys.argv[1] == "closed":
+        os.closerange(3, 100)
+    os.close(99)
+
+def park():
+    next_iteration.set()
+    threading.Event().wait()
+
+background.reactor.doIteration = interfere
+background.call_soon(lambda: None)
+started.set()
+next_iteration.wait()
+os._exit(0)
+"""
+
+
+@pytest.mark.parametrize("descriptors", ["closed", "open"])
+def test_failed_poll_is_reported_unless_the_program_has_caused_it(descriptors):
+    done = subprocess.run(
+        [sys.executable, "-c", RACE, descriptors],
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE,
+        check=True,
+    )
+    assert ("Bad file descriptor" in done.stderr) == (descriptors == "open")

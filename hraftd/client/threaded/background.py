@@ -328,7 +328,17 @@ class Background:
         # After an interrupt in ``Thread.start``, a second thread may be started.
         if self._claim.acquire(blocking=False):
             self._thread = current_thread()
-            self.reactor.run(installSignalHandlers=False)
+            reactor: Any = self.reactor
+            reactor.doIteration = partial(self._poll, reactor.doIteration)
+            reactor.run(installSignalHandlers=False)
+
+    def _poll(self, poll: Callable[[float | None], None], delay: float | None) -> None:
+        """Wait for events; the program may have closed the descriptors just now."""
+        try:
+            poll(delay)
+        except OSError:
+            if not self.abandon_if_stale():
+                raise
 
     def _dispatch(self, method: Callable[..., object], *args: object) -> object:
         """Call a method of the reactor, or block forever once it is abandoned."""
