@@ -255,6 +255,17 @@ class Cluster:
         runs = (each.running for each in self.machines if each.host == host)
         return any(run and not run.node.running for run in runs)
 
+    def behind_since(self, host: str) -> float:
+        """Return the time of the first change that a host's node lacks, or else now."""
+        missed = (
+            step.time
+            for machine in self.members
+            if machine.host == host and machine.running and machine.running.node.running
+            for step in self.history.timeline.steps
+            if step.index > machine.running.node.gateway.applied_index
+        )
+        return next(missed, self.world.now)
+
     def is_troubled(self, machine: Machine) -> bool:
         return machine is self.lost or any(
             trouble.machine is machine or trouble.host == machine.host

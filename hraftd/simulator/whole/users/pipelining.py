@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 from twisted.internet.defer import gatherResults
 
 from hraftd.client.keys import KeyMethods
@@ -175,6 +175,12 @@ class _Batch:
     _user: User
     _who: str
     _connection: Connection
+    #: Since when the node had been lagging when the first request was sent.
+    _behind_since: float = field(init=False)
+
+    @_behind_since.default
+    def _measure_lag(self) -> float:
+        return self._user.cluster.behind_since(self._connection.host)
 
     async def run(self, exchanges: list[Exchange]) -> None:
         user, connection = self._user, self._connection
@@ -229,7 +235,8 @@ class _Batch:
         is_local_read = request.command is None and not request.is_fresh_read
         began = _first_of(request).invoked
         has_stalled = user.cluster.has_stalled_since(host, began)
-        if is_local_read and (has_stalled or user.now - began >= SEEN_SECONDS):
+        may_lag = user.now - self._behind_since >= SEEN_SECONDS
+        if is_local_read and (has_stalled or may_lag):
             # A lagging node may have acknowledged a write that it has not applied yet.
             request.previous = None
         if reply is None or status == 504:

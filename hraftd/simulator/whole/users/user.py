@@ -22,6 +22,7 @@ from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.quota import QUOTA_EXCEEDED
+from hraftd.simulator.whole.checks.timeline import Cause
 from hraftd.simulator.whole.machines import ALL_MEMBERS, HTTP_PORT
 from hraftd.simulator.whole.probes import after
 from hraftd.simulator.whole.situations import Situation
@@ -216,4 +217,11 @@ class User:
         a tenth, because clocks may run at different rates.
         """
         earliest = call.began - (self.now - call.began) / 10
-        return Evictions.of(self.history.timeline).any_between(earliest, self.now)
+        timeline = self.history.timeline
+        # A backup does not say when its table last forgot a key.
+        if self.cluster.options.limits.has_small_idempotency_table and any(
+            step.cause is Cause.RESTORE and step.time >= earliest
+            for _, step in timeline.transitions()
+        ):
+            return True
+        return Evictions.of(timeline).any_between(earliest, self.now)
