@@ -329,9 +329,9 @@ def test_recovery_behind_client_certificates(cluster: Cluster) -> None:
     members = [{"id": "a", "raft": f"localhost:{cluster.peer['a']}"}]
     (cluster.directory / "members.json").write_text(json.dumps(members), "utf-8")
 
-    def recover(**variables: str) -> subprocess.CompletedProcess[str]:
+    def recover(*flags: str, **variables: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [command("hraftd"), "recover", "--yes", "a/a.etcd", "members.json"],
+            [command("hraftd"), "recover", "--yes", *flags, "a/a.etcd", "members.json"],
             env=environment(variables),
             cwd=cluster.directory,
             capture_output=True,
@@ -343,9 +343,10 @@ def test_recovery_behind_client_certificates(cluster: Cluster) -> None:
     assert "has a leader, so the" in recover(HRAFTD_CLIENT_CERT="client.pem").stderr
     c.kill()
     until(
-        lambda: recover(HRAFTD_CLIENT_CERT="client.pem").returncode == 0,
+        lambda: "b has newer data" in recover(HRAFTD_CLIENT_CERT="client.pem").stderr,
         "b has no leader",
     )
+    assert recover("--despite-newer", HRAFTD_CLIENT_CERT="client.pem").returncode == 0
     b.kill()
     a = cluster.start("a")
     until(

@@ -79,6 +79,20 @@ CORRECTIONS: tuple[Correction, ...] = (
         '"other_clusters": [], "log": {...}}',
         "the status has another new field",
     ),
+    Correction(
+        "1.0.0",
+        "tests/replicated/test_operation.py",
+        "from hraftd.replicated.runtime import changes, replica",
+        "",
+        "only tests of internals use these modules, one of which has moved",
+    ),
+    Correction(
+        "1.0.0",
+        "tests/replicated/test_simulate.py",
+        "runtime.batches",
+        "journal.batches",
+        "an internal module has moved",
+    ),
 )
 
 

@@ -37,6 +37,8 @@ def test_task_notices_a_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     play, _ = tasks.TASKS[name]
     monkeypatch.setattr(tasks, "TASKS", {name: (play, 1.0)})
     monkeypatch.setattr(rounds, "_INTERVAL", 0.1)
+    # A cluster that may be overloaded is never calm, which excuses most bugs.
+    monkeypatch.setattr("hraftd.simulator.whole.small_limits._RARE_SHARE", 0)
     healthy = simulate(0)
     assert healthy.failure is None
     assert healthy.seen["Completed a conformance round"]
