@@ -69,8 +69,8 @@ CORRECTIONS: tuple[Correction, ...] = (
         "1.0.0",
         "docs/reference/cluster-api.rst",
         '"users": null,',
-        '"users": null, "etcd_auth": null,',
-        "the status has a new field, which a response may always gain",
+        '"users": null, "admin_passwords": null, "etcd_auth": null,',
+        "the status has new fields, which a response may always gain",
     ),
     Correction(
         "1.0.0",
