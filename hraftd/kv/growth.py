@@ -6,9 +6,11 @@ accepts (:mod:`hraftd.gateway.writes.quota`). It evaluates the command as the st
 will, after the entries that precede it in the log, and compares each key before and
 after. So only a write's net effect counts, whichever API it came from.
 
-A key may vanish in the meantime, because it expires or a prefix delete is in flight.
-That frees room, but may send a transaction down its other branch. A command that looks
-at such keys is therefore evaluated without them too, and the larger growth counts.
+A clock entry or a prefix delete may remove any number of keys, so it frees no room
+until it is applied. But later commands do not see those keys, which may send a
+transaction down its other branch. An expiry can be late, after an outage or if many
+keys are due, so such a command is evaluated with the keys too, and the larger growth
+counts.
 """
 
 from __future__ import annotations
@@ -19,7 +21,6 @@ from contextlib import suppress
 from enum import IntEnum
 from heapq import merge
 from itertools import groupby, islice
-from operator import itemgetter
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 import msgspec
@@ -36,12 +37,15 @@ from hraftd.kv.commands import (
     JournalEntry,
     RenewLeases,
     Set,
+    Timestamped,
     Transaction,
 )
 from hraftd.kv.declarations import DECLARATIONS, WhenFull
+from hraftd.kv.etcd import checks
 from hraftd.kv.etcd.batches import EtcdBatch
 from hraftd.kv.etcd.commands import EtcdCommand, evaluate
 from hraftd.kv.etcd.layout import COMPACTED, KEYS, LEASED, LEASES, MEMBERS, KeyValue
+from hraftd.kv.etcd.requests import Compare, Put, Txn
 from hraftd.kv.etcd.state import stored_in
 from hraftd.kv.etcd.view import MAX_EXAMINED_BY_WRITE, View
 from hraftd.kv.records import INDEX_BYTES, extra_bytes_of, record_of
@@ -69,9 +73,6 @@ BRIEF_TTL = 5 * 60 * 1000
 
 #: Giving a brief key at least this TTL is not taken for the late renewal of a lock.
 _LONG_TTL = 60 * 60 * 1000
-
-#: A key with no more milliseconds left may expire before a new entry is applied.
-_VANISHING_TTL = 1000
 
 #: The line before an etcd value ends within this many bytes of a record.
 _LINE_END = 80
@@ -116,17 +117,22 @@ class Forecast:
     :ivar size: how many bytes those entries add.
     :ivar last_index: the last of them, or 0.
     :ivar batch_offset: what they add to the store's index offset.
+    :ivar clock: the latest of their timestamps.
     """
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
-        self.size = self.last_index = self.batch_offset = 0
+        self.size = self.last_index = self.batch_offset = self.clock = 0
         #: Each entry's index, growth and batch offset, and the keys that it changes.
         self._entries: deque[tuple[int, int, int, list[str]]] = deque()
         #: The latest change to each of those keys, with the index of its entry.
         self._changed: dict[str, tuple[int, _Item | None]] = {}
         #: The prefixes that those entries delete, by index.
         self._prefixes: dict[int, str] = {}
+        #: The deadlines of the changed keys.
+        self._deadlines: dict[str, int | None] = {}
+        #: The index and time of the last of those entries that removes expired keys.
+        self._expiry = 0, 0
 
     def growth_of(self, index: int, command: bytes) -> Growth:
         """Return the effect of a command, if it became the next entry."""
@@ -136,6 +142,10 @@ class Forecast:
     def append(self, index: int, command: bytes) -> None:
         """Add the next log entry."""
         (size, _, _), evaluation = self._evaluate(index, command)
+        self.clock = evaluation.now
+        self._deadlines.update(evaluation.deadlines)
+        if evaluation.expires_keys:
+            self._expiry = index, self.clock
         if evaluation.deleted_prefix is not None:
             self._prefixes[index] = evaluation.deleted_prefix
         for key, item in evaluation.changes.items():
@@ -148,12 +158,12 @@ class Forecast:
         self.last_index = index
 
     def _evaluate(self, index: int, command: bytes) -> tuple[Growth, _Evaluation]:
-        first = _Evaluation(self, self._store, index, hides_vanishing=False)
-        outcomes = [(first.measure(command), first)]
-        if first.has_seen_vanishing:
-            second = _Evaluation(self, self._store, index, hides_vanishing=True)
-            outcomes.append((second.measure(command), second))
-        return max(outcomes, key=itemgetter(0))
+        expected = _Evaluation(self, self._store, index, hides_removed=True)
+        growth = expected.measure(command)
+        if expected.has_seen_removed:
+            if_late = _Evaluation(self, self._store, index, hides_removed=False)
+            growth = max(growth, if_late.measure(command))
+        return growth, expected
 
     def forget_applied(self, applied: int) -> None:
         """Drop the entries up to an index, which the store now reflects."""
@@ -162,9 +172,11 @@ class Forecast:
             self.batch_offset -= batch_offset
             self.size -= size
             self._prefixes.pop(index, None)
+            if self._expiry[0] == index:
+                self._expiry = 0, 0
             for key in keys:
                 if self._changed[key][0] == index:
-                    del self._changed[key]
+                    del self._changed[key], self._deadlines[key]
 
     def item(self, key: str) -> _Item | None:
         """Return what a key will hold, or ``None`` if it will not exist."""
@@ -175,19 +187,29 @@ class Forecast:
         seconds = self._store.ttl(key)
         return record, None if seconds is None else round(seconds * 1000)
 
-    def may_vanish(self, key: str, item: _Item) -> bool:
-        """Return whether a key may be gone when the next entry is applied."""
-        lifetime = self.lifetime(key, item)
-        if lifetime is not None and lifetime <= _VANISHING_TTL:
-            return True
-        return any(map(key.startswith, self._prefixes.values()))
+    def deadline(self, key: str) -> int | None:
+        """Return when a key will expire, by the cluster's clock."""
+        if key in self._deadlines:
+            return self._deadlines[key]
+        return self._store.etcd_state.deadline(key)
+
+    def is_removed(self, key: str, item: _Item) -> bool:
+        """Return whether a prefix delete or an expiry follows a key's last change."""
+        changed_at, _ = self._changed.get(key, (0, None))
+        for index, prefix in self._prefixes.items():
+            if index > changed_at and key.startswith(prefix):
+                return True
+        index, now = self._expiry
+        if index <= changed_at:
+            return False
+        deadline = self.deadline(_lease_of(key, item) or key)
+        return deadline is not None and deadline <= now
 
     def lifetime(self, key: str, item: _Item) -> int | None:
         """Return the milliseconds until a key or its lease expires, if either does."""
-        record, ttl = item
-        if ttl is None and key.startswith(KEYS):
-            lease = KeyValue.read(key, (0, record[INDEX_BYTES:_LINE_END])).lease
-            _, ttl = self.item(f"{LEASES}{lease}") or (b"", None)
+        _, ttl = item
+        if lease := _lease_of(key, item):
+            _, ttl = self.item(lease) or (b"", None)
         return ttl
 
     def names(self, prefix: str, first: str) -> Iterator[str]:
@@ -206,7 +228,10 @@ class _Evaluation:
 
     :ivar changes: what the command leaves in each key that it changes.
     :ivar deleted_prefix: set if the command deletes a prefix, which is not evaluated.
-    :ivar has_seen_vanishing: whether it has read a key that may vanish first.
+    :ivar deadlines: when the keys in ``changes`` expire.
+    :ivar now: the cluster's clock after the command.
+    :ivar expires_keys: whether it is a clock entry, which is not evaluated either.
+    :ivar has_seen_removed: whether it has read a key that such an entry removes first.
     """
 
     def __init__(
@@ -215,10 +240,11 @@ class _Evaluation:
         store: KeyValueStore,
         index: int,
         *,
-        hides_vanishing: bool,
+        hides_removed: bool,
     ) -> None:
-        self._hides_vanishing = hides_vanishing
-        self.has_seen_vanishing = False
+        self._hides_removed = hides_removed
+        self.has_seen_removed = self.expires_keys = False
+        self.now = max(before.clock, store.clock)
         self.deleted_prefix: str | None = None
         self._before, self._store = before, store
         self._index = store.client_index(index) + before.batch_offset
@@ -226,6 +252,7 @@ class _Evaluation:
         #: Looking at more keys than this would delay heartbeats.
         self._keys_left = store.tuning.forecast_keys
         self.changes: dict[str, _Item | None] = {}
+        self.deadlines: dict[str, int | None] = {}
 
     def measure(self, command: bytes) -> Growth:
         if (pairs := count_pairs(command)) > self._keys_left:
@@ -238,6 +265,8 @@ class _Evaluation:
             return Growth(len(command), Purpose.INSERT)
 
     def _of_part(self, part: Part) -> Growth:
+        if isinstance(part, Timestamped):
+            self.now, self.expires_keys = max(self.now, part.now), part.command is None
         match part:
             case Idempotent(key) if self._store.knows_idempotency_key(key):
                 # A retry must get the first attempt's outcome, rather than a refusal.
@@ -251,6 +280,12 @@ class _Evaluation:
                 changes, is_conditional = self._run(part), bool(part.conditions)
             case EtcdCommand():
                 changes = self._run_etcd(part)
+                if (
+                    part.txn
+                    and self._keys_left <= 0
+                    and (size := _hidden_size(part.txn))
+                ):
+                    return Growth(size, Purpose.INSERT)
                 is_conditional = bool(part.grant or (part.txn and part.txn.compare))
             case RenewLeases():
                 return Growth(0, Purpose.LOCK)
@@ -297,11 +332,17 @@ class _Evaluation:
         """Record a change to one key, and return its effect."""
         old = self._item(key)
         if new is None:
-            self.changes[key] = None
+            self.changes[key] = self.deadlines[key] = None
             return Growth(-_size_of(key, old))
         old_record, old_ttl = old or (b"", None)
         record = new[0] or old_record
-        ttl = old_ttl if new[1] == SAME_DEADLINE else new[1]
+        if (ttl := new[1]) != SAME_DEADLINE:
+            self.deadlines[key] = None if ttl is None else self.now + ttl
+        elif self._record(key) is None:
+            ttl = self.deadlines[key] = None
+        else:
+            ttl = old_ttl
+            self.deadlines.setdefault(key, self._before.deadline(key))
         self.changes[key] = record, ttl
         size = _size_of(key, (record, ttl)) - _size_of(key, old)
         if old is not None:
@@ -346,9 +387,9 @@ class _Evaluation:
         item = self._item(key)
         if item is None:
             return None
-        if self._before.may_vanish(key, item):
-            self.has_seen_vanishing = True
-            if self._hides_vanishing:
+        if key not in self.changes and self._before.is_removed(key, item):
+            self.has_seen_removed = True
+            if self._hides_removed:
                 return None
         return item[0]
 
@@ -368,6 +409,24 @@ class _Evaluation:
             self._keys_left -= 1
             if self._record(name) is not None:
                 yield name
+
+
+def _lease_of(key: str, item: _Item) -> str | None:
+    """Return the name of the lease that decides when a key expires, if one does."""
+    record, ttl = item
+    if ttl is not None or not key.startswith(KEYS):
+        return None
+    lease = KeyValue.read(key, (0, record[INDEX_BYTES:_LINE_END])).lease
+    return f"{LEASES}{lease}" if lease else None
+
+
+def _hidden_size(txn: Txn) -> int:
+    """Estimate the puts of all branches, if keys that were not examined choose one."""
+    parts = [*checks.parts_of(txn)]
+    if not any(isinstance(it, Compare) and it.range_end for it in parts):
+        return 0
+    puts = [it for it in parts if isinstance(it, Put)]
+    return sum(ITEM_BYTES + len(it.key) + len(it.value) for it in puts)
 
 
 def _parts_of(part: Part) -> Iterable[Part]:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
 from random import Random
 
 import pytest
 
+from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import (
@@ -22,11 +24,14 @@ from hraftd.kv.commands import (
 from hraftd.kv.conditions import Absent, Exists
 from hraftd.kv.declarations import needs_time
 from hraftd.kv.etcd import requests as etcd
+from hraftd.kv.etcd.checks import check_no_duplicates
 from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.errors import EtcdError
 from hraftd.kv.growth import (
     MAX_EXPANSION,
     SMALL_BYTES,
     Forecast,
+    Growth,
     Purpose,
 )
 from hraftd.kv.store import KeyValueStore
@@ -52,6 +57,11 @@ class Store(KeyValueStore):
 
 def encoded(command):
     return encode_command(Timestamped(0, command) if needs_time(command) else command)
+
+
+def clock_entry(now):
+    """Return the entry that removes the keys which have expired by a time."""
+    return encode_command(Timestamped(now))
 
 
 def put(key, value="v", ttl=None):
@@ -230,12 +240,14 @@ def test_large_delete_pays_for_an_insert_without_being_examined_in_full() -> Non
 
 
 @pytest.mark.parametrize("cause", ["expiry", "prefix delete", "none"])
-def test_other_branch_counts_if_the_key_in_a_condition_may_vanish(cause) -> None:
+def test_other_branch_counts_if_the_key_in_a_condition_is_being_removed(cause) -> None:
     store = Store()
     store.run(put("flag", ttl=1 if cause == "expiry" else HOUR))
     forecast = Forecast(store)
     if cause == "prefix delete":
         forecast.append(2, encoded(DeletePrefix("fl")))
+    else:
+        forecast.append(2, clock_entry(1))
     command = Transaction((Exists("flag"),), (Delete("flag"),), (put("new", LARGE),))
     size = forecast.growth_of(3, encoded(command)).size
     assert size < 0 if cause == "none" else size > len(LARGE)
@@ -246,11 +258,131 @@ def test_other_branch_counts_if_a_lease_is_about_to_expire() -> None:
     store.run(EtcdCommand.of(etcd.Grant(1, 1)))
     store.run(etcd_put(b"leased", lease=1))
     if_absent = etcd_put(b"new", LARGE.encode(), compare=[etcd.Compare(b"leased")])
-    assert store.growth(if_absent).size > len(LARGE)
+    forecast = Forecast(store)
+    forecast.append(3, clock_entry(999))
+    assert forecast.growth_of(4, encoded(if_absent)).size == 0
+    forecast.append(4, clock_entry(1000))
+    assert forecast.growth_of(5, encoded(if_absent)).size > len(LARGE)
 
 
 def test_overwrite_of_a_key_that_is_about_to_expire_adds_nothing() -> None:
     store = Store()
     store.run(put("cached", LARGE, 1))
     refresh = Transaction((Exists("cached"),), (), (put("cached", LARGE, HOUR),))
-    assert store.growth(refresh).size == 0
+    forecast = Forecast(store)
+    forecast.append(2, clock_entry(1))
+    assert forecast.growth_of(3, encoded(refresh)).size == 0
+
+
+def random_dependent_command(rng, api):
+    """Return a command on a few keys, whose effect depends on some of them."""
+
+    def key():
+        return f"k{rng.randrange(5)}"
+
+    def operation(name, depth):
+        value = LARGE * rng.randrange(3)
+        if api == "native":
+            return rng.choice(
+                [
+                    put(name, value, rng.choice([None, 300])),
+                    SetKeepingTTL(name, value),
+                    Expire(name, 300),
+                    Delete(name),
+                ]
+            )
+        if depth and rng.random() < 0.15:
+            return etcd.Operation(request_txn=transaction(depth - 1))
+        if rng.random() < 0.4:
+            delete = etcd.DeleteRange(name.encode(), rng.choice([b"", b"k3"]))
+            return etcd.Operation(request_delete_range=delete)
+        fields = rng.choice([{}, {}, {}, {"lease": 1}, {"ignore_lease": True}])
+        request = etcd.Put(name.encode(), value.encode(), **fields)
+        return etcd.Operation(request_put=request)
+
+    def transaction(depth):
+        names = [key() for _ in range(rng.randrange(3))]
+        branches = [
+            [operation(key(), depth) for _ in range(rng.randrange(3))] for _ in range(2)
+        ]
+        if api == "native":
+            conditions = tuple(rng.choice([Exists, Absent])(name) for name in names)
+            return Transaction(conditions, *map(tuple, branches))
+        return etcd.Txn([etcd.Compare(name.encode()) for name in names], *branches)
+
+    if api == "native":
+        return DeletePrefix(key()) if rng.random() < 0.1 else transaction(0)
+    if rng.random() < 0.1:
+        return EtcdCommand.of(rng.choice([etcd.Revoke(1), etcd.KeepAlive(1)]))
+    while True:
+        # The API refuses conflicting writes before they reach the log.
+        with suppress(EtcdError):
+            run_to_completion(check_no_duplicates(txn := transaction(1), step=100))
+            return EtcdCommand.of(txn)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("api", ["native", "etcd"])
+def test_entries_add_no_more_than_forecast_whenever_keys_expire(api) -> None:
+    rng, expired = Random(SEED), 0
+    for _ in range(600):
+        store = Store()
+        for number in 1, 2:
+            store.run(put(f"k{number}", ttl=400 * number))
+            store.run(EtcdCommand.of(etcd.Grant(number, 1)))
+            store.run(etcd_put(b"k%d" % number, lease=number))
+        store.run(put("k3", LARGE))
+        store.run(etcd_put(b"k3", LARGE.encode()))
+        forecast, before, in_flight = Forecast(store), store.data_bytes, []
+        now = 0
+        for index in range(store.index + 1, store.index + 11):
+            if rng.random() < 0.4:
+                entry = clock_entry(now := now + 400)
+            else:
+                command = random_dependent_command(rng, api)
+                entry = encode_command(Timestamped(now, command))
+            forecast.append(index, entry)
+            in_flight.append((index, entry, forecast.size))
+        for index, entry, most in in_flight:
+            store.apply(index, entry)
+            assert store.data_bytes - before <= most + 6 * ETCD_SLACK, in_flight
+        expired += store.expired
+    assert expired > 600
+
+
+def test_concurrent_renewals_of_a_lock_that_is_about_to_expire_add_nothing() -> None:
+    store = Store()
+    store.run(put("lock", ttl=500))
+    store.run(EtcdCommand.of(etcd.Grant(1, 1)))
+    commands = [
+        Transaction((Exists("lock"),), (Expire("lock", 500),)),
+        Transaction((Absent("lock"),), (put("lock", ttl=500),)),
+        EtcdCommand.of(etcd.KeepAlive(1)),
+    ]
+    forecast = Forecast(store)
+    for index, command in enumerate(commands * 20, store.index + 1):
+        assert forecast.growth_of(index, encoded(command)) == Growth(0, Purpose.LOCK)
+        forecast.append(index, encoded(command))
+
+
+def test_contenders_for_a_released_lock_are_charged_only_once() -> None:
+    store = Store()
+    store.run(put("lock", ttl=500))
+    forecast = Forecast(store)
+    forecast.append(2, encoded(Transaction((Exists("lock"),), (Delete("lock"),))))
+    acquire = Transaction((Absent("lock"),), (put("lock", ttl=500),))
+    for index in range(3, 30):
+        forecast.append(index, encoded(acquire))
+    assert forecast.size == 0
+
+
+@pytest.mark.parametrize("keys", [4, 10])
+def test_puts_count_as_new_only_if_too_many_keys_are_compared(keys) -> None:
+    store = Store(Tuning(forecast_keys=10))
+    for number in range(keys):
+        store.run(etcd_put(b"k%d" % number))
+    all_exist = [etcd.Compare(b"k", b"l", result="GREATER")] * 2
+    insert = etcd_put(b"new", LARGE.encode(), compare=all_exist)
+    assert store.growth(insert).size > len(LARGE)
+    overwrite = etcd_put(b"k0", compare=all_exist)
+    assert (store.growth(overwrite).size == 0) == (keys == 4)
