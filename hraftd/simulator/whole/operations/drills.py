@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
+from itertools import permutations
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -40,6 +41,9 @@ _DENIALS = 10
 
 #: An exhausted disk has this much space left, which is less than SQLite may need.
 _LAST_BYTES = 2 << 20
+
+#: Seconds for which a member with such a disk may miss writes.
+_ABSENCE = 1.5
 
 #: How many values are written while a disk is exhausted, and their size. Together they
 #: are too large for a snapshot that is stored however full the disk is.
@@ -88,6 +92,16 @@ class Drills:
             while await self._reports_full(machine) is not False:
                 await self._user.sleep(0.3)
 
+    def _isolate(self, machine: Machine, seconds: float) -> None:
+        """Cut a member off from the others for a while."""
+        cluster = self._cluster
+        for link in permutations([it.host for it in cluster.members], 2):
+            if machine.host in link:
+                cluster.network.block(link)
+                cluster.world.after(
+                    seconds, None, partial(cluster.network.unblock, link)
+                )
+
     async def _until_done(self, call: Callable[[], Awaitable[object]]) -> None:
         while True:
             with suppress(HraftdError):
@@ -132,6 +146,9 @@ class Drills:
             await self._fill([machine])
             machine.volume.fill(leaving=_LAST_BYTES)
             await user.sleep(_MARGIN)
+            # Its log still has room, so it needs a snapshot only if it misses writes.
+            absence = self._rng.choice((0.0, _ABSENCE, _ABSENCE))
+            self._isolate(machine, absence)
             keys = [f"{_KEY}/{number}" for number in range(_VALUES)]
             for key in keys:
                 value = key.ljust(_VALUE_BYTES)
@@ -140,7 +157,7 @@ class Drills:
                 for reply in await get(user, member, "POST /snapshot"):
                     if "the disk has" in reply.content.get("error", ""):
                         user.count(Situation.NO_ROOM_TO_TAKE)
-            await user.sleep(_MARGIN)
+            await user.sleep(_MARGIN + 2 * absence)
             for member in list(cluster.members):
                 if "no room for the leader's snapshot" in str(
                     await self._status(member)
