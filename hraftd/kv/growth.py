@@ -133,6 +133,8 @@ class Forecast:
         self._deadlines: dict[str, int | None] = {}
         #: The index and time of the last of those entries that removes expired keys.
         self._expiry = 0, 0
+        #: The index at which each expired lease is granted again, without its old keys.
+        self._regranted: dict[str, int] = {}
 
     def growth_of(self, index: int, command: bytes) -> Growth:
         """Return the effect of a command, if it became the next entry."""
@@ -143,13 +145,16 @@ class Forecast:
         """Add the next log entry."""
         (size, _, _), evaluation = self._evaluate(index, command)
         self.clock = evaluation.now
-        self._deadlines.update(evaluation.deadlines)
         if evaluation.expires_keys:
             self._expiry = index, self.clock
         if evaluation.deleted_prefix is not None:
             self._prefixes[index] = evaluation.deleted_prefix
         for key, item in evaluation.changes.items():
+            old_lease = key.startswith(LEASES) and self.item(key)
+            if old_lease and self.is_removed(key, old_lease):
+                self._regranted[key] = index
             self._changed[key] = index, item
+            self._deadlines[key] = evaluation.deadlines[key]
         self._entries.append(
             (index, size, evaluation.batch_offset, [*evaluation.changes])
         )
@@ -175,6 +180,8 @@ class Forecast:
             if self._expiry[0] == index:
                 self._expiry = 0, 0
             for key in keys:
+                if self._regranted.get(key) == index:
+                    del self._regranted[key]
                 if self._changed[key][0] == index:
                     del self._changed[key], self._deadlines[key]
 
@@ -202,7 +209,10 @@ class Forecast:
         index, now = self._expiry
         if index <= changed_at:
             return False
-        deadline = self.deadline(_lease_of(key, item) or key)
+        lease = _lease_of(key, item)
+        if lease and self._regranted.get(lease, 0) > changed_at:
+            return True
+        deadline = self.deadline(lease or key)
         return deadline is not None and deadline <= now
 
     def lifetime(self, key: str, item: _Item) -> int | None:

@@ -263,6 +263,8 @@ def test_other_branch_counts_if_a_lease_is_about_to_expire() -> None:
     assert forecast.growth_of(4, encoded(if_absent)).size == 0
     forecast.append(4, clock_entry(1000))
     assert forecast.growth_of(5, encoded(if_absent)).size > len(LARGE)
+    forecast.append(5, encoded(EtcdCommand.of(etcd.Grant(1, 1))))
+    assert forecast.growth_of(6, encoded(if_absent)).size > len(LARGE)
 
 
 def test_overwrite_of_a_key_that_is_about_to_expire_adds_nothing() -> None:
@@ -313,7 +315,8 @@ def random_dependent_command(rng, api):
     if api == "native":
         return DeletePrefix(key()) if rng.random() < 0.1 else transaction(0)
     if rng.random() < 0.1:
-        return EtcdCommand.of(rng.choice([etcd.Revoke(1), etcd.KeepAlive(1)]))
+        requests = etcd.Revoke(1), etcd.KeepAlive(1), etcd.Grant(1, 1)
+        return EtcdCommand.of(rng.choice(requests))
     while True:
         # The API refuses conflicting writes before they reach the log.
         with suppress(EtcdError):
