@@ -41,7 +41,12 @@ RARE = {
     ("seeds", "expected"),
     [
         pytest.param(range(40, 60), COMMON, id="small", marks=pytest.mark.medium),
-        pytest.param(range(30, 275), COMMON | RARE, id="large", marks=pytest.mark.slow),
+        pytest.param(
+            range(30, 275),
+            COMMON | RARE,
+            id="large",
+            marks=[pytest.mark.slow, pytest.mark.exhaustive],
+        ),
     ],
 )
 def test_edit_is_refused_if_and_only_if_a_program_would_see_a_change(seeds, expected):
