@@ -108,6 +108,21 @@ def test_newest_log_is_the_longest_on_the_side_that_was_not_restored(
         assert newest({**logs, name: best}) == name
 
 
+def test_survivor_is_newest_whatever_either_side_has_done_since_the_fork() -> None:
+    terms = product(*(["", letter, letter * 3] for letter in "bcd"))
+    _, *sequels = map("".join, terms)
+    for common, ours, theirs in product(["a", "aa"], sequels, sequels):
+        logs = {
+            "survivor": summary_of(f"aa{ours}", is_withdrawn=True),
+            "copy": summary_of(common + theirs.upper()),
+        }
+        assert newest(logs) == "survivor", (common, ours, theirs)
+        if common == "a":
+            # The copy lacks part of a common term, which is evidence enough.
+            logs["survivor"] = summary_of(f"aa{ours}")
+            assert newest(logs) == "survivor", (ours, theirs)
+
+
 def test_withdrawn_log_is_newest_unless_another_provably_continues_it() -> None:
     ours, later = summary_of(OURS, is_withdrawn=True), summary_of("abbbc")
     assert newest({"ours": ours, "later": later}) == "later"

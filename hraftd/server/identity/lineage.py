@@ -19,6 +19,7 @@ This is not in the paper.
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -100,10 +101,19 @@ class LogSummary(msgspec.Struct, frozen=True):
         return self.contradicts(other.starts) or other.contradicts(self.starts)
 
     def was_rolled_back_from(self, other: LogSummary) -> bool:
-        """Whether a term ends in this log before entries that the other committed."""
+        """
+        Whether a term ends in this log before entries that the other committed.
+
+        After a fork, both sides may use the same numbers for different terms, whose
+        lengths prove nothing.
+        """
+        theirs = {it.term: it for it in other.starts}
+        reused = (it.term for it in self.starts if theirs.get(it.term, it) != it)
+        first_reused = min(reused, default=inf)
         return any(
             term == start.previous_term and index >= start.first_index
             for start in self.starts
+            if start.previous_term < first_reused
             for term, index in other._committed_entries
         )
 
