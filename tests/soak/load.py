@@ -35,6 +35,9 @@ _ROUND, _WITH_TTL = 200, 20
 #: Seconds to wait for a response, and after a failure.
 _TIMEOUT, _BACKOFF = 20.0, 0.1
 
+#: Deleting all keys one by one can take minutes on a busy machine.
+_DELETION_SECONDS = 600
+
 
 class Load:
     """All writers. Other threads may read the results, and set ``stopping``."""
@@ -68,7 +71,11 @@ class Load:
         writers = [writer for writer in self._writers if writer.api is Native]
         for writer in writers:
             writer.suspend()
-        until(lambda: all(writer.is_idle for writer in writers), "the keys are deleted")
+        until(
+            lambda: all(writer.is_idle for writer in writers),
+            "the keys are deleted",
+            _DELETION_SECONDS,
+        )
         yield
         for writer in writers:
             writer.resume()
