@@ -290,11 +290,7 @@ class _Evaluation:
                 changes, is_conditional = self._run(part), bool(part.conditions)
             case EtcdCommand():
                 changes = self._run_etcd(part)
-                if (
-                    part.txn
-                    and self._keys_left <= 0
-                    and (size := _hidden_size(part.txn))
-                ):
+                if part.txn and (size := self._size_if_undecided(part.txn)):
                     return Growth(size, Purpose.INSERT)
                 is_conditional = bool(part.grant or (part.txn and part.txn.compare))
             case RenewLeases():
@@ -324,6 +320,21 @@ class _Evaluation:
             growths.append(growth._replace(size=max(growth.size, 0)))
             self._index += 1
         return _total(growths)
+
+    def _size_if_undecided(self, txn: Txn) -> int:
+        """Estimate the puts of all branches if too many keys are compared; else 0."""
+        if self._keys_left > 0:
+            return 0
+        # A large delete may have used up the budget, so try the comparisons alone.
+        parts = [*checks.parts_of(txn)]
+        self._keys_left = self._store.tuning.forecast_keys
+        for part in parts:
+            if isinstance(part, Compare) and part.range_end and self._keys_left > 0:
+                self._run_etcd(EtcdCommand.of(Txn([part])))
+        if self._keys_left > 0:
+            return 0
+        puts = [it for it in parts if isinstance(it, Put)]
+        return sum(ITEM_BYTES + len(it.key) + len(it.value) for it in puts)
 
     def _run(self, transaction: Transaction) -> Changes:
         _, changes = run(transaction, self._index, self._record)
@@ -428,15 +439,6 @@ def _lease_of(key: str, item: _Item) -> str | None:
         return None
     lease = KeyValue.read(key, (0, record[INDEX_BYTES:_LINE_END])).lease
     return f"{LEASES}{lease}" if lease else None
-
-
-def _hidden_size(txn: Txn) -> int:
-    """Estimate the puts of all branches, if keys that were not examined choose one."""
-    parts = [*checks.parts_of(txn)]
-    if not any(isinstance(it, Compare) and it.range_end for it in parts):
-        return 0
-    puts = [it for it in parts if isinstance(it, Put)]
-    return sum(ITEM_BYTES + len(it.key) + len(it.value) for it in puts)
 
 
 def _parts_of(part: Part) -> Iterable[Part]:

@@ -229,13 +229,16 @@ def test_very_many_keys_count_as_new(ttl, prefix) -> None:
     assert store.growth(command) == estimate
 
 
-def test_large_delete_pays_for_an_insert_without_being_examined_in_full() -> None:
+@pytest.mark.parametrize("compare", [[], [etcd.Compare(b"lock/", b"lock0")]])
+def test_large_delete_pays_for_an_insert_without_being_examined_in_full(
+    compare,
+) -> None:
     store = Store(Tuning(forecast_keys=10))
     for number in range(100):
         store.run(etcd_put(b"old/%d" % number))
     delete = etcd.Operation(request_delete_range=etcd.DeleteRange(b"old/", b"old0"))
     insert = etcd.Operation(request_put=etcd.Put(b"new", b"v"))
-    size = store.growth(EtcdCommand.of(etcd.Txn([], [delete, insert]))).size
+    size = store.growth(EtcdCommand.of(etcd.Txn(compare, [delete, insert]))).size
     assert -store.data_bytes / 5 < size < 0
 
 
