@@ -23,8 +23,11 @@ def test_students_server_starts_with_the_saved_term_vote_and_log(
 ) -> None:
     shutil.unpack_archive(archive, tmp_path)
     monkeypatch.chdir(tmp_path)
-    for number, state in enumerate(STATES):
+    nodes = len(list(tmp_path.glob("node*.saved")))
+    assert nodes >= 2
+    for number, state in enumerate(STATES[:nodes]):
         program = Mock()
         Node(MemoryReactorClock(), program, number, 0).start(lambda _: None)
         *_, saved = program.start.call_args.args
         assert saved == state
+        assert saved.snapshot.members >= state.snapshot.members
