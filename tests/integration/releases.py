@@ -30,6 +30,7 @@ RELEASED = {
     "0.8.0": "f9c70dc4",
     "0.9.0": "9138fc8b",
     "1.0.0": "85d09472",
+    "1.1.0": "0d847395",
 }
 
 #: The newest release.
@@ -58,10 +59,10 @@ BEFORE_0_8 = *BEFORE_0_7, "0.7.0"
 BEFORE_0_9 = *BEFORE_0_8, "0.8.0"
 
 #: The releases to which the manual promises a rollback.
-ROLLBACK_TARGETS = "0.6.0", "0.7.0", "0.8.0", "0.9.0", PREVIOUS
+ROLLBACK_TARGETS = "0.6.0", "0.7.0", "0.8.0", "0.9.0", "1.0.0", PREVIOUS
 
-#: A release of each wire version, for tests that depend on nothing else. Versions 4 and
-#: 5 are represented by each release that a cluster can be rolled back to.
+#: A release of each wire version, for tests that depend on nothing else. Versions from
+#: 4 on are represented by each release that a cluster can be rolled back to.
 EACH_WIRE_VERSION = *BEFORE_WIRE_4, *ROLLBACK_TARGETS
 
 #: Runs the command that follows with the hraftd package next to this script. ``twistd``

@@ -6,7 +6,7 @@ import json
 import os
 import ssl
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPSConnection
 from io import BytesIO
 from itertools import count, repeat
@@ -18,6 +18,7 @@ from hraftd.client.blocking import Client
 from hraftd.client.transactions import Absent, Set
 from hraftd.kv.etcd.layout import PAUSED
 from hraftd.security.directory import add_certificate
+from tests.integration.etcd_users import Members, log_in, send
 from tests.integration.programs import Etcdctl, background, needs
 from tests.integration.releases import (
     PREVIOUS,
@@ -29,6 +30,7 @@ from tests.integration.releases import (
     transfer_leadership_to,
 )
 from tests.integration.secure import run, status_of
+from tests.integration.test_etcd_command import Cluster as EtcdCluster
 from tests.integration.test_recovery import members_file, recover
 from tests.replicated.clusters import until_voters
 from tests.replicated.test_processes import (
@@ -319,6 +321,33 @@ def test_previous_release_verifies_the_files_and_resumes_an_etcd_watch(
         first = next(each for each in results if "events" in each or "canceled" in each)
     assert "canceled" not in first
     assert [event["kv"]["key"] for event in first["events"]] == ["watched/new"]
+
+
+@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
+def test_previous_release_keeps_etcds_users_and_their_tokens(
+    released: Path, tmp_path: Path
+) -> None:
+    """One node comes back to a snapshot, and the others to their logs."""
+    with ExitStack() as stack:
+        cluster = EtcdCluster(tmp_path, stack)
+        nodes = Members(cluster)
+        nodes.enable("app", "app/")
+        token = log_in(nodes.port, "app")
+        assert send(nodes.port, "/snapshot", {}, nodes.root)[0] == 200
+        for program in nodes.programs.values():
+            program.kill()
+        for name in nodes.programs:
+            cluster.start(name, scheme="http", PYTHONPATH=str(released.parent))
+
+        def put(key: str) -> int:
+            return send(port, "/v3/kv/put", encoded({"key": key}), token)[0]
+
+        for name in nodes.programs:
+            port = nodes.ports[name]
+            until(lambda: put("app/key") == 200, f"{name} accepts the token")
+            assert put("other/key") == 403
+            _, status = send(port, "/status", None, log_in(port, "root"))
+            assert status["version"] == PREVIOUS
 
 
 @needs("etcdctl", "etcd")

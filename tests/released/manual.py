@@ -64,36 +64,7 @@ class Correction:
         print(f"corrected {self.file}: {self.reason}", flush=True)
 
 
-CORRECTIONS: tuple[Correction, ...] = (
-    Correction(
-        "1.0.0",
-        "docs/reference/cluster-api.rst",
-        '"users": null,',
-        '"users": null, "admin_passwords": null, "etcd_auth": null,',
-        "the status has new fields, which a response may always gain",
-    ),
-    Correction(
-        "1.0.0",
-        "docs/reference/cluster-api.rst",
-        '"other_clusters": []}',
-        '"other_clusters": [], "log": {...}}',
-        "the status has another new field",
-    ),
-    Correction(
-        "1.0.0",
-        "tests/replicated/test_operation.py",
-        "from hraftd.replicated.runtime import changes, replica",
-        "",
-        "only tests of internals use these modules, one of which has moved",
-    ),
-    Correction(
-        "1.0.0",
-        "tests/replicated/test_simulate.py",
-        "runtime.batches",
-        "journal.batches",
-        "an internal module has moved",
-    ),
-)
+CORRECTIONS: tuple[Correction, ...] = ()
 
 
 def assemble(tree: Path) -> None:
