@@ -59,7 +59,6 @@ def _parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help="where clusters keep their data [/tmp]",
     )
-    add("--etcd-batches", action="store_true", help="let etcd's writes share entries")
     add("--output", type=Path, metavar="DIR", help="where to write the results")
     add(
         "--publish",
@@ -98,9 +97,6 @@ def _plan(given: argparse.Namespace) -> Plan:
     systems = given.systems or list(SYSTEMS)
     _check("measurement", names, [*GROUPS, *MEASUREMENTS])
     _check("system", systems, SYSTEMS)
-    available = dict(SYSTEMS)
-    if given.etcd_batches:
-        available["hraftd"] = Hraftd(module="benchmarks.batching_node")
     plan = Plan(
         tuple(
             each
@@ -108,7 +104,7 @@ def _plan(given: argparse.Namespace) -> Plan:
             for each in group
             if heading in names or each.name in names
         ),
-        tuple(each for name, each in available.items() if name in systems),
+        tuple(each for name, each in SYSTEMS.items() if name in systems),
         Trial(given.seconds, given.data, given.rounds, given.scenario_rounds),
     )
     if given.beside is None:

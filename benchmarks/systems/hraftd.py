@@ -68,9 +68,8 @@ class HraftdCluster(Cluster):
     """An hraftd cluster in which all other nodes join the first."""
 
     raft: list[int] = field(factory=list)
-    #: The checkout that the nodes import hraftd from, and the module that they run.
+    #: The checkout that the nodes import hraftd from.
     root: Path = ROOT
-    module: str = "hraftd"
     features: Features = field(factory=Features)
 
     def prepare(self, *join: str) -> Node:
@@ -86,7 +85,7 @@ class HraftdCluster(Cluster):
             options += ["--secure", str(directory)]
             context = ssl.create_default_context(cafile=directory / "ca.pem")
             http = TlsPort(http, context, _AUTHORIZATION)
-        module = "benchmarks.member_node" if self.features.remote_calls else self.module
+        module = "benchmarks.member_node" if self.features.remote_calls else "hraftd"
         return self.add(
             name,
             http,
@@ -196,7 +195,6 @@ class Hraftd(System):
     #: The checkout to run the nodes from.
     root: Path = ROOT
     features: Features = field(factory=Features)
-    module: str = "hraftd"
 
     def why_missing(self) -> None:
         """Return ``None``: hraftd is always available."""
@@ -207,9 +205,7 @@ class Hraftd(System):
 
     def cluster(self, folder: Path) -> HraftdCluster:
         """Return an unstarted cluster."""
-        return HraftdCluster(
-            folder, root=self.root, module=self.module, features=self.features
-        )
+        return HraftdCluster(folder, root=self.root, features=self.features)
 
     def request(self, kind: Kind, value: str) -> Request:
         request = _request(kind, value)

@@ -104,8 +104,9 @@ def is_denied(outcome: Outcome | None) -> bool:
 def store(node: Node, accounts: Accounts) -> None:
     [leader] = (it for it in node.group.servers.values() if it.leads)
     gateway = node.group.machines[leader.server_id].running.gateway
-    assert node.group.settled(gateway.write(SetAccounts(accounts))).result.result
+    written = gateway.write(SetAccounts(accounts))
     node.group.ticks(8)
+    assert written.result.result
 
 
 def test_every_request_has_a_least_user() -> None:

@@ -10,7 +10,9 @@ from twisted.python.failure import Failure
 from hraftd.common.causes import Cause
 from hraftd.common.releases import PeerVersion
 from hraftd.errors import Overloaded
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.interfaces import Applied, ClientRequest, CommandList
 from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.requests import Compare, DeleteRange, Operation, Put, Range, Txn
@@ -21,6 +23,15 @@ from tests.tools.seeds import SEED
 
 KEYS = [b"first", b"second", b"third"]
 PUTS = [Put(key, b"v") for key in KEYS]
+
+
+def listing(group, name):
+    """Return a gateway that sends lists, because no other member can share entries."""
+    server, store = group.servers[name], group.stores[name]
+    gate = VersionGate(server, store, lambda _: PeerVersion(5, "1.0.0"))
+    return Gateway(
+        server, store, group.clock, on_follower=OnFollower.FORWARD, gate=gate
+    )
 
 
 def submit(at, requests):
@@ -53,7 +64,7 @@ def create_or_read(key):
 def test_one_request_makes_an_entry_for_each_write() -> None:
     group = cluster()
     last = group.servers["a"].status().last_log_index
-    applied = outcomes(group, submit(gateway(group, "b"), PUTS))
+    applied = outcomes(group, submit(listing(group, "b"), PUTS))
     assert [it.index for it in applied] == [last + 1, last + 2, last + 3]
     assert indexes(group) == [last + 1, last + 2, last + 3]
     assert forwarded(group) == ([3], 0)
@@ -62,7 +73,7 @@ def test_one_request_makes_an_entry_for_each_write() -> None:
 def test_each_transaction_in_a_list_has_its_own_result() -> None:
     group = cluster()
     requests = map(create_or_read, [b"lock", b"lock", b"other"])
-    applied = outcomes(group, submit(gateway(group, "b"), requests))
+    applied = outcomes(group, submit(listing(group, "b"), requests))
     assert [it.result.ran_else for it in applied] == [False, True, False]
     assert forwarded(group) == ([3], 0)
 
@@ -70,14 +81,14 @@ def test_each_transaction_in_a_list_has_its_own_result() -> None:
 def test_other_writes_go_alone_and_keep_their_order() -> None:
     group = cluster()
     requests = [PUTS[0], DeleteRange(KEYS[1]), *PUTS[1:]]
-    applied = outcomes(group, submit(gateway(group, "b"), requests))
+    applied = outcomes(group, submit(listing(group, "b"), requests))
     assert [it.index for it in applied] == sorted(it.index for it in applied)
     assert forwarded(group) == ([1, 2], 1)
 
 
 def test_large_values_that_may_be_read_count_towards_the_size_of_a_list() -> None:
     group = cluster()
-    at = gateway(group, "b")
+    at = listing(group, "b")
     outcomes(group, submit(at, [Put(b"large", b"v" * (at.tuning.batch_bytes // 3))]))
     outcomes(group, submit(at, [create_or_read(b"large")] * 3))
     assert forwarded(group) == ([1, 2, 1], 0)
@@ -97,7 +108,7 @@ def test_refusal_of_one_write_leaves_the_others_applied(error, code) -> None:
 
     group = cluster()
     group.servers["a"].admission.check_command = check
-    first, second, third = outcomes(group, submit(gateway(group, "b"), PUTS))
+    first, second, third = outcomes(group, submit(listing(group, "b"), PUTS))
     assert second.code is code
     assert indexes(group) == [first.index, None, third.index]
     assert forwarded(group) == ([3], 0)
@@ -106,7 +117,7 @@ def test_refusal_of_one_write_leaves_the_others_applied(error, code) -> None:
 def test_list_to_a_frozen_leader_is_unknown_and_never_sent_again() -> None:
     group = cluster()
     freeze(group, "a")
-    writes = submit(gateway(group, "b"), PUTS)
+    writes = submit(listing(group, "b"), PUTS)
     assert all(it.is_unknown for it in outcomes(group, writes))
     wake(group, "a")
     group.ticks(SOON)
@@ -116,7 +127,7 @@ def test_list_to_a_frozen_leader_is_unknown_and_never_sent_again() -> None:
 @pytest.mark.parametrize("is_known_in_time", [True, False])
 def test_older_leader_is_sent_no_list(is_known_in_time) -> None:
     group = cluster()
-    at = gateway(group, "b")
+    at = listing(group, "b")
     writes = [] if is_known_in_time else submit(at, PUTS)
     for connection in group.network.connections:
         connection.version = PeerVersion(5, "0.8.0")
@@ -126,9 +137,10 @@ def test_older_leader_is_sent_no_list(is_known_in_time) -> None:
 
 
 @pytest.mark.medium
-def test_outcomes_are_true_whenever_the_leader_changes() -> None:
+@pytest.mark.parametrize("create", [listing, gateway], ids=["lists", "shared entries"])
+def test_outcomes_are_true_whenever_the_leader_changes(create) -> None:
     rng, group, writes = Random(SEED), cluster(), {}
-    gateways = {name: gateway(group, name) for name in "abc"}
+    gateways = {name: create(group, name) for name in "abc"}
     frozen = None
     for turn in range(300):
         keys = [b"%d/%d" % (turn, n) for n in range(rng.randint(1, 4))]
@@ -158,4 +170,5 @@ def test_outcomes_are_true_whenever_the_leader_changes() -> None:
         elif not outcome.is_unknown:
             assert not index
         seen.add(getattr(outcome, "status", 200))
-    assert seen >= {200, 503, 504}
+    # A shared entry is retried at the next leader, so it is seldom refused.
+    assert seen >= ({200, 503, 504} if create is listing else {200, 504})

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.parametrize("name", "ab", ids=["leader", "follower"])
 
 def sharing(group, name, **options):
     store = group.stores[name]
-    store.tuning = evolve(store.tuning, etcd_batches=True, batch_result_bytes=1000)
+    store.tuning = evolve(store.tuning, batch_result_bytes=1000)
     return Gateway(group.servers[name], store, group.clock, **options)
 
 
@@ -67,10 +67,9 @@ def test_write_that_exceeds_the_quota_is_refused_alone(name):
     assert first.result.status == last.result.status == 200
 
 
-def test_no_entry_is_shared_by_default_alone_or_beside_an_older_member(name):
+def test_no_entry_is_shared_by_a_lone_write_or_beside_an_older_member(name):
     group = cluster()
     server, store = group.servers[name], group.stores[name]
-    outcomes(group, submit(gateway(group, name), PUTS))
     outcomes(group, submit(sharing(group, name), PUTS[:1]))
     gate = VersionGate(server, store, lambda _: PeerVersion(ETCD_BATCH_VERSION - 1))
     applied = outcomes(group, submit(sharing(group, name, gate=gate), PUTS))

@@ -58,7 +58,8 @@ BEFORE_0_8 = *BEFORE_0_7, "0.7.0"
 #: The releases without etcd's member changes and snapshots.
 BEFORE_0_9 = *BEFORE_0_8, "0.8.0"
 
-#: The releases to which the manual promises a rollback.
+#: The releases to which the manual promises a rollback. All but the last need a cluster
+#: in which etcd's writes have never shared an entry.
 ROLLBACK_TARGETS = "0.6.0", "0.7.0", "0.8.0", "0.9.0", "1.0.0", PREVIOUS
 
 #: A release of each wire version, for tests that depend on nothing else. Versions from

@@ -22,15 +22,6 @@ except ImportError:
 
 pytestmark = pytest.mark.skipif(grpc is None, reason='pip install ".[bench]"')
 
-#: Runs a node that writes shared entries, as the next minor release will.
-SHARING = (
-    sys.executable,
-    "-c",
-    "import sys; from attrs import evolve; from hraftd.common import tuning; "
-    "tuning.DEFAULT_TUNING = evolve(tuning.DEFAULT_TUNING, etcd_batches=True); "
-    "from hraftd.__main__ import main; del sys.argv[0]; main()",
-)
-
 CHANNEL_OPTIONS = (
     ("grpc.enable_http_proxy", 0),
     ("grpc.max_receive_message_length", -1),
@@ -85,13 +76,14 @@ def entries_saved(nodes):
     return index - leader.status()["commit_index"]
 
 
-@pytest.mark.parametrize("origin", ["1.0.0", "current"])
+@pytest.mark.parametrize("origin", ["1.0.0", "1.1.0"])
 def test_every_put_keeps_its_revision_through_an_upgrade_and_a_rollback(
     processes, tmp_path_factory, origin
 ):
-    old = ()
-    if origin in RELEASED:
-        old = sys.executable, str(unpack(origin, RELEASED[origin], tmp_path_factory))
+    def release(version):
+        return sys.executable, str(unpack(version, RELEASED[version], tmp_path_factory))
+
+    old, current = release(origin), ()
     nodes = processes.cluster(3, prefix=old, options=("--election-timeout", "2s"))
     first, second, last = nodes
     done = Event()
@@ -113,16 +105,16 @@ def test_every_put_keeps_its_revision_through_an_upgrade_and_a_rollback(
             writers.append(Writer(node, channels.enter_context(channel)))
         loads = [pool.submit(writer.run, done) for writer in writers]
         try:
-            restart(first, SHARING)
-            restart(second, SHARING)
+            restart(first, current)
+            restart(second, current)
             if origin == "1.0.0":
                 assert entries_saved(nodes) <= 0
-            restart(last, SHARING)
+            restart(last, current)
             until(lambda: entries_saved(nodes) > 0, "puts share entries")
             # This node goes back with a snapshot, whatever the others have.
             assert first.ask("POST", "/snapshot").status == 200
             for node in nodes:
-                restart(node, ())
+                restart(node, release("1.1.0"))
         finally:
             done.set()
             for load in loads:

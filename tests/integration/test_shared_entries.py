@@ -3,16 +3,10 @@
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from tests.tools.etcd_json import decoded, encoded
 from tests.tools.nodes import leader_among, until_caught_up, until_compared
-
-#: Runs a node that writes such entries.
-BATCHING = (
-    sys.executable,
-    "-c",
-    "import runpy, sys; del sys.argv[0]; "
-    "runpy.run_module('benchmarks.batching_node', run_name='__main__')",
-)
 
 
 def put_concurrently(nodes, count=90):
@@ -28,8 +22,9 @@ def put_concurrently(nodes, count=90):
         return sorted(pool.map(put, range(count)))
 
 
-def test_cluster_goes_on_after_it_stops_sharing_entries(processes):
-    nodes = processes.cluster(3, prefix=BATCHING)
+@pytest.mark.parametrize("released", ["1.1.0"], indirect=True)
+def test_cluster_goes_on_after_it_stops_sharing_entries(processes, released):
+    nodes = processes.cluster(3)
     revisions = put_concurrently(nodes)
     for node in nodes:
         assert node.ask("POST", "/snapshot").status == 200
@@ -39,7 +34,7 @@ def test_cluster_goes_on_after_it_stops_sharing_entries(processes):
 
     for node in nodes:
         node.stop()
-        node.prefix = ()
+        node.prefix = sys.executable, str(released)
         node.start()
         leader_among(nodes)
         revisions += put_concurrently(nodes)
