@@ -65,7 +65,7 @@ def _parser() -> argparse.ArgumentParser:
         nargs="+",
         type=Path,
         metavar="JSON",
-        help="measure nothing; publish the combined results of three or more full runs",
+        help="measure nothing; publish the combined results of three or more runs",
     )
     add("--list", action="store_true", help="print the names and exit")
     add(
@@ -141,9 +141,10 @@ def _report(results: Results, folder: Path) -> None:
     print(f"\nwritten to {folder}")
 
 
-def _publish(files: Sequence[Path]) -> None:
+def _publish(files: Sequence[Path], names: Sequence[str]) -> None:
+    _check("measurement", names, [*GROUPS, *MEASUREMENTS])
     try:
-        publish([_read(file) for file in files], ROOT)
+        publish([_read(file) for file in files], ROOT, names)
     except (LookupError, ValueError, OSError) as error:
         sys.exit(f"benchmarks: the figures were not published: {error}")
     print("updated docs/benchmarks and README.rst")
@@ -169,7 +170,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _report(results, given.output or given.report_only.parent)
         return 0
     if given.publish:
-        _publish(given.publish)
+        _publish(given.publish, given.names)
         return 0
     if not given.data.is_dir():
         sys.exit(f"benchmarks: --data {given.data} is not a directory")

@@ -6,13 +6,13 @@ import json
 from typing import TYPE_CHECKING
 
 from benchmarks.headline import update_readme
-from benchmarks.loads import MEASUREMENTS
+from benchmarks.loads import GROUPS, MEASUREMENTS
 from benchmarks.report import write_report
 from benchmarks.results import Results
 from benchmarks.systems.hraftd import OTHER_CHECKOUT
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
     from pathlib import Path
 
 __all__ = ["LEAST_RUNS", "publish"]
@@ -21,11 +21,13 @@ __all__ = ["LEAST_RUNS", "publish"]
 LEAST_RUNS = 3
 
 
-def publish(runs: Sequence[Results], root: Path) -> None:
+def publish(runs: Sequence[Results], root: Path, names: Sequence[str] = ()) -> None:
     """
     Write the combined results, their tables and plot, and the README's summary.
 
     :param root: the checkout to write to.
+    :param names: the groups or measurements to replace, if not all of them. The report
+        then says which version of hraftd they describe.
     :raises ValueError: if there are too few runs, or any is incomplete or had a
         problem. Nothing is written then.
     """
@@ -33,19 +35,52 @@ def publish(runs: Sequence[Results], root: Path) -> None:
         raise ValueError(f"at least {LEAST_RUNS} separate runs are needed")
     if any(runs.count(run) > 1 for run in runs):
         raise ValueError("the same run is given twice")
+    replaced = [
+        each.name
+        for heading, group in GROUPS.items()
+        for each in group
+        if heading in names or each.name in names
+    ]
     for run in runs:
-        _check_complete(run)
+        _check_complete(run, replaced if names else MEASUREMENTS)
     results = Results.combine([run.without(OTHER_CHECKOUT) for run in runs])
-    update_readme(results, root / "README.rst")
     folder = root / "docs" / "benchmarks"
+    if names:
+        saved = Results(json.loads((folder / "results.json").read_text("utf-8")))
+        results = _updated(saved, results, replaced, ", ".join(names))
+    update_readme(results, root / "README.rst")
     write_report(results, folder)
     text = json.dumps(results.record, indent=1) + "\n"
     (folder / "results.json").write_text(text, "utf-8")
 
 
-def _check_complete(run: Results) -> None:
+def _updated(saved: Results, new: Results, names: Sequence[str], label: str) -> Results:
+    """Return the saved results with new figures for the named measurements."""
+    conditions = _conditions(saved)
+    for name, value in _conditions(new).items():
+        if conditions.get(name) != value:
+            raise ValueError(
+                f"{name} differs from the published runs; measure all rows"
+            )
+    turns = [it for it in saved.record["turns"] if it["measurement"] not in names]
+    turns += [it for it in new.record["turns"] if it["measurement"] in names]
+    version = f"{new.record['versions']['hraftd']}, on {new.record['date']}"
+    versions = saved.record["versions"] | {f"hraftd for {label}": version}
+    return Results(saved.record | {"turns": turns, "versions": versions})
+
+
+def _conditions(results: Results) -> dict[str, object]:
+    """Return the facts that the report states once for all rows."""
+    record = results.record
+    facts = record["machine"] | record["versions"] | {"runs": results.runs}
+    facts |= {name: record[name] for name in ("rounds", "seconds")}
+    # The disk's description includes a timing, which differs in every run.
+    return {name: it for name, it in facts.items() if name not in {"hraftd", "disk"}}
+
+
+def _check_complete(run: Results, names: Iterable[str]) -> None:
     if problems := run.record["problems"]:
         raise ValueError(problems[0])
-    for name in MEASUREMENTS:
+    for name in names:
         if not run.contenders(name):
             raise ValueError(f"{name} was not measured")

@@ -61,3 +61,23 @@ def test_unfit_runs_change_nothing(runs, root: Path, spoil, reason: str) -> None
     with pytest.raises(ValueError, match=reason):
         publish(runs, root)
     assert [file.read_text() for file in root.iterdir()] == [OLD_README]
+
+
+def test_named_rows_are_replaced_only_under_the_same_conditions(runs, root) -> None:
+    publish(runs, root)
+    for run in runs:
+        run.record["versions"]["hraftd"] = "9.9"
+        for turn in run.record["turns"]:
+            turn["figures"]["rate"] = 7.0
+    publish(runs, root, ["grpc"])
+    folder = root / "docs" / "benchmarks"
+    saved = Results(json.loads((folder / "results.json").read_text("utf-8")))
+    assert saved.summary("grpc-put", "hraftd", "rate").highest == 7
+    assert saved.summary("post", "hraftd", "rate").lowest == 1000
+    page = (folder / "figures.rst").read_text("utf-8")
+    assert ":hraftd: 0.4.0" in page
+    assert ":hraftd for grpc: 9.9" in page
+
+    runs[0].record["machine"]["cores"] = "64"
+    with pytest.raises(ValueError, match="cores differs"):
+        publish(runs, root, ["grpc"])
