@@ -65,8 +65,9 @@ _ALWAYS = {"integration/test_walkthrough.py"}
 #: do those that run a release older than the previous one.
 _EXHAUSTIVE = {
     *("benchmarks", "faults", "integration", "mutants", "page", "simulator"),
-    *("specification", "course/test_later_steps.py"),
-    *("course/test_grading.py", "course/test_styles.py"),
+    *("specification", "course", "lab", "cli/test_dev.py"),
+    *("project/test_linearizability.py", "replicated/test_examples.py"),
+    "web/test_fast_path_equivalence.py",
 }
 
 #: In one of those folders, but run for every change: crashes, upgrades and rollbacks.
@@ -215,7 +216,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if asked_for == "not slow":
         return is_slow or None
     if asked_for == "medium":
-        return "mark.medium" not in source or None
+        return is_slow or "mark.medium" not in source or None
     if asked_for in _ONLY_SLOW and not is_slow:
         # Individual tests in these files may be marked as slow.
         return "mark.slow" not in source or None

@@ -233,6 +233,7 @@ def until_too_old(node: Node, wire_version: int, told: Sequence[Node]) -> None:
     until(lambda: all(re.search(reason, each.log) for each in told), reason)
 
 
+@pytest.mark.exhaustive
 def test_outdated_nodes_are_refused_once_the_log_contains_a_batch(
     processes: Processes, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
@@ -296,6 +297,7 @@ def test_released_nodes_can_join_and_return_once_the_log_contains_a_batch(
         assert node.ask("GET", "/key?prefix=count/").content["keys"] == counts
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("released", SINCE_WIRE_4, indirect=True)
 def test_upgrade_and_rollback_of_a_replicated_class_run_each_call_once(
     processes: Processes, released: Path, tmp_path: Path

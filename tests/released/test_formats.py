@@ -226,6 +226,7 @@ def test_replaying_gives_the_original_keys_indexes_and_ttls(
         assert ttls == pytest.approx(ttls_of(keys), abs=TTL_TOLERANCE)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "data",
     [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_0_7],
@@ -318,6 +319,7 @@ def test_node_serves_released_data_and_recognises_retried_requests(
         assert node.status()["cluster"] == seen["cluster"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["snapshot", "recovered"])
 def test_recovering_released_data_keeps_it_and_raises_its_indexes(
