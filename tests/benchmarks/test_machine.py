@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("configured", "schemes", "expected"),
     [

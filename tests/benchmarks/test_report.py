@@ -180,6 +180,7 @@ def test_targets_and_other_checkouts_appear_only_in_the_terminal(words: str) -> 
     assert words not in as_rst(run)
 
 
+@pytest.mark.medium
 def test_every_published_measurement_has_a_row() -> None:
     found = tables(everything())
     for table in found:

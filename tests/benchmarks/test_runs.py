@@ -55,6 +55,7 @@ class Flaky(Measurement):
         raise TimeoutError("no leader")
 
 
+@pytest.mark.medium
 def test_failed_measurement_is_recorded_and_the_run_continues(tmp_path: Path) -> None:
     plan = Plan(
         (Flaky("x", "", ("a", "b")), Flaky("y", "", ("b",))),

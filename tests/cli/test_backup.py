@@ -156,6 +156,7 @@ def test_interrupted_backup_keeps_the_old_file_and_leaves_no_partial_one(
     assert file.read_text() == "yesterday's"
 
 
+@pytest.mark.medium
 def test_restore_requires_confirmation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -177,6 +178,7 @@ def test_restore_requires_confirmation(
     assert shell.run("get a").out == "b\n"
 
 
+@pytest.mark.medium
 def test_restoring_an_invalid_backup_fails_and_keeps_all_keys(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -292,6 +294,7 @@ def test_backup_of_another_cluster_is_kept_until_it_is_moved_away(
     assert shell.run(nightly).status == 0
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("change", [(b"backup 1", b"backup 2"), (b"{", b"[")])
 def test_backup_with_an_unreadable_header_is_kept_until_it_is_moved_away(
     tmp_path: Path, change: tuple[bytes, bytes]
@@ -352,6 +355,7 @@ def _refuse_snapshots(shell: Shell, name: str, reason: str) -> None:
     shell.group.servers[name].read_snapshot = lambda: fail(SnapshotImpossible(reason))
 
 
+@pytest.mark.medium
 def test_backup_goes_on_to_a_node_that_has_room(tmp_path: Path) -> None:
     shell = Shell()
     command = f"backup {tmp_path / 'a'} --force --endpoint {THREE}"
@@ -379,6 +383,7 @@ def test_backup_without_a_leader_names_the_level_that_works(tmp_path: Path) -> N
     assert shell.run(f"backup {tmp_path / 'a'} --level none").status == 0
 
 
+@pytest.mark.medium
 def test_backup_does_not_go_on_to_a_node_whose_data_may_be_old(tmp_path: Path) -> None:
     shell = Shell()
     shell.group.cut("node2")

@@ -80,6 +80,7 @@ def before_each_page(
     monkeypatch.setattr(consistent_read, "read_page", read_page)
 
 
+@pytest.mark.medium
 def test_export_is_sorted_with_one_key_per_line(shell: Shell) -> None:
     load(shell, {"app": {"é": "1", "b": {"c": "x\ny"}, "B": ""}, "apple": "no"})
     expected = '{\n  "B": "",\n  "b/c": "x\\ny",\n  "é": "1"\n}\n'

@@ -163,6 +163,7 @@ def test_go_syntax(line: str) -> None:
     assert settings_for(line).me.id == "x"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("line", "named"),
     [
@@ -262,6 +263,7 @@ def test_configuration_file_replaces_other_flags_unless_they_concern_security() 
     assert settings_for(f"--config-file f {harmless}") == settings
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("text", "line"),
     [

@@ -348,6 +348,7 @@ def test_get_with_the_wait_option_blocks_until_the_key_exists(shell: Shell) -> N
     assert shell.ended(waiting) == Ran(0, "yes\n", "")
 
 
+@pytest.mark.medium
 def test_get_with_the_wait_option_retries_while_the_cluster_is_unreachable() -> None:
     shell = Shell()
     shell.run("set ready yes")
@@ -378,6 +379,7 @@ def test_get_with_the_wait_option_needs_no_leader_if_the_node_has_the_key() -> N
     assert shell.run("get ready --wait 5s --endpoint localhost:11002").out == "yes\n"
 
 
+@pytest.mark.medium
 def test_level_variable_is_the_default_for_the_level_option(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

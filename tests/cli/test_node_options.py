@@ -185,6 +185,7 @@ class TestSettings:
     ) -> None:
         assert Options().normalize_go_options(typed.split()) == meant.split()
 
+    @pytest.mark.medium
     @pytest.mark.parametrize("program", ["hraftd", "twistd"])
     @pytest.mark.parametrize("word", ["data", "data1", "stauts", "backup"])
     def test_bare_word_after_a_nodes_option_is_the_data_directory(

@@ -43,6 +43,7 @@ def refusal_of(line: str) -> str:
     return text
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", COMMANDS)
 def test_command_record_names_functions_with_the_right_signatures(name: str) -> None:
     """The records hold only names, which mypy cannot check."""
@@ -61,6 +62,7 @@ def test_command_record_names_functions_with_the_right_signatures(name: str) -> 
     assert has_main != bool(spec.action or spec.program_action)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", COMMANDS)
 def test_command_help_lists_exit_statuses_and_fits_80_columns(
     name: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
@@ -125,6 +127,7 @@ def test_endpoint_option_and_variable_may_be_singular_or_plural(
     assert split_at_command(["--endpoints", "b:2", "status"])[1] == ["status"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("typed", "said"),
     [
@@ -191,6 +194,7 @@ def run(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> str:
     return str(one)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("typed", "meant"),
     [

@@ -376,6 +376,7 @@ def test_recover_refuses_until_a_frozen_member_is_stopped(
     assert operator.recovers("--yes") == DONE
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("typed", ["", "\n", "y\n", "no\n", "YES\n", "yes please\n"])
 def test_recover_changes_nothing_unless_the_user_answers_yes(
     operator: _Operator, capsys: pytest.CaptureFixture[str], typed: str

@@ -188,6 +188,7 @@ def test_member_that_lost_its_disk_and_waits_does_not_count_as_reachable() -> No
     assert "node2: the node at this address has none of the member's data" in ran.out
 
 
+@pytest.mark.medium
 def test_choice_of_a_stray_node_is_reported_while_the_cluster_is_down(
     tmp_path: Path,
 ) -> None:

@@ -128,6 +128,7 @@ def test_guard_raises_lock_lost_only_after_the_guarded_coroutine_ends(run: Run) 
     run(work)
 
 
+@pytest.mark.medium
 def test_cancelling_an_acquisition_at_any_moment_leaves_the_lock_free(run: Run) -> None:
 
     async def work(client: Client) -> None:

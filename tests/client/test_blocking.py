@@ -267,6 +267,7 @@ def test_election_observers_see_the_leader(client: blocking.Client) -> None:
     leaders.close()
 
 
+@pytest.mark.medium
 def test_threads_sharing_a_client_each_get_their_own_responses(
     client: blocking.Client,
 ) -> None:
@@ -388,6 +389,7 @@ def test_call_from_the_clients_background_thread_raises_instead_of_deadlocking(
         background.wait(lambda: client.get("a"))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("module", [blocking, aio])
 def test_method_signatures_match_the_twisted_client(module: Any) -> None:
     """

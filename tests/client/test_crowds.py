@@ -135,6 +135,7 @@ def test_write_that_times_out_in_the_queue_has_certainly_failed() -> None:
     assert len(world.asked) == MAX_IN_FLIGHT
 
 
+@pytest.mark.medium
 @both_transports
 def test_call_leaves_a_queue_that_stands_still_for_another_node() -> None:
     world = World(A, B)
@@ -143,6 +144,7 @@ def test_call_leaves_a_queue_that_stands_still_for_another_node() -> None:
     assert world.result_of(world.client.set("k", "v")) == 1
 
 
+@pytest.mark.medium
 @both_transports
 def test_cancelled_calls_give_up_their_places() -> None:
     world = World(A)
@@ -234,6 +236,7 @@ def test_threads_and_tasks_wait_for_a_connection(kind: str, listener: Listener) 
         assert crowd.result(DEADLINE) == [{"index": 1}] * count
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["blocking", "aio"])
 def test_closing_the_client_ends_the_queued_calls(
     kind: str, listener: Listener
@@ -261,6 +264,7 @@ def test_queued_call_that_a_child_process_inherits_is_not_sent() -> None:
         waiter.wait_for_admission(ticket, 1).send(None)
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(os.name == "nt", reason="the background thread makes all calls")
 def test_abandoned_event_loop_does_not_hold_up_another(listener: Listener) -> None:
     client = new_client("aio", listener.address)

@@ -185,6 +185,7 @@ def test_wait_ends_on_its_timeout_a_cancellation_or_the_end_of_the_mirror() -> N
     assert not world.clock.getDelayedCalls()
 
 
+@pytest.mark.medium
 def test_start_gives_up_in_time_whichever_request_fails() -> None:
     world = World(A)
     refusal = FakeResponse(503, {"error": "there is no leader"})

@@ -98,6 +98,7 @@ def parse_with_stdlib(data: bytes) -> Response:
     return Response(theirs.status, headers, body, keep_alive=not theirs.will_close)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("data", VALID.values(), ids=VALID)
 def test_parser_agrees_with_the_standard_library(data: bytes) -> None:
     expected = parse_with_stdlib(data)
@@ -114,6 +115,7 @@ def test_parser_skips_103_early_hints_responses() -> None:
     assert parser.feed(OK + HELLO) == parse(OK + HELLO)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("data", DELIMITED.values(), ids=DELIMITED)
 def test_a_truncated_response_is_never_accepted(data: bytes) -> None:
     for size in range(1, len(data)):

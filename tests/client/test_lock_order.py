@@ -51,6 +51,7 @@ def test_looping_holders_never_pass_a_waiter(seed):
     assert world.result_of(world.client.list("job")).items == ()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("wait", "delay"), [(0, 0), (0.3, 0.3), (None, 1)])
 def test_dead_waiter_never_makes_a_request_for_a_free_lock_fail(wait, delay):
     world = RealWorld()

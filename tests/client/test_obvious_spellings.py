@@ -67,6 +67,7 @@ def test_renewal_reports_that_the_lock_was_overwritten(overwrite):
         leave(world, lock)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("value", ["1 or more", f"{'0' * 32} a former holder"])
 def test_wait_for_a_permanent_key_is_logged_once_and_goes_on(value, caplog):
     world = RealWorld()

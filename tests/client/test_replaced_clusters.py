@@ -96,6 +96,7 @@ def test_wait_is_not_satisfied_by_an_index_of_the_old_cluster(
     assert node.world.result_of(waiting) == NEW
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("new_index", NEW_INDEXES)
 def test_own_write_to_a_new_cluster_is_not_taken_for_an_old_one(new_index: int) -> None:
     node = ReplacedNode(1000, new_index)

@@ -235,6 +235,7 @@ def test_attempt_timeout_grows_with_request_size_and_after_each_timeout() -> Non
     writing.addErrback(lambda _: None).cancel()
 
 
+@pytest.mark.medium
 def test_write_with_an_unknown_outcome_is_not_retried_forever() -> None:
     """
     The cluster eventually forgets idempotency keys, so the outcome stays unknown
@@ -486,6 +487,7 @@ def error(status: int, code: object) -> FakeResponse:
     return FakeResponse(status, {"error": "no", "code": code, "value": None})
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("script", "kind", "code"),
     [

@@ -61,6 +61,7 @@ def test_slow_transfer_succeeds_on_its_first_connection(
     assert world.clock.seconds() > 5.5
 
 
+@pytest.mark.medium
 @both_directions
 def test_transfer_that_cannot_end_in_time_moves_to_another_node(direction: str) -> None:
     # The value would need 24 seconds, and the call's timeout is ten.

@@ -155,6 +155,7 @@ def test_large_bodies_are_sent_and_received_intact(
     assert is_intact
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(os.name == "nt", reason="Windows buffers a send of any size")
 def test_error_response_is_read_while_the_request_body_is_still_being_sent(
     caller: Caller, listener: Listener

@@ -180,6 +180,7 @@ def test_forked_child_calls_on_change_for_changes_made_before_its_mirror_restart
     assert in_child(child) == "True"
 
 
+@pytest.mark.medium
 @forks
 def test_unstarted_or_closed_mirror_stays_that_way_after_a_fork(
     client: blocking.Client,
@@ -198,6 +199,7 @@ def test_twisted_mirror_raises_a_clear_error_after_a_fork() -> None:
     assert "not updated after a fork" in in_child(mirror.items)
 
 
+@pytest.mark.medium
 def test_mirror_in_a_forked_child_serves_the_inherited_keys_during_an_outage() -> None:
     world = World(A)
     world[A].script.extend([HEAD, page("1")])
@@ -270,6 +272,7 @@ def test_optional_mirror_does_not_hide_a_refusal() -> None:
         world.result_of(world.client.mirror("k", required=False).start())
 
 
+@pytest.mark.medium
 def test_empty_mirror_outlasts_a_proxy_without_nodes() -> None:
     world = World(A, wait_for_nodes=False)
     del world.network.sites[A]

@@ -177,6 +177,7 @@ def test_watch_raises_compacted_when_its_history_is_gone() -> None:
 GONE = {"error": "not known here any more", "first": 90, "code": "compacted"}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("resync", [False, True])
 @pytest.mark.parametrize(
     "response",
@@ -298,6 +299,7 @@ def test_resync_lists_all_keys_as_of_one_index_and_then_continues() -> None:
     assert world.result_of(watch.__anext__()) == Event("set", "p/c", "3", 53)
 
 
+@pytest.mark.medium
 def test_resync_keeps_retrying_until_a_leader_is_available() -> None:
     """The watch keeps retrying while no node can list the keys."""
     world = World(A, timeout=1.0)
@@ -366,6 +368,7 @@ def test_reconnect_timeout_starts_anew_for_each_outage_of_a_quiet_cluster() -> N
         assert seen == []
 
 
+@pytest.mark.medium
 def test_watch_backs_off_from_a_node_that_disconnects_immediately() -> None:
     """Connecting only to be disconnected again does not count as progress."""
     world = World(A)
@@ -375,6 +378,7 @@ def test_watch_backs_off_from_a_node_that_disconnects_immediately() -> None:
     assert 10 < len(world.asked) < 60
 
 
+@pytest.mark.medium
 def test_slow_watch_consumer_applies_backpressure() -> None:
     """The connection is not read, so changes do not fill the program's memory."""
     world = World(A)
@@ -487,6 +491,7 @@ def test_malformed_event_makes_the_watch_resume_on_the_next_node(wrong: str) -> 
     assert world[B].asked
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("timeout", [0.5, 2, 10])
 @pytest.mark.parametrize("method", ["watch", "mirror"])
 def test_frozen_first_node_costs_one_short_delay(method: str, timeout: float) -> None:

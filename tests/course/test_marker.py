@@ -64,6 +64,7 @@ def test_remark_names_only_a_method_that_exists(marker_of):
         assert marker.remarks == {f"a deposed leader keeps its heartbeat timer{ending}"}
 
 
+@pytest.mark.medium
 def test_seed_chooses_the_histories(marker_of):
     source = with_mistake("vote not saved")
     stories = [tell(marker_of(source, 1, seed).mark()) for seed in (1, 2, 3, 1)]
@@ -71,6 +72,7 @@ def test_seed_chooses_the_histories(marker_of):
     assert len(set(stories)) > 1
 
 
+@pytest.mark.medium
 def test_story_has_the_students_output_and_is_the_one_in_the_manual(marker_of):
     source = with_mistake("counts late votes")
     story, _, what, *rest = tell(marker_of(source, 1).mark()).split("\n\n")
@@ -169,6 +171,7 @@ def test_timer_out_of_range_is_called_a_limit_of_the_marker(marker_of):
     assert words.endswith("a limit of the marker, and not a rule of Raft.")
 
 
+@pytest.mark.medium
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("method", ["on_timer", "on_request_vote", "save"])
 def test_async_def_is_named_as_a_cause(marker_of, method):

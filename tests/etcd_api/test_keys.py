@@ -38,6 +38,7 @@ class KeyTests(WithNode):
             assert answer.code == code
         assert "nested more than 32 levels" in answer.json["error"]
 
+    @pytest.mark.medium
     def test_concurrent_puts_to_one_key_each_get_their_own_revision(self) -> None:
         """None of the writes waits for another."""
         before = self.node.server.last_applied
@@ -86,6 +87,7 @@ class KeyTests(WithNode):
         assert len(everything["kvs"]) == len(names)
         assert {each["value"] for each in everything["kvs"] + one["kvs"]} == {b64("x")}
 
+    @pytest.mark.medium
     def test_long_write_runs_in_steps_but_becomes_visible_atomically(self) -> None:
         names = self.fill(10 * DEFAULT_TUNING.etcd_step_keys)
         deleting, counts = self.begin("kv/deleterange", key=A, range_end=Z), []
@@ -96,6 +98,7 @@ class KeyTests(WithNode):
         assert set(counts) <= {0, len(names)}
         assert len(counts) > 10
 
+    @pytest.mark.medium
     def test_size_limit_applies_to_the_whole_nested_transaction(self) -> None:
         self.response_to("kv/put", **kv("a", "x" * (1 << 20)))
         reads = [{"request_range": {"key": A}}] * 9
@@ -167,6 +170,7 @@ class KeyTests(WithNode):
         assert a["value"] == b64("1 2 3 plain")
         assert a["version"] == "1"
 
+    @pytest.mark.medium
     def test_oversized_or_invalid_requests_are_rejected_with_400(self) -> None:
         limits = self.node.gateway.limits
         put = {"request_put": kv("a")}

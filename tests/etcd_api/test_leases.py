@@ -181,6 +181,7 @@ class ClusterTests(SynchronousTestCase):
             left += count
         return not left
 
+    @pytest.mark.medium
     def test_response_about_a_negative_id_has_a_current_revision(self) -> None:
         cluster, group = self.cluster, self.cluster.group
         for method in ("timetolive", "keepalive"):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.etcd_api import WithNode, b64, kv
 from tests.tools.grpc_codes import Code
 from tests.web.test_any_node import Cluster
@@ -24,6 +26,7 @@ class MaintenanceTests(WithNode):
             assert (answer.code, answer.body) == (200, b'{"health":"true"}')
         assert self.send("POST", "/health").code == 405
 
+    @pytest.mark.medium
     def test_isolated_node_is_healthy_only_if_serializable_is_set(self) -> None:
         cluster = Cluster()
         cluster.group.cut("c")

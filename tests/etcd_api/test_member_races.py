@@ -288,6 +288,7 @@ def test_addition_of_a_learner_fails_if_a_join_overtakes_its_write() -> None:
     check([addition, join], listed, "d")
 
 
+@pytest.mark.medium
 def test_only_the_latest_addition_decides_the_vote() -> None:
     races, join = Races(Random(0)), Request(JOIN, "d")
     races.group.start("d")
@@ -313,6 +314,7 @@ def test_removal_keeps_out_a_server_that_the_leader_is_probing() -> None:
     assert join.outcome == "stays out"
 
 
+@pytest.mark.medium
 def test_late_promotion_does_not_bring_a_member_back() -> None:
     races, number = with_learner()
     promotion = Request(PROMOTE, "d", number)
@@ -324,6 +326,7 @@ def test_late_promotion_does_not_bring_a_member_back() -> None:
     assert url_of("d") not in races.cluster.listed("a")
 
 
+@pytest.mark.medium
 def test_transfer_to_a_member_that_has_left_meanwhile_has_etcds_error() -> None:
     races, number = with_learner()
     assert races.ask(Request(PROMOTE, "d", number)).outcome == "ok"

@@ -65,6 +65,7 @@ def load(data: bytes) -> KeyValueStore:
     return store
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(20))
 def test_store_gets_the_latest_version_of_each_key(seed: int) -> None:
     items, current, revision = history(seed)

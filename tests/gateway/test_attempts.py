@@ -191,6 +191,7 @@ def test_held_forward_does_not_run_again(kind, applied, unapplied):
     assert attempts.runs()["late"] == 1
 
 
+@pytest.mark.medium
 def test_briefly_held_first_attempt_runs_however_fast_the_table_forgets():
     writes, held = Writes(), []
     writes.cluster.lead("a")

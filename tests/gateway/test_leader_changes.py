@@ -146,6 +146,7 @@ def test_responding_target_has_a_whole_election_timeout_to_catch_up() -> None:
     assert outcome(group, transferred, 5)[1].id == "c"
 
 
+@pytest.mark.medium
 def test_distant_target_has_time_to_answer_the_heartbeat() -> None:
     group = cluster(LONG)
     # A round trip takes 0.7 s, and RESPONSE_TICKS are only 0.5 s.

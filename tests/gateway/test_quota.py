@@ -73,6 +73,7 @@ class QuotaTests(Cluster):
         assert quota.is_full
         assert self.size - store.extra_bytes <= QUOTA
 
+    @pytest.mark.medium
     def test_inserts_are_refused_at_the_quota_until_keys_are_deleted(self) -> None:
         self.fill()
         assert 0.99 * QUOTA < self.size <= QUOTA
@@ -137,6 +138,7 @@ class QuotaTests(Cluster):
         self.count_accepted(lambda n: put("small0", "v" * n))
         assert self.count_accepted(lambda n: lock(f"lock{n}")) > 1
 
+    @pytest.mark.medium
     def test_of_racing_workers_one_moves_a_job_and_none_is_refused(self) -> None:
         self.fill()
         self.quota, before = QUOTA // 2, self.size
@@ -146,6 +148,7 @@ class QuotaTests(Cluster):
         assert sorted(won) == [False] * 9 + [True]
         assert self.size <= before
 
+    @pytest.mark.medium
     def test_one_delete_in_flight_pays_for_only_one_insert(self) -> None:
         self.fill()
         for worker in range(10):
@@ -153,6 +156,7 @@ class QuotaTests(Cluster):
         self.finish()
         assert self.size <= QUOTA
 
+    @pytest.mark.medium
     def test_locks_work_after_the_quota_was_lowered_below_the_data(self) -> None:
         self.fill()
         self.quota, before = QUOTA // 2, self.size
@@ -160,6 +164,7 @@ class QuotaTests(Cluster):
         assert self.count_accepted(lambda n: lock(f"lock{n}")) > 1
         assert self.size <= before + self.quota * MARGIN
 
+    @pytest.mark.medium
     def test_locks_work_after_a_restore_of_more_data_than_the_quota(self) -> None:
         self.fill()
         self.quota, backup = QUOTA // 2, [*self.group.stores["a"].snapshot(), b""]
@@ -197,10 +202,12 @@ class QuotaTests(Cluster):
         self.successResultOf(proposals[0])
         return codes[0] if codes else None
 
+    @pytest.mark.medium
     def test_new_leader_counts_the_entries_that_it_has_not_applied(self) -> None:
         code = self.error_at_the_election_after_a_restart(entries=30)
         assert code is ErrorCode.NOT_READY
 
+    @pytest.mark.medium
     def test_new_leader_does_not_blame_the_quota_for_deleted_keys(self) -> None:
         code = self.error_at_the_election_after_a_restart(entries=20, deletes=20)
         assert code is None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.gateway.client_requests import Gateway
@@ -175,6 +176,7 @@ class ReadinessTests(SynchronousTestCase):
         self.group.cut("node0")
         assert self.ask(self.leader) is not None
 
+    @pytest.mark.medium
     def test_node_is_not_ready_while_its_disk_is_hung(self) -> None:
         """It recovers when the sync finishes."""
         follower = self.group.join("node1")

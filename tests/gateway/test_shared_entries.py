@@ -31,6 +31,7 @@ def last_log_index(group):
     return group.servers["a"].status().last_log_index
 
 
+@pytest.mark.medium
 def test_writes_share_one_entry_and_have_consecutive_revisions(name):
     group = cluster()
     last = last_log_index(group)

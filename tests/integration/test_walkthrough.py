@@ -13,6 +13,7 @@ from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tools.nodes import TERMINATED, Processes, leader_among, write
@@ -120,6 +121,7 @@ class Walkthrough(SynchronousTestCase):
             abandoned = node.log.count("OSError: [WinError 10057]")
             assert node.log.count("Traceback") == abandoned
 
+    @pytest.mark.medium
     @with_nodes
     def test_single_dash_options_of_the_original_hraftd_are_accepted(
         self, processes: Processes

@@ -178,6 +178,7 @@ def refill(store: Store, rng: Random) -> None:
         store.run(Set(tuple(pairs), rng.choice([None, HOUR + store.index])))
 
 
+@pytest.mark.medium
 @seeds
 def test_etcd_range_delete_removes_each_key_and_then_its_marker(seed: int) -> None:
     remembered = 9
@@ -193,6 +194,7 @@ def test_etcd_range_delete_removes_each_key_and_then_its_marker(seed: int) -> No
         assert store.undo.before(store.index, name)[1].decode() == values[name]
 
 
+@pytest.mark.medium
 @seeds
 def test_revocation_removes_each_key_that_still_has_the_lease(seed: int) -> None:
     store = leased_store(Random(seed))

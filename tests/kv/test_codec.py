@@ -105,6 +105,7 @@ def in_lines(command: Command) -> bytes:
     return b"P" + struct.pack(">II", *map(len, columns)) + b"".join(columns)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("command", EXAMPLES)
 def test_example_commands_round_trip(command: Command) -> None:
     """Pairs keep their order and duplicates, and text keeps every character."""
@@ -294,6 +295,7 @@ def test_arbitrary_bytes_are_rejected_unless_canonically_encoded(
     assert write(command) == data
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("data", "why"),
     [

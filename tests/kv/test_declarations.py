@@ -206,6 +206,7 @@ def nested_txn(**request: object) -> EtcdCommand:
 PUT, DELETE = Set((("k", "v"),)), Delete("k")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("command", "version", "is_allowed"),
     [

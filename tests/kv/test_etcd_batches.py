@@ -136,6 +136,7 @@ def test_floor_in_the_replayed_log_does_not_satisfy_a_need_from_after_it():
     assert not revisions.needs_floor
 
 
+@pytest.mark.medium
 def test_one_command_renews_leases_as_a_command_for_each_would():
     rng, now, ttls = Generator(SEED), 0, set()
     together, separate = KeyValueStore(), KeyValueStore()

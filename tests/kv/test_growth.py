@@ -157,6 +157,7 @@ def test_overwrite_of_the_same_size_adds_nothing() -> None:
             assert store.growth(command).size == 0, command
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("command", "purpose"),
     [

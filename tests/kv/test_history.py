@@ -100,6 +100,7 @@ class TestStore:
 class TestBounds:
     """How much history is kept, and from which index it is complete."""
 
+    @pytest.mark.medium
     def test_oldest_changes_are_dropped_beyond_the_count_limit(self) -> None:
         """No change after the reported index is missing."""
         history = History(max_changes=32)

@@ -240,6 +240,7 @@ def test_listing_stops_at_the_key_or_byte_limit_and_sets_the_more_flag() -> None
     assert store.page("e", None, 1).more is False
 
 
+@pytest.mark.medium
 def test_frozen_copy_is_unaffected_by_later_writes_or_by_other_copies() -> None:
     records, rng = OrderedRecords(SMALL_LEAVES), Random(2)
     frozen: list[tuple[OrderedRecords, list]] = []

@@ -173,6 +173,7 @@ def test_chunks_after_the_first_are_accepted_in_any_order() -> None:
     assert tuple((key, store.get(key)) for key in "abc") == expected
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("pieces", "why"),
     [

@@ -153,6 +153,7 @@ def test_members_file_is_parsed_and_members_are_voters_by_default(
 A: dict[str, Any] = {"id": "a", "raft": "a:1"}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("document", "why"),
     [
@@ -283,6 +284,7 @@ def recovered(data_dir: Path, members: list[Server], now: float) -> tuple[int, i
     return index, reload(data_dir).hard_state.current_term
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("members", [ALONE, NEW])
 def test_later_recovery_of_a_copied_directory_gives_a_higher_index_and_term(
     data_dir: Path, tmp_path: Path, members: list[Server]
@@ -296,6 +298,7 @@ def test_later_recovery_of_a_copied_directory_gives_a_higher_index_and_term(
     )
 
 
+@pytest.mark.medium
 def test_recovery_increases_the_index_and_term_even_if_the_clock_is_wrong(
     data_dir: Path,
 ) -> None:
@@ -341,6 +344,7 @@ def test_member_that_is_not_the_source_keeps_its_data_and_cannot_lead(
     assert state_of(stored) == STATE
 
 
+@pytest.mark.medium
 def test_repeated_recovery_does_not_make_the_data_look_newer(data_dir: Path) -> None:
     """An operator who corrects the file can still tell which node to list first."""
     for number, members in enumerate((NEW, NEW, OTHER_FIRST, OTHER_FIRST, ALONE)):
@@ -372,6 +376,7 @@ def test_recovering_a_member_undoes_its_unused_recovery_as_a_source(
     assert state_of(stored) == STATE
 
 
+@pytest.mark.medium
 def test_recovered_cluster_that_has_run_looks_newer_only_after_a_write(
     data_dir: Path,
 ) -> None:
@@ -499,6 +504,7 @@ def test_recovery_refuses_the_database_file_of_a_killed_node_until_told_otherwis
         assert node.last_index == LAST_INDEX
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("size", [1, 5_000_000], ids=["same-wal", "next-wal"])
 def test_recovery_explains_a_sync_mark_that_was_copied_last(
     tmp_path: Path, size: int

@@ -166,6 +166,7 @@ def test_ports_reachable_without_a_password_are_reported() -> None:
     assert "can reach the HTTP or the Raft port" in what
 
 
+@pytest.mark.medium
 def test_secure_node_reports_weak_or_outdated_credentials(directory: Path) -> None:
     """Its ports are not reported as open."""
     assert weak(opened(directory), http_endpoint="tcp:1") == []

@@ -95,6 +95,7 @@ def test_long_byte_strings_are_split_across_as_few_amp_keys_as_possible(
     assert reassemble(box) == packed
 
 
+@pytest.mark.medium
 def test_largest_entries_fit_in_one_amp_box() -> None:
     """Any request that may be sent is within the receiver's limit."""
     strings = pieces(bytes(MAX_PACKED))

@@ -61,6 +61,7 @@ def outcome_for(request: interfaces.LeaderRequest) -> object:
     return Applied(7, "done") if isinstance(request, interfaces.ClientRequest) else 7
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("request_", REQUESTS)
 def test_every_request_round_trips(request_: interfaces.LeaderRequest) -> None:
     command = CLIENT_COMMANDS[type(request_)]

@@ -76,6 +76,7 @@ class EncryptionTests(PeersTestCase):
         assert self.encrypted == [True]
         assert len(self.network.connections) == 1
 
+    @pytest.mark.medium
     def test_server_with_optional_tls_connects_to_tls_and_plaintext_peers(self) -> None:
         """It uses TLS whenever the other side supports it."""
         both = Security(insecure_too=True)

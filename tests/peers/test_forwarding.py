@@ -68,6 +68,7 @@ class ForwardingTestCase(PeersTestCase):
 
 
 class OutcomeTests(ForwardingTestCase):
+    @pytest.mark.medium
     def test_every_kind_of_request_and_its_outcome_arrive_unchanged(self) -> None:
         for request, outcome in (
             (WRITE, Applied(8, {"index": 8, "was": "ñ"})),

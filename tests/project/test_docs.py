@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 SHORT_PAGE_WORDS = 1500
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("page", PAGES)
 def test_files_referenced_in_the_docs_exist(page: str) -> None:
     """Every file that is mentioned exists."""
@@ -106,6 +107,7 @@ _MAY_NAME_RELEASES = (
 )
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("page", [p for p in PAGES if p not in _MAY_NAME_RELEASES])
 def test_page_names_no_old_release(page: str) -> None:
     """A command or its output may show any version."""
@@ -181,6 +183,7 @@ def test_documented_log_and_error_messages_exist_in_the_source(page: str) -> Non
                 assert piece.strip() in said(), f"nothing says {sentence!r}"
 
 
+@pytest.mark.medium
 def test_messages_quoted_for_troubleshooting_exist_in_the_source() -> None:
     terms = re.findall(r"^``.+``$", text_of("docs/guide/troubleshooting.rst"), re.M)
     assert len(terms) >= 15

@@ -77,6 +77,7 @@ def test_oldest_versions_pin_each_dependency_once() -> None:
     assert [pin for pin in pins if "cryptography" in pin] == ["cryptography==42"]
 
 
+@pytest.mark.medium
 def test_no_test_module_is_skipped_while_it_is_imported() -> None:
     """Trial imports every module, and reports pytest's way of skipping as an error."""
     skipping = []

@@ -7,6 +7,8 @@ import re
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 HERE = Path(__file__).parent
 TESTS = HERE.parent
 ROW = re.compile(
@@ -29,6 +31,7 @@ def descriptions_of(file: str) -> dict[str, str]:
     }
 
 
+@pytest.mark.medium
 def test_each_listed_bug_has_a_test_that_cites_its_source() -> None:
     """Each row names an existing test whose docstring cites the bug's source."""
     table = (HERE / "bugs.rst").read_text(encoding="utf-8")

@@ -115,6 +115,7 @@ def test_changes_to_the_core_are_detected(statement: str) -> None:
     assert len(changes_in(f"def function():\n    {statement}")) == 1
 
 
+@pytest.mark.medium
 def test_no_module_outside_the_core_changes_its_state() -> None:
     checked, changes = [], []
     for file in sorted(PACKAGE.rglob("*.py")):

@@ -50,6 +50,7 @@ def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 # What the archives contain.
 
 
+@pytest.mark.medium
 def test_formed_cluster_has_its_size_in_its_id_and_no_data(data: Path) -> None:
     stored = reload(data / "formed")
     assert stored.cluster_id.endswith("-expect3")

@@ -159,6 +159,7 @@ def test_change_that_depends_on_its_timing_stops_a_member_whose_advice_works():
     assert names(cluster) == [["RESERVED", "RESERVED"]] * 3
 
 
+@pytest.mark.medium
 def test_old_member_replays_the_calls_of_an_upgraded_one_after_a_crash():
     cluster = VirtualCluster(shop(ORIGINAL))
     cluster.call("a", "add", ORIGINAL.PAID)

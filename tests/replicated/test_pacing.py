@@ -91,6 +91,7 @@ def run(outcome):
         return end.value, count
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "wrap",
     [

@@ -89,6 +89,7 @@ def count(member):
     return member.read(lambda shop: len(shop.orders))
 
 
+@pytest.mark.medium
 def test_arguments_and_results_have_their_annotated_types(member, shop):
     order = Order("é\n", Decimal("1.10"), b"\0\xff", datetime(2027, 1, 2, tzinfo=UTC))
     position = shop.call(Shop.order, order)
@@ -360,6 +361,7 @@ def test_retry_gets_its_outcome_after_the_command_has_been_retired(members):
     assert post(member, "/call/order", TEA, key="new")[1]["code"] == "method_not_found"
 
 
+@pytest.mark.medium
 def test_class_is_not_callable_unless_it_opts_in():
     @dataclass
     class Private(Shop):

@@ -154,6 +154,7 @@ def test_text_is_an_iterable_of_text():
     assert received(abc.Iterable[str], "text") == "text"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("leaf", LEAVES, ids=repr)
 def test_iterable_may_be_a_dict_a_view_or_an_iterator(leaf):
     for value in {leaf: 1}, {1: leaf}.values(), iter([leaf]):

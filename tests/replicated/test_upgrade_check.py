@@ -286,6 +286,7 @@ class Forgetful:
     serials: list[int] = field(default_factory=list)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["journal", "journal.backup"])
 def test_released_data_still_shows_a_lost_field(released, name):
     with pytest.raises(AssertionError, match="has a field articles, which is missing"):
@@ -295,6 +296,7 @@ def test_released_data_still_shows_a_lost_field(released, name):
 # Bad input.
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["snapshot", "log", "snapshot.backup"])
 def test_data_of_plain_nodes_is_refused(released, name):
     with pytest.raises(ValueError, match="holds no replicated object"):

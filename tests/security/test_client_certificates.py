@@ -141,6 +141,7 @@ def node(request: pytest.FixtureRequest, tmp_path: Path) -> Node:
     return Node(tmp_path, fast_path=request.param)
 
 
+@pytest.mark.medium
 def test_certificate_has_the_current_rights_of_its_user(node: Node) -> None:
     link = node.connect(node.issue("app"))
     assert link.status("PUT /key/app/x", None, "1") == 200
@@ -165,6 +166,7 @@ def test_identical_requests_are_judged_by_their_own_connections(node: Node) -> N
         assert [link.status(line) for link in links] == expected * 2
 
 
+@pytest.mark.medium
 def test_password_takes_precedence(node: Node) -> None:
     link = node.connect(node.issue("app"))
     assert link.status("GET /key/app/x", node.other) == 403
@@ -225,6 +227,7 @@ def test_rotation_keeps_only_the_newest_certificate(node: Node) -> None:
     assert [link.status("GET /key/new/x") for link in (old, new)] == [401, 404]
 
 
+@pytest.mark.medium
 def test_clients_are_asked_only_while_a_certificate_exists(node: Node) -> None:
     def is_asking() -> bool:
         return node.security.current.certificates.http.verify_mode != ssl.CERT_NONE
@@ -260,6 +263,7 @@ def test_certificate_is_never_a_nodes(node: Node) -> None:
     assert node.connect(files, NODE_NAME).status("POST /snapshot") == 403
 
 
+@pytest.mark.medium
 def test_certificate_from_another_cluster_is_ignored(node: Node) -> None:
     copy = shutil.copytree(node.directory, node.folder / "copy")
     files = node.folder / "copy.crt", node.folder / "copy.key"
@@ -313,6 +317,7 @@ def test_file_with_a_damaged_certificate_changes_nothing(tmp_path: Path) -> None
     assert node.connect(files, "db.example").status("PUT /key/app/x", None, "1") == 200
 
 
+@pytest.mark.medium
 def test_log_says_why_an_unknown_certificate_is_refused(tmp_path: Path) -> None:
     node = Node(tmp_path, fast_path=True)
     context = for_clients((node.directory / "ca.pem").read_bytes())

@@ -154,6 +154,7 @@ def test_new_anonymous_rights_replace_the_old_ones(directory: Path) -> None:
     assert [user.rights for user in listed_users(directory)] == [("read:public/",)]
 
 
+@pytest.mark.medium
 def test_truncated_users_file_is_rejected(directory: Path, node: NodeSecurity) -> None:
     """A truncated prefix would grant wider rights than intended."""
     add_user(directory, "till", ["write:shops/berlin/till41/"])

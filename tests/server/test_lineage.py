@@ -108,6 +108,7 @@ def test_newest_log_is_the_longest_on_the_side_that_was_not_restored(
         assert newest({**logs, name: best}) == name
 
 
+@pytest.mark.medium
 def test_survivor_is_newest_whatever_either_side_has_done_since_the_fork() -> None:
     terms = product(*(["", letter, letter * 3] for letter in "bcd"))
     _, *sequels = map("".join, terms)

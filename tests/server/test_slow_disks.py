@@ -116,6 +116,7 @@ def test_slow_disk_threshold_is_higher_for_large_saves(
     assert [problem for problem, _ in slow_parts(group.servers["b"])] == expected
 
 
+@pytest.mark.medium
 def test_followers_with_hung_disks_are_not_mistaken_for_broken_links(logged) -> None:
     group = cluster()
     leader = group.leader()
@@ -183,6 +184,7 @@ def test_leader_with_a_hung_disk_transfers_leadership(logged) -> None:
     assert old.last_applied == new.last_applied
 
 
+@pytest.mark.medium
 def test_leader_with_a_hung_disk_remains_leader_if_the_rest_lack_a_majority() -> None:
     """It can still serve reads, which no other server could."""
     group = cluster()
@@ -209,6 +211,7 @@ def test_leader_transfers_leadership_early_if_its_disk_holds_up_proposals() -> N
     write(group)
 
 
+@pytest.mark.medium
 def test_leader_with_a_hung_disk_steps_down_if_the_transfer_fails(logged) -> None:
     """Only b can store new entries: c needs old ones from the hung disk first."""
     group = cluster(timing=Timing(memory_entries=1))
@@ -279,6 +282,7 @@ def test_a_follower_whose_disk_hangs_counts_as_failed(logged) -> None:
     assert follower.staleness < 0.2
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", "ac")
 def test_data_of_a_paused_server_keeps_aging(name: str) -> None:
     group, seconds = cluster(), 3
@@ -287,6 +291,7 @@ def test_data_of_a_paused_server_keeps_aging(name: str) -> None:
     assert group.servers[name].staleness >= seconds - TICK
 
 
+@pytest.mark.medium
 def test_follower_that_lost_acknowledged_entries_is_reported_and_repaired(
     logged,
 ) -> None:

@@ -77,6 +77,7 @@ class SpaceTestCase(SynchronousTestCase):
 
 
 class ShrinkingTests(SpaceTestCase):
+    @pytest.mark.medium
     def test_snapshot_follows_without_further_writes_once_the_data_has_halved(
         self,
     ) -> None:
@@ -110,6 +111,7 @@ class ShrinkingTests(SpaceTestCase):
         self.a = self.group.start("a")
         assert self.snapshots_after_a_while() == 1
 
+    @pytest.mark.medium
     def test_small_stores_and_churn_cause_no_snapshot(self) -> None:
         self.load(3)
         self.delete(range(3))

@@ -81,6 +81,7 @@ def test_long_pause_triggers_the_pause_callback_instead_of_a_tick() -> None:
     assert ticked.ticks == at(1, LONGEST + 2)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(5))
 def test_age_of_a_tick_is_its_real_age_whatever_the_pauses(seed: int) -> None:
     rng, ticked = Random(seed), Ticked()

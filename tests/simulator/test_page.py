@@ -9,6 +9,8 @@ from copy import copy
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
+import pytest
+
 from hraftd.simulator.page import write_page
 
 if TYPE_CHECKING:
@@ -20,6 +22,7 @@ def content_of(page: str) -> dict[str, object]:
     return json.loads(content)
 
 
+@pytest.mark.medium
 def test_page_shows_the_last_log_entries_of_each_server(recording: Recording) -> None:
     events = content_of(write_page(recording, ""))["events"]
     assert events == sorted(events, key=lambda event: event["at"])

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 
+@pytest.mark.medium
 def test_most_eventful_time_range_is_shown_by_default(recording: Recording) -> None:
     """Here, that is when the leader is killed and another one is elected."""
     first, last = part_of(recording, None, None)

@@ -336,6 +336,7 @@ class TestFailure:
             second.open()
             write(second, Piece(0, bytes(100_000)))
 
+    @pytest.mark.medium
     @pytest.mark.parametrize(
         ("name", "sql", "what"),
         [

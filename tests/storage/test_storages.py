@@ -54,6 +54,7 @@ class TestLog:
             CLUSTER, HardState(7, "node2"), entries=entries
         )
 
+    @pytest.mark.medium
     @pytest.mark.parametrize("first_index", [1, 3, 6])
     def test_conflicting_entries_are_replaced(
         self, disk: Disk, first_index: int
@@ -140,6 +141,7 @@ class TestLocalSnapshots:
         stored = disk.restart()
         assert (stored.entries, stored.snapshot) == (entries[first - 1 :], snapshot)
 
+    @pytest.mark.medium
     def test_later_snapshot_replaces_the_previous_one(self, disk: Disk) -> None:
         """
         A later snapshot replaces the previous one and its trailing entries.

@@ -240,6 +240,7 @@ def test_inconsistent_rows_are_detected_even_if_their_checksums_are_valid(
         assert damage(data_dir).startswith("in entry 21, ")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("configuration", [b"N", b"Ccommand", b"?future", b"M{}"])
 def test_snapshot_with_an_unreadable_configuration_is_reported_as_damage(
     compacted: Path, configuration: bytes
@@ -275,6 +276,7 @@ def test_damage_to_an_incomplete_snapshot_is_ignored(compacted: Path) -> None:
     assert reload(compacted).snapshot == snapshot_of(LEADERS, 10)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("version", "sql", "remedy"),
     [

@@ -243,6 +243,7 @@ class TestPreallocation:
         }
         assert reload(image) == stored
 
+    @pytest.mark.medium
     def test_wal_file_is_not_extended_when_sqlite_reuses_it_from_the_start(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -292,6 +293,7 @@ class TestDamage:
                 assert place >= crash.sizes[last - 1], place
                 assert reload(copy) == crash.states[last - 1], place
 
+    @pytest.mark.medium
     def test_zeroed_or_duplicated_frame_in_the_middle_of_the_wal_is_detected(
         self, crash: Crash
     ) -> None:

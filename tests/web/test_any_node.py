@@ -234,6 +234,7 @@ class AnyNodeTests(SynchronousTestCase):
         values = [one["value"] for one in answer.json["results"]]
         assert values == ["\x00" * (1 << 20)] * 7
 
+    @pytest.mark.medium
     def test_listing_and_etag_are_the_same_on_every_node_and_at_every_read_level(
         self,
     ) -> None:
@@ -260,6 +261,7 @@ class AnyNodeTests(SynchronousTestCase):
             assert [one["key"] for one in answer.json["keys"]] == ["a/2"]
             assert answer.json["more"] is True
 
+    @pytest.mark.medium
     def test_listing_is_refused_if_its_read_level_cannot_be_met(self) -> None:
         cluster = Cluster()
         cluster.ask("a", "PUT", "/key/a", b"1")
@@ -305,6 +307,7 @@ class ExactlyOnceTests(SynchronousTestCase):
             assert (again.code, again.json) == (200, {"index": index})
         assert self.counted() == {index}
 
+    @pytest.mark.medium
     def test_write_retried_after_a_leader_change_is_applied_once(self) -> None:
         """
         Openraft 2096: a leader that was cut off before it could replicate the write

@@ -70,6 +70,7 @@ def test_write_is_logged_with_all_fields(plain: Audited) -> None:
     }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("header", ["Accept: */*", SLOW_HEADER])
 @pytest.mark.parametrize(
     ("line", "user", "code"),

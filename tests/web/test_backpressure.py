@@ -103,12 +103,14 @@ def test_longest_stalled_connection_is_closed_first() -> None:
     assert [client.is_reset for client in clients] == [True] + [False] * 4
 
 
+@pytest.mark.medium
 def test_reader_does_not_wait_for_a_whole_stalled_crowd() -> None:
     served = Served(fast_path=True, tls=False)
     *_, reader = _crowd(served, 40)
     assert _read_for(served, reader, STALLED_SECONDS + 2) == [200]
 
 
+@pytest.mark.medium
 def test_reader_whose_progress_comes_in_steps_outlasts_a_stalled_crowd() -> None:
     served = Served(fast_path=True, tls=False)
     reader, *stalled = _crowd(served, 20)

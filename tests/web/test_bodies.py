@@ -79,6 +79,7 @@ REFUSED = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("case", REFUSED)
 def test_invalid_body_is_refused_with_400_and_a_reason(case: str) -> None:
     """A valid body is a single object with unique keys and string values."""
@@ -124,6 +125,7 @@ def test_json_object_parser_accepts_an_empty_field_name() -> None:
     assert json_object(b'{"": "x"}') == {"": "x"}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("case", REFUSED)
 def test_invalid_body_is_also_refused_by_the_large_body_parser(case: str) -> None:
     with pytest.raises(Refusal) as refused:

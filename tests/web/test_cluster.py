@@ -138,6 +138,7 @@ class JoinTests(ScriptedServerTestCase):
             newcomer, _ = self.server.newcomers.pop()
             assert newcomer == evolve(OTHER, http="")
 
+    @pytest.mark.medium
     def test_malformed_join_request_is_refused(self) -> None:
         for content in (
             b"",

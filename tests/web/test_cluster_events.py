@@ -51,6 +51,7 @@ def story(page: Stream) -> list[str]:
     ]
 
 
+@pytest.mark.medium
 def test_web_page_on_a_follower_gets_each_members_last_index_from_the_leader(
     cluster: Cluster,
 ) -> None:
@@ -150,6 +151,7 @@ def test_subscribing_to_cluster_events_does_not_register_a_watch_prefix(
     assert prefixes.lengths == []
 
 
+@pytest.mark.medium
 def test_event_history_is_bounded(cluster: Cluster) -> None:
     server = cluster.group.servers["b"]
     timeline = Timeline(server, cluster.group.clock)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
+
 from hraftd.kv.records import Versioned
 from tests.web.test_keys import OneNodeTestCase
 
@@ -176,6 +178,7 @@ class ListingTests(OneNodeTestCase):
         assert self.listed("?prefix=&after=")[0][0] == "a"
         assert self.listed("?after=a/2")[0] == ["a/\U0010ffff", "b"]
 
+    @pytest.mark.medium
     def test_listing_returns_fewer_keys_per_page_if_the_values_are_large(self) -> None:
         for key in "abc":
             self.set(**{key: "x" * 600_000})

@@ -42,6 +42,7 @@ def used_connection(node):
     return connection
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("sent", [0, 9, -1, 999], ids=["none", "line", "head", "all"])
 @pytest.mark.parametrize("kind", WRITES)
 def test_write_gets_its_result_however_much_of_it_has_arrived(node, kind, sent):

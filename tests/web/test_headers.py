@@ -86,6 +86,7 @@ def test_wildcard_etag_is_parsed_as_a_key_existence_condition() -> None:
     assert preconditions(with_header("Accept", b"*"), "k").all == ()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["If-Match", "If-None-Match"])
 @pytest.mark.parametrize(
     "value",

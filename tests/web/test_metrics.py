@@ -141,6 +141,7 @@ def unknown_in(expression: str) -> list[str]:
     return unknown
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("alert", alerts(), ids=lambda alert: alert["alert"])
 def test_alerts_use_only_metrics_that_are_served(alert: dict[str, Any]) -> None:
     """An alert on any other metric would never fire, and nobody would notice."""

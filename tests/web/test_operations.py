@@ -136,6 +136,7 @@ class OperationsTests(SynchronousTestCase):
             infinite = (("le", "+Inf"),)
             assert after[f"{name}_bucket", infinite] == after[f"{name}_count", ()]
 
+    @pytest.mark.medium
     def test_expiry_metric_counts_expired_keys_but_not_deleted_ones(self) -> None:
         for key in ("a", "b", "c"):
             assert self.ask("PUT", f"/key/{key}?ttl=5", b"1").code == 200
@@ -211,6 +212,7 @@ class OperationsTests(SynchronousTestCase):
         labels = {"route": "/key/{key}", "method": "PUT", "status": "413"}
         assert self.figure("hraftd_http_requests_total", **labels) == 1
 
+    @pytest.mark.medium
     def test_open_connections_and_watchers_are_counted(self) -> None:
         assert self.figure("hraftd_http_connections") == 1
         assert self.figure("hraftd_watchers") == 0

@@ -295,6 +295,7 @@ def test_write_is_refused_if_access_rights_are_revoked_while_its_body_is_parsed(
         assert len(node.store) == 0
 
 
+@pytest.mark.medium
 def test_restore_is_aborted_if_the_admin_password_changes() -> None:
     """The aborted restore changes nothing."""
     nodes = SecureNodes()

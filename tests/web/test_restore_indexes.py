@@ -88,6 +88,7 @@ def test_replacing_a_cluster_twice_from_one_backup_repeats_no_index(
     assert seen < index_of(second) < put(second) < 10**14
 
 
+@pytest.mark.medium
 def test_restore_into_a_cluster_that_has_passed_the_backup_still_jumps(
     backup: bytes,
 ) -> None:
@@ -117,6 +118,7 @@ def test_restore_with_a_slow_clock_warns_and_still_raises_the_index(
     assert any(warning in formatEvent(event) for event in events)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("node", "ab")
 def test_bump_raises_the_index_beyond_the_clock(backup: bytes, node: str) -> None:
     cluster, bump = Cluster(), 9 * 10**13

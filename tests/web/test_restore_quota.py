@@ -131,6 +131,7 @@ def test_backup_of_a_larger_cluster_is_refused(quota: float, is_old: bool) -> No
     assert UPLOADED not in node.backup()
 
 
+@pytest.mark.medium
 def test_leased_keys_that_stay_count_towards_the_quota() -> None:
     backup, node = backup_of(180_000), Node()
     node.fill(150_000, lease=1, prefix="other")

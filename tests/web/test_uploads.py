@@ -95,6 +95,7 @@ def test_100_continue_is_sent_by_a_node_that_will_handle_or_forward_the_upload(
     assert exchange(Follower(), asking(b"POST /snapshot")) == CONTINUE
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("target", "header", "code"),
     [

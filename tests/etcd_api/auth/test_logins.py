@@ -136,6 +136,7 @@ def test_login_ignores_the_password_of_a_proxy(node: EtcdNode) -> None:
     assert read(node, f"Bearer {token}") == read(node, f"bearer {token}") == 200
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("headers", [(), ("Expect: 100-continue", "Content-Length: 1")])
 def test_guess_counts_even_if_its_client_hangs_up(
     node: EtcdNode, headers: tuple[str, ...]

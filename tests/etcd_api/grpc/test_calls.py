@@ -59,6 +59,7 @@ class CallTests(WithClient):
         assert call("KV/Put", put).status[0] == Code.OK
         assert call("Lease/LeaseKeepAlive", lease).response[TTL] == [60]
 
+    @pytest.mark.medium
     def test_no_number_gets_the_error_text_of_the_decoder(self):
         for name, method in protocol.METHODS.items():
             for number in (-1, 2**63 - 1):
@@ -82,6 +83,7 @@ class CallTests(WithClient):
         assert found[COUNT] == [1]
         self.assert_released()
 
+    @pytest.mark.medium
     def test_large_transaction_and_its_large_nested_response_are_intact(self):
         pairs = [
             (b"k%04d" % n, b"v" * (9000 if n % 99 == 0 else 40)) for n in range(999)

@@ -35,6 +35,7 @@ def blocks_of_a_client(rng: Random, count: int) -> list[bytes]:
     return blocks
 
 
+@pytest.mark.medium
 def test_decoder_follows_an_encoder_through_evictions_and_resizing():
     blocks = blocks_of_a_client(Random(SEED), 500)
     assert check_blocks(blocks, max_bytes=1 << 20) == len(blocks)

@@ -80,6 +80,7 @@ def test_single_member_takes_the_name_and_address_of_its_flags() -> None:
         assert node.last_index == 5
 
 
+@pytest.mark.medium
 def test_members_share_a_cluster_id_only_if_they_were_restored_alike() -> None:
     numbers = count()
 
@@ -146,6 +147,7 @@ def test_advice_to_raise_the_quota_works() -> None:
     assert len(served()) == 1_500_000
 
 
+@pytest.mark.medium
 def test_value_beyond_any_limit_is_not_blamed_on_a_flag() -> None:
     restore(DATA, holding(bytes(8 << 20)), log(ALONE))
     assert "delete or shorten" in refusal("--max-request-bytes=10485760")

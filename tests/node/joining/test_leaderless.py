@@ -131,6 +131,7 @@ class DiagnosisTests(SynchronousTestCase):
         assert self.c.status().leaderless is None
         self.successResultOf(self.inquiry.stopService())
 
+    @pytest.mark.medium
     def test_former_member_learns_that_the_cluster_was_recovered_without_it(
         self,
     ) -> None:
@@ -155,6 +156,7 @@ class DiagnosisTests(SynchronousTestCase):
         self.seconds(20)
         assert advice() == 1
 
+    @pytest.mark.medium
     def test_stopping_cancels_the_requests_in_flight(self) -> None:
         self.agent = SilentAgent()
         self.group.cut("c")
