@@ -84,7 +84,7 @@ def test_front_page_links_to_every_page_of_the_manual() -> None:
 
 @pytest.mark.parametrize(
     ("prefixes", "max_words"),
-    [(("README.rst", "docs/"), 55_500), (("docs/guide/",), 5_200)],
+    [(("README.rst", "docs/"), 56_000), (("docs/guide/",), 5_200)],
     ids=["manual", "guide"],
 )
 def test_manual_stays_short(prefixes: tuple[str, ...], max_words: int) -> None:

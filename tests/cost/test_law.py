@@ -1,0 +1,50 @@
+"""
+Runs each operation at one size and at ten times that size, and compares the work.
+
+An operation is a function of a size and a :class:`~tests.cost.meter.Meter`. It prepares
+that many things, does its job within ``with meter``, and checks the result. To expose a
+cost that is the product of two numbers, it derives both from the size.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.cost import keys
+from tests.cost.meter import Meter
+
+pytestmark = pytest.mark.medium
+
+#: By how much the job itself grows with a tenfold size.
+CONSTANT, LINEAR = 1, 10
+
+#: Allows for logarithms, and for work that is done only now and then.
+SLACK = 1.5
+
+#: The most lines in one turn of the reactor. That is about a tenth of the time that
+#: would cost a leader its leadership.
+TURN_LINES = 300_000
+
+#: Each operation, its smaller size, and how its job grows.
+OPERATIONS = [
+    (keys.put_and_get_beside_keys, 500, CONSTANT),
+    (keys.renew_and_revoke_beside_leases, 15, CONSTANT),
+]
+
+
+def measure(operation, size):
+    meter = Meter()
+    operation(size, meter)
+    return meter
+
+
+@pytest.mark.parametrize(
+    ("operation", "size", "growth"),
+    [pytest.param(*row, id=row[0].__name__) for row in OPERATIONS],
+)
+def test_cost_grows_no_faster_than_the_job(operation, size, growth):
+    # The first run also imports modules and fills caches.
+    measure(operation, size)
+    small, large = measure(operation, size), measure(operation, 10 * size)
+    assert 0 < large.total <= SLACK * growth * small.total
+    assert large.longest_turn <= TURN_LINES
