@@ -35,6 +35,11 @@ def die_on_ctrl_c() -> Iterator[None]:
         raise
 
 
+def stop_ignoring_ctrl_c() -> None:
+    """Handle SIGINT as usual, although a shell has disabled it for a background job."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
 def is_init() -> bool:
     """Return whether this is PID 1, which adopts all orphans in its container."""
     return os.getpid() == 1

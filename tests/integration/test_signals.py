@@ -16,7 +16,8 @@ from hraftd.node.signals import STOPPING
 from tests.cli.real import free_base
 from tests.tools.nodes import TERMINATED
 from tests.tools.other_processes import is_running
-from tests.tools.processes import DEADLINE, command, environment, until
+from tests.tools.ports import free_port
+from tests.tools.processes import DEADLINE, Program, command, environment, until
 
 from .faulty import children_of, own_processes, start_with
 
@@ -51,6 +52,20 @@ def test_node_resumes_after_ctrl_z(processes: Processes) -> None:
     node.send(signal.SIGCONT)
     until(node.leads, "it leads again")
     assert node.set(foo="bar").status == 200
+
+
+def test_hraftd_etcd_stops_on_sigint_as_a_background_job(tmp_path: Path) -> None:
+    urls = [
+        f"--listen-{it}-urls=http://localhost:{free_port()}"
+        for it in ("client", "peer")
+    ]
+    ignoring = ["sh", "-c", 'trap "" INT; exec "$@"', "sh"]
+    program = Program(tmp_path, line=[*ignoring, command("hraftd-etcd"), *urls])
+    with program.running():
+        until(lambda: "ready to serve" in program.log, "it is ready")
+        program.send(signal.SIGINT)
+        program.ended()
+    assert not (tmp_path / "default.etcd/hraftd.sqlite3-wal").exists()
 
 
 @pytest.mark.parametrize("name", [name for name in STOPPING if hasattr(signal, name)])

@@ -12,7 +12,7 @@ from hraftd.cli.etcd import flags
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.exit_codes import USAGE
-from hraftd.cli.unix import die_on_ctrl_c
+from hraftd.cli.unix import die_on_ctrl_c, stop_ignoring_ctrl_c
 from hraftd.common.printable import printable
 from hraftd.common.redaction import redact_setting
 
@@ -21,6 +21,8 @@ def main() -> None:
     """Run a node until it is stopped, or print the help, the version or an error."""
     # As in hraftd.__main__: the import is slow, and a node does not need pyOpenSSL.
     sys.modules.setdefault("OpenSSL", None)  # type: ignore[arg-type]
+    # etcd stops on SIGINT however it was started, and scripts rely on that.
+    stop_ignoring_ctrl_c()
     with exit_quietly(), die_on_ctrl_c():
         try:
             given = parse_command_line(sys.argv[1:])
