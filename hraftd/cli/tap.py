@@ -181,7 +181,8 @@ def _log_lines(options: Options) -> LogLines | None:
         escape_for_other_observers()
         return None
     try:
-        outputs = list(map(output_named, options.log_targets)) or [output_for(twistd)]
+        outputs = [output_named(it, options.log_format) for it in options.log_targets]
+        outputs = outputs or [output_for(twistd, options.log_format)]
         writers = [LogWriter(output) for output in outputs]
         return LogLines(writers, options.log_level.name)
     except (OSError, ValueError) as error:

@@ -102,15 +102,15 @@ def _builder(subject: x509.Name, begins: datetime) -> x509.CertificateBuilder:
 
 
 def _self_signed(
-    name: x509.Name, key: ec.EllipticCurvePrivateKey
+    name: x509.Name, key: ec.EllipticCurvePrivateKey, days: int = _AUTHORITY_DAYS
 ) -> x509.CertificateBuilder:
-    """Begin a long-lived certificate that its own key will sign."""
+    """Begin a certificate that its own key will sign."""
     now = datetime.now(UTC)
     return (
         _builder(name, now - _BEFORE)
         .issuer_name(name)
         .public_key(key.public_key())
-        .not_valid_after(now + timedelta(days=_AUTHORITY_DAYS))
+        .not_valid_after(now + timedelta(days=days))
     )
 
 
@@ -265,6 +265,29 @@ def new_client_certificate(user: str) -> tuple[bytes, bytes]:
         .sign(key, SHA256())
     )
     return certificate.public_bytes(Encoding.DER), _pem_of(key)
+
+
+def new_self_signed(hosts: Iterable[str], years: int) -> tuple[bytes, bytes]:
+    """
+    Create a server's certificate that no authority backs; return it and its key as PEM.
+
+    It has no common name, so it cannot stand for a user or a member.
+    """
+    key = ec.generate_private_key(ec.SECP256R1())
+    owner = f"hraftd self-signed {secrets.token_hex(8)}"
+    name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, owner)])
+    names = x509.SubjectAlternativeName(map(_general_name, hosts))
+    certificate = (
+        _self_signed(name, key, 365 * years)
+        .add_extension(names, critical=False)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_usage(of_authority=False), critical=True)
+        .add_extension(
+            x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False
+        )
+        .sign(key, SHA256())
+    )
+    return certificate.public_bytes(Encoding.PEM), _pem_of(key)
 
 
 def is_in_date(der: bytes) -> bool:

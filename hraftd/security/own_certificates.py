@@ -3,7 +3,7 @@ TLS with certificates that the user provides, instead of a security directory.
 
 A server that has a trusted authority requires a certificate from it, and admits every
 such certificate, unless only some names are allowed. A client checks the host that it
-has dialled.
+has dialled, unless its own certificate is self-signed: then it checks nothing.
 """
 
 from __future__ import annotations
@@ -32,6 +32,13 @@ if TYPE_CHECKING:
 _log = Logger()
 
 
+class SelfSigned(NamedTuple):
+    """What a certificate that a node creates for itself is valid for."""
+
+    hosts: tuple[str, ...]
+    years: int
+
+
 class CertificateFiles(NamedTuple):
     """The paths of some PEM files, and the limits on connections that use them."""
 
@@ -48,6 +55,8 @@ class CertificateFiles(NamedTuple):
     names_users: bool = False
     #: As in etcd, these apply to the other side of a connection in either direction.
     allowed_names: AllowedNames | None = None
+    #: Set if the node creates the files. There are no authorities then.
+    self_signed: SelfSigned | None = None
 
 
 class OwnCertificates:
@@ -105,7 +114,11 @@ def _read(
         client = for_clients(ca_pem)
     except SecurityError:
         raise SecurityError(f"{paths[2]} does not contain a PEM certificate") from None
-    load_certificate(client, pem)
+    if limits.self_signed is None:
+        load_certificate(client, pem)
+    else:
+        # Its peers have such certificates too, which nobody can verify.
+        client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
     inbound = for_http(pem)
     if ca_pem is not None:
         require_certificate(inbound, ca_pem)

@@ -18,6 +18,7 @@ from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.cli.etcd.tuning import log_targets_of
+from hraftd.node.logs.log_lines import as_json, as_text
 from hraftd.node.resources.memory import MemoryLimit
 from hraftd.node.resources.quota_monitor import default_quota
 from hraftd.node.secure_setup import weaknesses
@@ -142,12 +143,28 @@ def test_each_flag_has_an_effect_or_is_named_in_the_log_or_an_error() -> None:
             outcome(f"--{name}={value}"),
             outcome("", **{variable_for(name): value}),
         ):
-            if name in flags.IGNORED or name in flags.UNSUPPORTED:
+            # Those for self-signed certificates need an https URL.
+            if name in (*flags.IGNORED, *flags.UNSUPPORTED, *flags.SELF_SIGNING):
                 assert (result, f"--{name} is ignored" in text) == (usual, True)
             elif name in flags.RESTRICTED or result is None:
                 assert (result, f"--{name}" in text) == (None, True)
             else:
                 assert result != usual, name
+
+
+def test_http_and_https_need_different_ports() -> None:
+    with pytest.raises(FlagError, match="both http and https at localhost:2;"):
+        settings_for("--listen-client-urls=http://127.0.0.1:2,https://localhost:2")
+    for urls in "http://a:2,https://a:3", "http://a:0,https://a:0":
+        settings_for(f"--auto-tls --listen-client-urls={urls}")
+
+
+def test_log_format_has_the_names_of_etcd() -> None:
+    assert options_for("--log-format=json").log_format is as_json
+    assert options_for("--log-format=console").log_format is as_text
+    assert options_for("").log_format is as_text
+    with pytest.raises(FlagError, match="--log-format"):
+        options_for("--log-format=xml")
 
 
 def test_defaults_are_those_of_etcd() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 from tests.integration.test_etcd_command import (
     READY,
     Cluster,
@@ -14,5 +16,9 @@ from tests.tools.processes import until
 def test_log_goes_to_each_output(cluster: Cluster) -> None:  # noqa: F811
     files = [cluster.directory / name for name in ("one.log", "two.log")]
     flag = f"--log-outputs={files[0]},stderr,{files[1]}"
-    until_logged(READY, cluster.start("a", flag, members="a", scheme="http"))
+    node = cluster.start("a", flag, "--log-format=json", members="a", scheme="http")
+    until_logged(READY, node)
     until(lambda: all(READY in file.read_text() for file in files), "both files")
+    for text in node.log, files[0].read_text():
+        # The last line may be incomplete.
+        assert {json.loads(line)["level"] for line in text.split("\n")[:-1]} == {"info"}

@@ -27,7 +27,8 @@ HONOURED = _names("""
     trusted-ca-file client-cert-auth peer-cert-file peer-key-file peer-trusted-ca-file
     peer-client-cert-auth max-txn-ops experimental-watch-progress-notify-interval
     cipher-suites tls-min-version tls-max-version peer-cert-allowed-cn
-    peer-cert-allowed-hostname
+    peer-cert-allowed-hostname auto-tls peer-auto-tls self-signed-cert-validity
+    log-format
 """)
 
 _IGNORED_BECAUSE = {
@@ -58,7 +59,7 @@ _IGNORED_BECAUSE = {
     """,
     "hraftd has its own log and metrics": """
         logger log-package-levels enable-log-rotation log-rotation-config-json metrics
-        enable-pprof experimental-warning-apply-duration log-format
+        enable-pprof experimental-warning-apply-duration
         experimental-warning-unary-request-duration
     """,
     "it tunes a feature that is off": """
@@ -96,9 +97,6 @@ _UNSUPPORTED_BECAUSE = {
     "hraftd serves only version 3 of the API": """
         enable-v2=false experimental-enable-v2v3
     """,
-    "an https URL needs a certificate and its key": """
-        auto-tls=false peer-auto-tls=false self-signed-cert-validity=1
-    """,
     "a node presents only --peer-cert-file to other nodes": """
         client-cert-file client-key-file peer-client-cert-file peer-client-key-file
     """,
@@ -134,6 +132,9 @@ _RESTRICTED_BECAUSE = {
 
 #: The flags that are unsafe to ignore. Any other value is refused.
 RESTRICTED = _with_values(_RESTRICTED_BECAUSE)
+
+#: These never restrict access, so a configuration file may override them.
+SELF_SIGNING = _names("auto-tls peer-auto-tls self-signed-cert-validity")
 
 ALL = frozenset((*HONOURED, *IGNORED, *UNSUPPORTED, *RESTRICTED))
 

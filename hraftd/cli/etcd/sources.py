@@ -97,6 +97,9 @@ def complete(given: dict[str, str], environment: Mapping[str, str]) -> dict[str,
             if value != allowed:
                 unless = f" unless it is {allowed}" if allowed else ""
                 raise FlagError(f"--{name} is not supported{unless}; {advice}")
+    *automatic, validity = flags.SELF_SIGNING
+    if given.get(validity, "1") != "1" and "true" not in map(given.get, automatic):
+        _log.warn("{note}", note=f"--{validity} is ignored: it needs --auto-tls")
     return given
 
 
@@ -139,7 +142,9 @@ def _replace_with_file(others: dict[str, str]) -> dict[str, str]:
             _log.warn("{note}", note=f"--config-file: {setting} is unknown and ignored")
     for name, value in others.items():
         if given.get(name) != value:
-            is_harmless = name in flags.UNSUPPORTED or value == "false"
+            is_harmless = (
+                name in (*flags.UNSUPPORTED, *flags.SELF_SIGNING) or value == "false"
+            )
             if flags.is_about_security(name) and not is_harmless:
                 raise FlagError(f"--config-file overrides --{name}; set it in the file")
             _log.info("{note}", note=f"--{name} is ignored: --config-file overrides it")

@@ -10,14 +10,18 @@ from twisted.logger import Logger
 
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.security.allowed_names import AllowedNames
-from hraftd.security.own_certificates import CertificateFiles
+from hraftd.security.own_certificates import CertificateFiles, SelfSigned
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+    from pathlib import Path
 
     from hraftd.node.settings import Port
 
 _log = Logger()
+
+#: A certificate's dates end with the year 9999.
+_MAX_YEARS = 1000
 
 _VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 
@@ -30,9 +34,18 @@ _SUITE = re.compile(
 
 
 def certificates_of(
-    given: Mapping[str, str], prefix: str, ports: Sequence[Port]
+    given: Mapping[str, str],
+    prefix: str,
+    ports: Sequence[Port],
+    data_dir: Path,
+    hosts: Sequence[str],
 ) -> CertificateFiles | None:
-    """Return the files for some ports, whose flags start with ``prefix``."""
+    """
+    Return the files for some ports, whose flags start with ``prefix``.
+
+    :param data_dir: where a self-signed certificate is kept.
+    :param hosts: the names and addresses for which it is valid.
+    """
     names = ("cert-file", "key-file", "trusted-ca-file", "client-cert-auth")
     flags = [f"--{prefix}{name}" for name in names]
     cert, key, ca, auth = values = [given.get(flag[2:]) for flag in flags]
@@ -43,13 +56,29 @@ def certificates_of(
         raise FlagError("--tls-min-version must not exceed --tls-max-version")
     listed = given.get("cipher-suites", "").replace(",", " ").split()
     suites = {name: _openssl_name(name) for name in listed}
-    if not any(port.has_tls for port in ports):
+    has_tls, automatic = any(port.has_tls for port in ports), f"--{prefix}auto-tls"
+    is_automatic = given.get(automatic[2:]) == "true"
+    if is_automatic and (cert or key or not has_tls):
+        why = f"{flags[0]} is given" if has_tls else f"--{ports[0].flag} has no https"
+        _log.warn("{note}", note=f"{automatic} is ignored: {why}")
+    if not has_tls:
         for flag, value in zip(flags, values, strict=True):
             if value not in (None, "false"):
                 raise FlagError(f"{flag} needs an https URL in --{ports[0].flag}")
         return None
+    self_signed = None
+    if is_automatic and not (cert or key):
+        if ca or auth == "true":
+            # etcd drops these flags, and then admits everybody.
+            raise FlagError(
+                f"{automatic} authenticates nobody, so it cannot be used with "
+                f"{flags[2] if ca else flags[3]}; give {flags[0]} and {flags[1]}"
+            )
+        directory = data_dir / "fixtures" / ("peer" if prefix else "client")
+        cert, key = str(directory / "cert.pem"), str(directory / "key.pem")
+        self_signed = SelfSigned(tuple(hosts), _years(given))
     if cert is None or key is None:
-        raise FlagError(f"an https URL needs {flags[0]} and {flags[1]}")
+        raise FlagError(f"an https URL needs {flags[0]} and {flags[1]}, or {automatic}")
     if auth == "true" and ca is None:
         raise FlagError(f"{flags[3]} needs {flags[2]}")
     ciphers = _offered(suites, ports[0].flag)
@@ -58,8 +87,17 @@ def certificates_of(
         if least > most:
             raise FlagError("--cipher-suites has no usable suite for TLS 1.2; add one")
     return CertificateFiles(
-        cert, key, ca, least, most, ciphers, auth == "true", allowed
+        cert, key, ca, least, most, ciphers, auth == "true", allowed, self_signed
     )
+
+
+def _years(given: Mapping[str, str]) -> int:
+    text = given.get("self-signed-cert-validity", "1")
+    if not re.fullmatch("0*[1-9][0-9]{0,19}", text):
+        raise FlagError(
+            f"--self-signed-cert-validity: expected a number of years, not {text!r}"
+        )
+    return min(int(text.lstrip("0")), _MAX_YEARS)
 
 
 def _allowed_peers(given: Mapping[str, str]) -> AllowedNames | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -14,7 +15,12 @@ from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.tls import certificates_of
 from hraftd.cli.etcd.tuning import limits_of, options_of
 from hraftd.cli.node.options import Exit, Options
-from hraftd.common.addresses import advertised_address, is_loopback, listening_endpoint
+from hraftd.common.addresses import (
+    advertised_address,
+    is_loopback,
+    listening_endpoint,
+    parse_address,
+)
 from hraftd.common.environment import SECURE
 from hraftd.common.spelling import ETCD
 from hraftd.node.etcd.data_directory import has_data
@@ -28,7 +34,7 @@ from hraftd.raft.configuration import (
 from hraftd.storage.database_file import stored_node_id
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
     from pathlib import Path
 
     from hraftd.gateway.limits import Limits
@@ -61,6 +67,12 @@ class _Url(NamedTuple):
         except ValueError as error:
             raise FlagError(f"--{flag}: {error}") from error
         return cls(parts[1], parts[2])
+
+
+def _hosts(urls: Iterable[_Url]) -> list[str]:
+    """Return each host at which these URLs can be reached, once."""
+    addresses = filter(None, (advertised_address(url.address) for url in urls))
+    return [*dict.fromkeys(parse_address(address).host for address in addresses)]
 
 
 def _advertised(urls: Sequence[_Url], host: str, port: int) -> _Url:
@@ -150,12 +162,16 @@ class EtcdOptions(Options):
             raise FlagError(f"{SECURE} cannot be used with etcd's flags; unset it")
         self._check_state(members, has_data=has_data(directory))
         founders = tuple(Server(it, url.address) for it, url in others.items())
+        hosts = _hosts([client, peer, *urls, *self._urls("listen-client-urls")])
+        files_for = partial(
+            certificates_of, self._flags, data_dir=directory, hosts=hosts
+        )
         etcd = EtcdSettings(
             clients,
             peers,
             metrics,
-            client_files=certificates_of(self._flags, "", clients + metrics),
-            peer_files=certificates_of(self._flags, "peer-", peers),
+            client_files=files_for("", clients + metrics),
+            peer_files=files_for("peer-", peers),
             client_scheme=client.scheme,
             peer_scheme=peer.scheme,
             has_peer_url=bool(own),
@@ -187,6 +203,15 @@ class EtcdOptions(Options):
             for flag in flags
             for url in self._urls(flag)
         }
+        plain = {port.endpoint for port in ports if not port.has_tls}
+        for flag in flags:
+            for scheme, address in self._urls(flag):
+                is_shared = listening_endpoint(address) in plain
+                if scheme == "https" and is_shared and int(address.split(":")[-1]):
+                    raise FlagError(
+                        f"--{flag}: hraftd cannot serve both http and https at "
+                        f"{address}; give each its own port"
+                    )
         schemes = {"https" if port.has_tls else "http" for port in ports}
         if advertised is not None and advertised.scheme not in schemes:
             url = "://".join(advertised)

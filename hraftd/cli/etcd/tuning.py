@@ -86,6 +86,7 @@ def limits_of(flags: Mapping[str, str], usual: Limits) -> Limits:
 def options_of(flags: Mapping[str, str]) -> list[str]:
     """Return the options that do not concern addresses."""
     level = "debug" if flags.get("debug") == "true" else flags.get("log-level")
+    style = flags.get("log-format")
     shortest, longest = round(LEASE_TICKS * TICK * 1000), MAX_ELECTION_SECONDS * 1000
     timeout = _clamped(flags, "election-timeout", shortest, longest)
     # A quota that was chosen for etcd's disk often exceeds the memory many times over.
@@ -100,5 +101,6 @@ def options_of(flags: Mapping[str, str]) -> list[str]:
         "quota": _clamped(flags, "quota-backend-bytes", LEAST_QUOTA_BYTES, most_data),
         "allow-origin": _origins(flags),
         "log-level": "critical" if level in ("panic", "fatal") else level,
+        "log-format": "text" if style == "console" else style,
     }
     return [f"--{name}={value}" for name, value in options.items() if value]

@@ -53,6 +53,7 @@ from hraftd.common.spelling import NATIVE
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
+from hraftd.node.logs.log_lines import LogFormat, as_json, as_text
 from hraftd.node.pid_file import remove_if_stale
 from hraftd.node.settings import Settings
 from hraftd.raft.configuration import Server, Suffrage, check_server_id
@@ -104,6 +105,7 @@ class Options(NodeUsage):
         self.settings: Settings | None = None
         #: The lowest level that is logged.
         self.log_level = LogLevel.info
+        self.log_format: LogFormat = as_text
         #: Files, ``stdout`` or ``stderr``, to replace the destination of ``twistd``.
         self.log_targets: Sequence[str] = ()
         self.spelling = NATIVE
@@ -208,6 +210,7 @@ class Options(NodeUsage):
             proxies = tuple(map(parse_proxy, self._proxies))
         log_levels = {level.name: level for level in LogLevel.iterconstants()}
         self.log_level = self._choice("log-level", log_levels)
+        self.log_format = self._choice("log-format", {"text": as_text, "json": as_json})
         read_levels = {level.value: level for level in ReadLevel}
         ways = {way.value: way for way in OnFollower}
         raft_endpoint, raft = self._listener("raddr", "radv")

@@ -63,6 +63,7 @@ class NodeUsage(usage.Options):
         ["max-value-bytes", None, None, "Maximum size of a value [1048576]"],
         ["audit-log", None, None, "File that records every write and denied request"],
         ["log-level", None, "info", "Minimum log level: debug|info|warn|..."],
+        ["log-format", None, "text", "Format of the log: text|json"],
     ]
 
     def __init__(self) -> None:

@@ -22,6 +22,7 @@ from zope.interface import implementer
 from hraftd.client.transport.connections import new_agent
 from hraftd.common.periodic import Periodic
 from hraftd.gateway.readiness import Readiness
+from hraftd.node.etcd.self_signed import ensure_certificate
 from hraftd.node.listening import CannotStart, Listener
 from hraftd.node.secure_setup import wrap_in_tls
 from hraftd.security.diagnosis import explain, try_handshake
@@ -189,11 +190,25 @@ def _try_as_server(inbound: ssl.SSLContext, outbound: ssl.SSLContext) -> None:
         _log.warn("clients may reject --cert-file: {why}", why=explain(error))
 
 
+def _prepare_self_signed(files: CertificateFiles, flag: str) -> None:
+    try:
+        ensure_certificate(files)
+    except (OSError, SecurityError) as error:
+        raise CannotStart(f"{flag}: cannot create a certificate: {error}") from error
+    _log.warn(
+        "{flag} encrypts connections, but authenticates nobody: {path} is self-signed",
+        flag=flag,
+        path=files.certificate,
+    )
+
+
 def _load(
     files: CertificateFiles | None,
     prefix: str,
     check: Callable[[ssl.SSLContext, ssl.SSLContext], None],
 ) -> OwnCertificates | None:
+    if files is not None and files.self_signed is not None:
+        _prepare_self_signed(files, f"--{prefix}auto-tls")
     try:
         return None if files is None else OwnCertificates(files, check)
     except SecurityError as error:

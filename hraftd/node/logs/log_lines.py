@@ -1,16 +1,20 @@
 """
 The format and destination of a node's log messages.
 
-Each line has the time, the level (unless it is info) and the message. The options of
-``twistd`` select the destination: the standard output, a file or syslog.
+Each line has the time, the level (unless it is info) and the message, as text or as a
+JSON object. The options of ``twistd`` select the destination: the standard output, a
+file or syslog.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import sys
+from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any, TypeAlias
 
 from twisted.logger import ILogObserver, LogLevel, eventAsText, formatTime
 from zope.interface import implementer
@@ -31,6 +35,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from twisted.logger import LogEvent
+
+#: Returns the text that is written for a record, with its line break.
+LogFormat: TypeAlias = Callable[[LogLine], str]
 
 
 @implementer(ILogObserver)
@@ -57,7 +64,25 @@ class LogLines:
                 writer.add(LogLine(event["log_time"], level.name, text))
 
 
-def output_for(twistd: Mapping[str, Any]) -> LogOutput:
+def as_text(line: LogLine) -> str:
+    """Format a record for people, indenting all lines but the first."""
+    level = "" if line.level == "info" else f"{line.level}: "
+    text = line.text.replace("\n", "\n\t")
+    return f"{formatTime(line.time)} {level}{text}\n"
+
+
+def as_json(line: LogLine) -> str:
+    """Format a record as one line of ASCII, with etcd's fields and levels."""
+    time = datetime.fromtimestamp(line.time, UTC)
+    fields = {
+        "level": "fatal" if line.level == "critical" else line.level,
+        "ts": f"{time:%Y-%m-%dT%H:%M:%S.%f}Z",
+        "msg": line.text,
+    }
+    return json.dumps(fields, separators=(",", ":")) + "\n"
+
+
+def output_for(twistd: Mapping[str, Any], log_format: LogFormat = as_text) -> LogOutput:
     """
     Return the log destination selected by the ``twistd`` options.
 
@@ -65,7 +90,7 @@ def output_for(twistd: Mapping[str, Any]) -> LogOutput:
     :raises ValueError: if a daemon is told to log to the standard output.
     """
     if twistd.get("syslog"):
-        return SyslogOutput(twistd["prefix"])
+        return SyslogOutput(twistd["prefix"], log_format)
     name = twistd.get("logfile")
     # There are no daemons on Windows.
     is_daemon = os.name != "nt" and not (twistd["nodaemon"] or twistd["debug"])
@@ -75,28 +100,22 @@ def output_for(twistd: Mapping[str, Any]) -> LogOutput:
             "or run in the foreground with --nodaemon"
         )
     if name == "-" or not (name or is_daemon):
-        return StreamOutput(sys.stdout)
-    return FileOutput(Path(name or "twistd.log").absolute())
+        return StreamOutput(sys.stdout, log_format)
+    return FileOutput(Path(name or "twistd.log").absolute(), log_format)
 
 
-def output_named(target: str) -> LogOutput:
+def output_named(target: str, log_format: LogFormat = as_text) -> LogOutput:
     """Return ``stdout``, ``stderr`` or a file as a destination, or raise OSError."""
     streams = {"stdout": sys.stdout, "stderr": sys.stderr}
     if target in streams:
-        return StreamOutput(streams[target])
-    return FileOutput(Path(target).absolute())
-
-
-def _as_text(line: LogLine) -> str:
-    level = "" if line.level == "info" else f"{line.level}: "
-    text = line.text.replace("\n", "\n\t")
-    return f"{formatTime(line.time)} {level}{text}\n"
+        return StreamOutput(streams[target], log_format)
+    return FileOutput(Path(target).absolute(), log_format)
 
 
 class StreamOutput(LogOutput):
     """Writes the log to a standard stream."""
 
-    def __init__(self, stream: IO[str] | None) -> None:
+    def __init__(self, stream: IO[str] | None, log_format: LogFormat = as_text) -> None:
         """
         Write directly to the unbuffered file that underlies a text stream.
 
@@ -105,6 +124,7 @@ class StreamOutput(LogOutput):
 
         :param stream: the stream, or ``None`` if it is closed.
         """
+        self._format = log_format
         # Files and pipes get UTF-8, on Windows too.
         is_terminal = stream is not None and stream.isatty()
         self._encoding = getattr(stream, "encoding", "") if is_terminal else "utf-8"
@@ -115,7 +135,7 @@ class StreamOutput(LogOutput):
     def write(self, *lines: LogLine) -> None:
         if self._file is None:
             return
-        text = "".join(map(_as_text, lines)).replace("\n", os.linesep)
+        text = "".join(map(self._format, lines)).replace("\n", os.linesep)
         with standard_stream_lock:
             write_all(self._file, text.encode(self._encoding, "backslashreplace"))
 
@@ -125,15 +145,16 @@ class FileOutput(LogOutput):
 
     max_bytes = 1_000_000
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, log_format: LogFormat = as_text) -> None:
         self._path = path
+        self._format = log_format
         self._file = self._open()
 
     def _open(self) -> RotatingFile | UnseekableFile:
         return open_log_file(self._path, self.max_bytes)
 
     def as_text(self, line: LogLine) -> str:
-        return _as_text(line)
+        return self._format(line)
 
     def write(self, *lines: LogLine) -> None:
         text = "".join(map(self.as_text, lines))
@@ -164,12 +185,13 @@ class FileOutput(LogOutput):
 class SyslogOutput(LogOutput):
     """Writes the log to syslog, mapping each level to a priority."""
 
-    def __init__(self, prefix: str) -> None:
+    def __init__(self, prefix: str, log_format: LogFormat = as_text) -> None:
         # Windows has no such module.
         import syslog
 
         syslog.openlog(prefix, 0, syslog.LOG_USER)
         self._write = syslog.syslog
+        self._format = log_format
         self._priorities = {
             "debug": syslog.LOG_DEBUG,
             "info": syslog.LOG_INFO,
@@ -180,5 +202,7 @@ class SyslogOutput(LogOutput):
 
     def write(self, *lines: LogLine) -> None:
         for line in lines:
-            for text in line.text.replace("\n", "\n  ").splitlines():
+            # Syslog has its own time and priority, so text needs neither.
+            whole = line.text if self._format is as_text else self._format(line).strip()
+            for text in whole.replace("\n", "\n  ").splitlines():
                 self._write(self._priorities[line.level], text)

@@ -125,7 +125,7 @@ def parse_settings(
     """
     options = Options()
     known = {option.rstrip("=") for option in options.longOpt}
-    known -= {"help", "version", "inmem", "log-level"}
+    known -= {"help", "version", "inmem", "log-level", "log-format"}
     words = []
     for name, value in given.items():
         option = name.replace("_", "-")

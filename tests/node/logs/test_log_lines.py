@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import os
 import re
 import sys
@@ -18,6 +19,7 @@ from hraftd.node.logs.log_lines import (
     LogLines,
     StreamOutput,
     SyslogOutput,
+    as_json,
     output_for,
 )
 from hraftd.node.logs.log_writer import LogLine, LogWriter
@@ -41,6 +43,14 @@ def logged(tmp_path: Path, level: str, log: Callable[[Logger], object]) -> str:
     verifyObject(ILogObserver, observer)
     log(Logger(observer=observer))
     return file.read_text("utf-8")
+
+
+@pytest.mark.parametrize(("ours", "theirs"), [("warn", "warn"), ("critical", "fatal")])
+def test_json_has_one_line_for_each_record(ours: str, theirs: str) -> None:
+    text = 'a "traceback"\n\tof nöde\u2028\udc80'
+    [line] = as_json(LogLine(86_400.25, ours, text)).encode("ascii").splitlines()
+    fields = {"level": theirs, "ts": "1970-01-02T00:00:00.250000Z", "msg": text}
+    assert json.loads(line) == fields
 
 
 def test_log_line_has_a_timestamp_and_omits_the_level_for_info(

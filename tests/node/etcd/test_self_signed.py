@@ -1,0 +1,130 @@
+"""``--auto-tls`` and ``--peer-auto-tls`` encrypt, and never pass for authentication."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from twisted.internet.task import Clock
+
+from hraftd.cli.etcd.flags import FlagError
+from hraftd.node.etcd.etcd_ports import EtcdPorts
+from hraftd.node.listening import CannotStart
+from hraftd.node.secure_setup import weaknesses
+from hraftd.security.diagnosis import try_handshake
+from hraftd.security.own_certificates import OwnCertificates
+from tests.cli.test_etcd_flags import PEER_TLS, TLS, settings_for, warnings_for
+from tests.node.etcd.test_etcd_certificates import CA, PEERS, warnings_at_start, write
+
+pytestmark = pytest.mark.medium
+
+CLIENTS = "--listen-client-urls https://a:2,https://[::1]:2 --auto-tls"
+LINKS = "--listen-peer-urls https://b:1 --peer-auto-tls"
+CERTIFICATE = Path("default.etcd/fixtures/client/cert.pem")
+KEY = CERTIFICATE.with_name("key.pem")
+
+
+@pytest.fixture(autouse=True)
+def _empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def certificate_after_start(line: str = CLIENTS) -> x509.Certificate:
+    warnings_at_start(line)
+    return x509.load_pem_x509_certificate(CERTIFICATE.read_bytes())
+
+
+def peer_of(line: str) -> OwnCertificates:
+    warnings_at_start(line)
+    return OwnCertificates(settings_for(line).etcd.peer_files)
+
+
+def test_certificate_is_made_once_and_each_start_warns() -> None:
+    first = certificate_after_start()
+    [warning] = warnings_at_start(CLIENTS).splitlines()
+    assert "--auto-tls encrypts connections, but authenticates nobody" in warning
+    assert certificate_after_start() == first
+    assert os.name == "nt" or KEY.stat().st_mode & 0o077 == 0
+    assert "full access" in weaknesses(settings_for(CLIENTS), None)[0]
+
+
+@pytest.mark.parametrize(
+    ("flag", "years"), [("", 1), ("--self-signed-cert-validity=7", 7)]
+)
+def test_certificate_names_the_hosts_and_lasts_as_asked(flag: str, years: int) -> None:
+    made = certificate_after_start(f"{CLIENTS} {flag}")
+    assert (made.not_valid_after_utc - datetime.now(UTC)).days == 365 * years - 1
+    names = made.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert {"a", "::1"} <= {str(name.value) for name in names}
+
+
+@pytest.mark.parametrize("years", ["0", "-1", "1.5", "x"])
+def test_invalid_validity_is_refused(years: str) -> None:
+    with pytest.raises(FlagError, match="--self-signed-cert-validity"):
+        settings_for(f"{CLIENTS} --self-signed-cert-validity={years}")
+
+
+def test_validity_beyond_the_calendar_is_shortened() -> None:
+    assert certificate_after_start(f"{CLIENTS} --self-signed-cert-validity=99999")
+
+
+@pytest.mark.parametrize("fault", ["expired", "empty", "other key", "no key"])
+def test_unusable_pair_is_replaced(fault: str) -> None:
+    first = certificate_after_start()
+    write(CA.issue(days=-1))
+    if fault == "no key":
+        KEY.unlink()
+    else:
+        KEY.write_bytes(b"" if fault == "empty" else Path("k").read_bytes())
+    if fault == "expired":
+        CERTIFICATE.write_bytes(Path("c").read_bytes())
+    second = certificate_after_start()
+    assert second != first
+    assert second.not_valid_after_utc > datetime.now(UTC)
+
+
+def test_unwritable_directory_is_reported() -> None:
+    Path("default.etcd").mkdir()
+    Path("default.etcd/fixtures").touch()
+    with pytest.raises(CannotStart, match="--auto-tls: cannot create"):
+        EtcdPorts(settings_for(CLIENTS).etcd, Clock())
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        f"{CLIENTS} --trusted-ca-file ca",
+        f"{CLIENTS} --client-cert-auth",
+        f"{LINKS} --peer-trusted-ca-file ca",
+        f"{LINKS} --peer-client-cert-auth",
+        f"{LINKS} --peer-trusted-ca-file ca --peer-cert-allowed-cn a",
+    ],
+)
+def test_flag_that_asks_for_authentication_is_refused(line: str) -> None:
+    with pytest.raises(FlagError, match="authenticates nobody"):
+        settings_for(line)
+
+
+def test_only_other_self_signed_peers_accept_such_a_peer() -> None:
+    one, other = peer_of(LINKS), peer_of(f"{LINKS} --name other")
+    try_handshake(one.server_context(), other.client_context())
+    write(CA.issue())
+    # The flag changes nothing at a peer that has a certificate.
+    for line in PEERS, f"{PEERS} --peer-auto-tls", f"{PEER_TLS} --peer-auto-tls":
+        strict = peer_of(line)
+        strict.client_context().check_hostname = False
+        with pytest.raises(ssl.SSLCertVerificationError):
+            try_handshake(one.server_context(), strict.client_context())
+    with pytest.raises(ssl.SSLError):
+        try_handshake(peer_of(PEERS).server_context(), one.client_context())
+
+
+@pytest.mark.parametrize("line", ["--auto-tls", f"{TLS} --auto-tls"])
+def test_flag_without_a_use_is_ignored_with_a_warning(line: str) -> None:
+    settings, warning = warnings_for(line)
+    assert "--auto-tls is ignored" in warning
+    assert settings == settings_for(line.removesuffix("--auto-tls"))
