@@ -277,7 +277,9 @@ def refused(request: Reply, refusal: Refusal) -> bytes:
     if request.uri.startswith((b"/v3/", b"/v3beta/")):
         if refusal.code in (ErrorCode.QUOTA_EXCEEDED, ErrorCode.DISK_FULL):
             refusal = _NO_SPACE
-        return answer(request, refusal.status, etcd_error_content(refusal))
+        # Scripts search for etcd's spelling, which has no spaces.
+        body = _encoder.encode(etcd_error_content(refusal))
+        return json_answer(request, refusal.status, body + b"\n")
     request.error_code = refusal.code
     return answer(request, refusal.status, error_content(refusal))
 

@@ -149,7 +149,7 @@ def test_outvoted_node_serves_only_reads_at_level_none(hosts: Hosts) -> None:
     ]:
         assert odd.ask("POST", f"/v3/{path}", fields)["message"] == OUTVOTED, path
     assert hosts.world.now - began < 1
-    assert odd.ask("GET", "/health") == {"health": "false", "reason": OUTVOTED}
+    assert odd.ask("GET", "/health") == {"health": "false", "reason": "ALARM CORRUPT"}
     [alarm] = odd.ask("POST", "/v3/maintenance/alarm", {})["alarms"]
     assert alarm["alarm"] == "CORRUPT"
     assert "differs" in leader.ask("POST", "/leader", {"id": odd.id})["error"]

@@ -23,7 +23,7 @@ class MaintenanceTests(WithNode):
     def test_health(self) -> None:
         for query in ("", "?serializable=false&exclude=NOSPACE"):
             answer = self.send("GET", f"/health{query}")
-            assert (answer.code, answer.body) == (200, b'{"health":"true"}')
+            assert (answer.code, answer.body) == (200, b'{"health":"true","reason":""}')
         assert self.send("POST", "/health").code == 405
 
     @pytest.mark.medium
@@ -32,8 +32,8 @@ class MaintenanceTests(WithNode):
         cluster.group.cut("c")
         cluster.group.clock.advance(5)
         answer = cluster.ask("c", "GET", "/health")
-        assert (answer.code, answer.json["health"]) == (503, "false")
-        assert "leader" in answer.json["reason"]
+        assert answer.code == 503
+        assert answer.body == b'{"health":"false","reason":"RAFT NO LEADER"}'
         assert cluster.ask("c", "GET", "/health?serializable=true").code == 200
 
     def test_there_are_no_alarms(self) -> None:
@@ -50,6 +50,13 @@ class MaintenanceTests(WithNode):
         alarms = self.response_to("maintenance/alarm")["alarms"]
         assert alarms == [{"memberID": member, "alarm": "NOSPACE"}]
         assert self.ask("maintenance/alarm", action="DEACTIVATE").code == 412
+        health = b'{"health":"false","reason":"ALARM NOSPACE"}'
+        assert self.send("GET", "/health").body == health
+
+    def test_errors_have_no_spaces_between_their_fields(self) -> None:
+        text = b'"etcdserver: requested lease not found"'
+        expected = b'{"error":%b,"message":%b,"code":5}\n' % (text, text)
+        assert self.ask("lease/revoke", ID=5).body == expected
 
     def test_database_size_follows_the_data(self) -> None:
         size = 50_000

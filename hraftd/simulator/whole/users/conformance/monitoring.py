@@ -103,7 +103,7 @@ class _Node:
         self._expect(path, response.status, 200)
         self._expect("/healthz", await self._json("GET /healthz"), {"alive": True})
         alive = await self._json("GET /health?serializable=true")
-        self._expect("/health", alive, {"health": "true"})
+        self._expect("/health", alive, {"health": "true", "reason": ""})
 
     async def freshness(self) -> None:
         """Check that a read misses no write much older than its ``freshness``."""
