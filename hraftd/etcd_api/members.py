@@ -189,42 +189,38 @@ class MemberService:
             raise
 
     async def _update(self, request: AnyRequest, fields: wire.MemberChange) -> Answer:
-        record, server = await self._target(request, fields.ID)
+        record, _ = await self._target(request, fields.ID)
         scheme, address = _parse(fields.peerURLs)
-        taken = {it.record.address for it in self._members(request)} - {record.address}
-        if address in taken:
-            raise wire.failed_precondition(_URL_EXISTS)
-        if server and scheme == record.scheme and self._gateway.accounts.exist:
-            index = await self._store(partial(self._moved, request, record, address))
-            request.record_outcome(index, ran_else=False)
-            return self._respond(request)
-        if (scheme, address) == (record.scheme, record.address):
-            return self._respond(request)
-        spelling = self._context.server.spelling
-        if scheme != self._urls(request).peer_scheme:
-            advice = (
-                "all members must use the same scheme, so stop them all, and then "
-                f"start each {'with' if scheme == 'https' else 'without'} "
-                f"{spelling.credentials}"
-            )
-        elif server is None:
-            advice = "remove the member and add it again"
-        else:
-            advice = (
-                f"restart the member with its new {spelling.option('raddr')}, and with "
-                f"{spelling.joining()}"
-            )
-        raise wire.etcd_refusal(
-            501, f"hraftd does not change a peer URL on request; {advice}"
+        index = await self._store(
+            partial(self._moved, request, record.id, scheme, address)
         )
+        request.record_outcome(index, ran_else=False)
+        await self._catch_up()
+        return self._respond(request)
 
-    def _moved(self, request: AnyRequest, record: Record, address: str) -> Record:
-        """Return a record that lets a member move itself to an address."""
+    def _moved(
+        self, request: AnyRequest, number: int, scheme: str, address: str
+    ) -> Record:
+        """Return a record that lets a member start or restart at another URL."""
         records = self._roster.read().records
-        is_leaving = any(it.is_removed for it in records if it.id == record.id)
-        if is_leaving or self._find(request, record.id) is None:
+        is_leaving = any(it.is_removed for it in records if it.id == number)
+        if is_leaving or (member := self._find(request, number)) is None:
             raise EtcdError(404, _NOT_FOUND)
-        return replace(record, address=address)
+        others = [it for it in self._members(request) if it.record.id != number]
+        if any(it.record.address == address for it in others):
+            raise wire.failed_precondition(_URL_EXISTS)
+        if others and scheme not in (
+            member.record.scheme,
+            self._urls(request).peer_scheme,
+        ):
+            credentials = self._context.server.spelling.credentials
+            raise wire.etcd_refusal(
+                501,
+                "hraftd does not change a peer URL on request; all members must use "
+                "the same scheme, so stop them all, and then start each "
+                f"{'with' if scheme == 'https' else 'without'} {credentials}",
+            )
+        return replace(member.record, scheme=scheme, address=address)
 
     async def _move_leader(
         self, request: AnyRequest, fields: wire.MoveLeader

@@ -388,10 +388,24 @@ class OneNodeTests(WithNode):
         two = self.ask(ADD, peerURLs=["http://b:1", "http://c:1"])
         assert "only one peer URL" in two.json["message"]
 
-    def test_update_to_another_url_is_refused(self) -> None:
+    def test_update_needs_no_users_and_takes_effect_at_a_restart(self) -> None:
         [me] = self.response_to(LIST)["members"]
-        answer = self.ask(UPDATE, ID=me["ID"], peerURLs=["http://b:1"])
-        assert (answer.code, "--raddr" in answer.json["message"]) == (501, True)
+        answer = self.response_to(UPDATE, ID=me["ID"], peerURLs=["http://b:1"])
+        assert answer["members"] == [me]
+        [record] = self.node.gateway.roster.read().records
+        assert (record.id, record.url) == (int(me["ID"]), "http://b:1")
+
+    def test_update_corrects_the_url_of_an_unstarted_learner(self) -> None:
+        added = self.response_to(ADD, peerURLs=["http://b:1"], isLearner=True)["member"]
+        answer = self.response_to(UPDATE, ID=added["ID"], peerURLs=["http://c:1"])
+        assert answer["members"][1:] == [{**added, "peerURLs": ["http://c:1"]}]
+
+    def test_only_a_lone_member_may_change_its_scheme(self) -> None:
+        [me] = self.response_to(LIST)["members"]
+        assert self.ask(UPDATE, ID=me["ID"], peerURLs=["https://b:1"]).code == 200
+        self.add(0)
+        answer = self.ask(UPDATE, ID=me["ID"], peerURLs=["https://b:1"])
+        assert (answer.code, "same scheme" in answer.json["message"]) == (501, True)
 
     def test_unstarted_members_are_limited_and_cost_no_majority(self) -> None:
         for number in range(MAX_UNSTARTED):
