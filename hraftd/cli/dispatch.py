@@ -53,6 +53,8 @@ if TYPE_CHECKING:
 #: Seconds before a user at a terminal is told that no node has responded yet.
 SILENCE = 3.0
 
+_LACKS_LEADER = "client.survey.lacks_leader"
+
 
 def prepare(name: str, options: Namespace, screen: Screen) -> None:
     """Do a command's blocking work before the reactor starts."""
@@ -131,6 +133,12 @@ async def ask(
         # With etcd's users, the node has said that no level helps.
         if is_refused_backup and options.level != "none" and "read level" not in line:
             line += ". To back up one node's data as it is, add --level none"
+        # A node that forwards holds a request while it waits for a leader, so the
+        # client may give up before the node says why.
+        is_unexplained = "no response within" in line and "leader" not in line
+        is_change = name in ("remove", "transfer")
+        if is_change and is_unexplained and await load(_LACKS_LEADER)(client, options):
+            line += ". The cluster has no leader, which this needs; see hraftd status"
         # The usual statuses could be mistaken for the program's own.
         raise CommandError(
             NOT_RUN if name in ("lock", "run") else status, line

@@ -40,7 +40,7 @@ from typing import TYPE_CHECKING
 
 from hraftd.common.paths import exists, is_dir
 from hraftd.interfaces import StorageError, StorageInUse
-from hraftd.storage.directory_lock import DirectoryLock
+from hraftd.storage.directory_lock import DirectoryLock, lacks_locks
 from hraftd.storage.tables import (
     FORMAT,
     CorruptionError,
@@ -499,6 +499,11 @@ class DatabaseFile:
         )
 
     def _in_use(self) -> StorageError:
+        if lacks_locks(self._directory):
+            return StorageError(
+                f"{self.path} is on a file system that does not support locks; use a "
+                "local disk, or enable locking on the mount"
+            )
         return StorageInUse(f"{self.path} is in use by another process")
 
 

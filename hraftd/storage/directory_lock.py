@@ -11,11 +11,13 @@ and where directories cannot be locked. On Windows it cannot be lost.
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 import time
 from contextlib import suppress
 from struct import Struct
+from tempfile import TemporaryFile
 from typing import TYPE_CHECKING
 
 from hraftd.common.file_identity import file_identity
@@ -74,6 +76,22 @@ class DirectoryLock:
                 _unlock(descriptor)
             with suppress(OSError):
                 os.close(descriptor)
+
+
+def lacks_locks(directory: Path) -> bool:
+    """
+    Return whether a directory's file system is known to refuse SQLite's locks.
+
+    SQLite reports that as a conflict. The test uses a file of its own, because closing
+    the database would release any lock that this process has on it.
+    """
+    if sys.platform != "win32":
+        try:
+            with TemporaryFile(dir=directory) as file:
+                fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            return error.errno == errno.ENOLCK
+    return False
 
 
 def _lock(descriptor: int) -> bool:

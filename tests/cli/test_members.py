@@ -6,6 +6,7 @@ import json
 import re
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.internet.protocol import Factory, Protocol
 from twisted.web.resource import Resource
 from twisted.web.server import Site
@@ -13,6 +14,7 @@ from twisted.web.server import Site
 from hraftd import __version__
 from hraftd.cli.client.members import _ago, _member_warnings
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
+from hraftd.gateway.cluster_changes import ClusterChanges
 from hraftd.server.identity.other_clusters import OtherCluster
 
 from . import Shell, Terminal
@@ -463,9 +465,25 @@ def test_remove_works_through_any_node_and_refuses_an_unknown_member() -> None:
     assert ran.out.startswith(
         "node2 is no longer a member; stop it if it is still running"
     )
+    assert "unless etcd's authentication is enabled" in ran.out
     again = shell.run("remove node2 --json")
     assert (again.status, again.out) == (FAILED, "")
     assert "the cluster has no member named node2" in again.err
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("has_leader", [True, False])
+def test_remove_that_gets_no_response_says_if_there_is_no_leader(
+    has_leader: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shell = Shell()
+    monkeypatch.setattr(ClusterChanges, "remove", lambda *_, **__: Deferred())
+    if not has_leader:
+        shell.lose(1)
+        shell.lose(2)
+    ran = shell.run("remove node2 --timeout 3")
+    assert "no response within" in ran.err
+    assert ("The cluster has no leader" in ran.err) != has_leader
 
 
 def test_transfer_moves_leadership_with_or_without_a_named_target() -> None:

@@ -87,6 +87,17 @@ def test_file_system_without_directory_locks_relies_on_sqlite(tmp_path, monkeypa
     reload(tmp_path)
 
 
+def test_file_system_without_any_locks_is_not_said_to_be_in_use(tmp_path, monkeypatch):
+    def unsupported(*_):
+        raise OSError(errno.ENOLCK, "No locks available")
+
+    # SQLite reports that error as a conflict.
+    monkeypatch.setattr("hraftd.storage.database_file._is_locked_by_sqlite", bool)
+    assert "in use by another process" in refusal(tmp_path)
+    monkeypatch.setattr("fcntl.lockf", unsupported)
+    assert "does not support locks" in refusal(tmp_path)
+
+
 def test_start_that_loses_a_race_creates_nothing(tmp_path):
     winner = DirectoryLock(tmp_path)
     assert winner.acquire()

@@ -378,7 +378,7 @@ async def remove(client: Client, options: Namespace, screen: Screen) -> int:
         screen.line(
             f"{options.id} is no longer a member; stop it if it is still running, "
             "because restarting it with --join would add it again, and so would "
-            "restarting it with hraftd-etcd"
+            "restarting it with hraftd-etcd, unless etcd's authentication is enabled"
         )
     return DONE
 

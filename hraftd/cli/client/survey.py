@@ -184,3 +184,11 @@ async def endpoints_of_one_cluster(
             f"respond ({', '.join(survey.errors)})"
         )
     return [scheme + address for address in ours or ranked[:1]]
+
+
+async def lacks_leader(client: Client, options: Namespace) -> bool:
+    """Return whether some endpoints respond, and none of those knows of a leader."""
+    survey = Survey(client, min(options.timeout, _STATUS_TIMEOUT))
+    await survey.query(_addresses(options))
+    leaders = [status["leader"] for status in survey.statuses.values()]
+    return bool(leaders) and not any(leaders)

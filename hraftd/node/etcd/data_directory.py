@@ -42,8 +42,8 @@ _USED = (
 )
 
 _NO_WAL = (
-    ". But if it was restored with --wal-dir, which hraftd-etcd ignores, just move "
-    "that directory to {wal}, and start the node again"
+    "{wal} is missing. If the snapshot was restored with --wal-dir, which hraftd-etcd "
+    "ignores, just move that directory to {wal}, and start the node again. Otherwise, "
 )
 
 _BOTH = (
@@ -117,7 +117,7 @@ def _import(data_dir: Path, settings: Settings, system: System) -> None:
     if members is None and not has_database(data_dir):
         wal = member / "wal"
         hint = "" if exists(wal) else _NO_WAL.format(wal=wal)
-        raise CannotStart(_USED.format(dir=data_dir) + hint)
+        raise CannotStart(hint + _USED.format(dir=data_dir))
     if members is None or _files_of_node(data_dir) or exists(imported / _MEMBER):
         raise CannotStart(_BOTH.format(dir=data_dir, etcd=member))
     if settings.etcd is None:

@@ -248,6 +248,7 @@ def test_log_that_was_restored_elsewhere_is_moved_into_the_directory() -> None:
     restore(DATA, holding(b"v"), log(ALONE))
     elsewhere = (DATA / "member" / "wal").rename("elsewhere")
     [target] = re.findall(r"--wal-dir, .* move that directory to (\S+),", refusal())
+    assert refusal().index("--wal-dir") < refusal().index("snapshot save")
     elsewhere.rename(target)
     start()
     assert served() == "v"
