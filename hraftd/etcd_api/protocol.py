@@ -262,3 +262,26 @@ METHODS = {
     f"{_ELECT}/Leader": _method("election/leader", "Named", "LeaderResponse"),
     f"{_ELECT}/Observe": _method("election/observe", "Named", "LeaderResponse"),
 }
+
+#: Each method by its path in gRPC.
+BY_PATH = {
+    (name if name.startswith("/") else PACKAGE + name).encode(): method
+    for name, method in METHODS.items()
+}
+
+HEALTH_CHECK = b"/grpc.health.v1.Health/Check"
+HEALTH_WATCH = b"/grpc.health.v1.Health/Watch"
+
+_STREAM_TYPES = {
+    b"Watch/Watch": "bidi_stream",
+    b"Lease/LeaseKeepAlive": "bidi_stream",
+    b"Maintenance/Snapshot": "server_stream",
+    b"Election/Observe": "server_stream",
+    b"Health/Watch": "server_stream",
+}
+
+#: The type of each path that a node serves, as gRPC's metrics name it.
+CALL_TYPES = {
+    path: _STREAM_TYPES.get(path.rpartition(b".")[2], "unary")
+    for path in (*BY_PATH, HEALTH_CHECK, HEALTH_WATCH)
+}

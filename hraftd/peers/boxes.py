@@ -20,6 +20,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from hraftd.common.keepalive import enable_keepalive
 from hraftd.common.reactor_patches import write_directly
 from hraftd.common.spelling import NATIVE
+from hraftd.server.monitoring.stats import PeerTraffic
 
 if TYPE_CHECKING:
     from twisted.python.failure import Failure
@@ -66,6 +67,8 @@ class BoxStream(Protocol):
     :ivar limit: the maximum size of a box in bytes, including an overhead of
         ``PAIR_COST`` for each key-value pair.
     :ivar box_size: the size so far of the box that is being received.
+    :ivar traffic: counts the bytes. After the handshake, it is replaced by the counters
+        that all connections with that peer share.
     """
 
     #: Both an ITCPTransport and an IConsumer; no Twisted interface combines the two.
@@ -91,6 +94,7 @@ class BoxStream(Protocol):
 
     def __init__(self) -> None:
         self._box = {}
+        self.traffic = PeerTraffic()
 
     def received(self, box: dict[bytes, bytes]) -> None:
         """Handle a complete box. Subclasses must implement this."""
@@ -127,10 +131,12 @@ class BoxStream(Protocol):
 
     def send(self, written: bytes) -> None:
         """Write an AMP box to the socket directly if possible; otherwise buffer it."""
+        self.traffic.sent_bytes += len(written)
         write_directly(self.transport, written)
 
     def dataReceived(self, data: bytes) -> None:
         """Parse and handle complete boxes, unless reading is paused or has stopped."""
+        self.traffic.received_bytes += len(data)
         self._unread += data
         while (
             self._unread

@@ -15,8 +15,8 @@ from unittest.mock import patch
 
 import pytest
 
-from hraftd.etcd_api.grpc.health import HEALTH_CHECK, HEALTH_WATCH
 from hraftd.etcd_api.grpc.shortcuts import Shortcuts
+from hraftd.etcd_api.protocol import HEALTH_CHECK, HEALTH_WATCH
 from hraftd.gateway import availability
 from hraftd.web.root import _ETCD_PATHS, APIS, Root
 from tests.gateway.conditions import GRPC_NAMES, Node, Outcome

@@ -5,9 +5,6 @@ from __future__ import annotations
 from hraftd.etcd_api.grpc.status import Code, Status
 from hraftd.etcd_api.grpc.streams import GrpcStream
 
-HEALTH_CHECK = b"/grpc.health.v1.Health/Check"
-HEALTH_WATCH = b"/grpc.health.v1.Health/Watch"
-
 #: The two encodings of a request for the service "", which means the whole server.
 _WHOLE_SERVER = (b"", b"\x0a\x00")
 

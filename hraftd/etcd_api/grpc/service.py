@@ -9,12 +9,7 @@ from twisted.internet.defer import DeferredLock
 
 from hraftd.etcd_api.grpc.calls import Call
 from hraftd.etcd_api.grpc.connection import GrpcConnection
-from hraftd.etcd_api.grpc.health import (
-    HEALTH_CHECK,
-    HEALTH_WATCH,
-    HealthCheck,
-    HealthWatch,
-)
+from hraftd.etcd_api.grpc.health import HealthCheck, HealthWatch
 from hraftd.etcd_api.grpc.leaders import LeaderRequirement
 from hraftd.etcd_api.grpc.observing import ObserveCall
 from hraftd.etcd_api.grpc.renewals import RenewalCall
@@ -23,7 +18,7 @@ from hraftd.etcd_api.grpc.shortcuts import Shortcuts
 from hraftd.etcd_api.grpc.status import Code, Status
 from hraftd.etcd_api.grpc.streams import GrpcStream
 from hraftd.etcd_api.grpc.watching import WatchCall
-from hraftd.etcd_api.protocol import METHODS, PACKAGE
+from hraftd.etcd_api.protocol import BY_PATH, HEALTH_CHECK, HEALTH_WATCH, PACKAGE
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,10 +27,6 @@ if TYPE_CHECKING:
     from hraftd.web.connections.channel import Channel
     from hraftd.web.context import SiteContext
 
-_METHODS = {
-    (name if name.startswith("/") else PACKAGE + name).encode(): method
-    for name, method in METHODS.items()
-}
 _STREAMS: dict[str, type[Call]] = {
     "watch": WatchCall,
     "lease/keepalive": RenewalCall,
@@ -49,6 +40,7 @@ class GrpcService:
 
     def __init__(self, api: EtcdAPI, context: SiteContext) -> None:
         self._api = api
+        self._stats = context.traffic.grpc.methods
         self._leader = LeaderRequirement(context.server, context.clock)
         self._health_watches: dict[HealthWatch, None] = {}
         self._new_save = partial(SnapshotCall, context=context, turn=DeferredLock())
@@ -68,8 +60,16 @@ class GrpcService:
     def _open_stream(
         self, connection: GrpcConnection, stream_id: int, headers: dict[bytes, bytes]
     ) -> GrpcStream:
+        stream = self._new_stream(connection, stream_id, headers)
+        if stats := self._stats.get(headers.get(b":path", b"")):
+            stream.count_in(stats)
+        return stream
+
+    def _new_stream(
+        self, connection: GrpcConnection, stream_id: int, headers: dict[bytes, bytes]
+    ) -> GrpcStream:
         site = connection.channel.site
-        method = _METHODS.get(headers.get(b":path", b""))
+        method = BY_PATH.get(headers.get(b":path", b""))
         if headers.get(b":path") == HEALTH_CHECK and _is_grpc(headers):
             return HealthCheck(connection, site, stream_id, headers, site.seconds())
         if headers.get(b":path") == HEALTH_WATCH and _is_grpc(headers):

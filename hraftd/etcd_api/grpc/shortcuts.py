@@ -25,6 +25,7 @@ from hraftd.common.parsing import ReadLevel
 from hraftd.etcd_api.grpc import messages
 from hraftd.etcd_api.grpc.calls import REQUEST_OVERHEAD, Call, convert
 from hraftd.etcd_api.grpc.deadlines import IMMINENT, TIMEOUT, timeout_of
+from hraftd.etcd_api.grpc.status import Code
 from hraftd.etcd_api.grpc.streams import PREFIX_BYTES, respond_at_once
 from hraftd.etcd_api.keys import SMALL_BYTES
 from hraftd.etcd_api.protocol import METHODS, PACKAGE
@@ -59,6 +60,9 @@ _KEY = re.compile(rb"\x0a[\x01-\x7f]")
 
 #: What may follow the key: nothing, or ``serializable`` (field 7).
 _LEVELS = {b"": ReadLevel.LINEARIZABLE, b"\x38\x01": ReadLevel.LOCAL}
+
+# Looking up a member of an enumeration is slow.
+_OK = int(Code.OK)
 
 #: Seconds between two checks of the deadlines. A timer for each call would be slow.
 _EXPIRY_SECONDS = 0.05
@@ -95,6 +99,11 @@ class Shortcuts:
         self._leader = leader
         self._has_lease = self._backend.requests.freshness[ReadLevel.LEASE].is_fresh
         self._tally = cache(partial(site.traffic.tally, b"POST"))
+        #: How many calls of each method have ended, by status code.
+        self._handled = {
+            method.path: site.traffic.grpc.methods[path].handled
+            for path, method in _METHODS.items()
+        }
         #: The calls that await their responses.
         self.waiting: dict[int, _Call] = {}
         #: The waits for a fresh state.
@@ -303,6 +312,7 @@ class Shortcuts:
         if respond_at_once(self._connection, call.stream_id, message):
             seconds = self._site.seconds() - call.began
             self._tally(call.method.path).record(200, seconds)
+            self._handled[call.method.path][_OK] += 1
         else:
             self._hand_over(call, partial(_known, message))
 
@@ -315,6 +325,7 @@ class Shortcuts:
         """Drop those of the given calls that are here, since their client has left."""
         for call in filter(None, map(self._remove, stream_ids)):
             self._tally(call.method.path).record(None, 0.0)
+            self._handled[call.method.path][Code.CANCELLED] += 1
             if call.pending is not None:
                 call.pending.cancel()
         while self._waits and not self.waiting:

@@ -10,6 +10,7 @@ class Code(IntEnum):
     """The status codes that this package itself chooses."""
 
     OK = 0
+    CANCELLED = 1
     INVALID_ARGUMENT = 3
     DEADLINE_EXCEEDED = 4
     NOT_FOUND = 5

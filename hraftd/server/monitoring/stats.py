@@ -51,6 +51,18 @@ class Durations:
         return cumulated
 
 
+@define(eq=False)
+class PeerTraffic:
+    """What all connections to and from one peer have carried."""
+
+    sent_bytes: int = 0
+    received_bytes: int = 0
+    #: The attempts to connect that have failed, and the connections that were lost.
+    failures: int = 0
+    #: The round trips of this server's heartbeats, while it leads.
+    round_trips: Durations = field(factory=Durations)
+
+
 @define
 class ServerStats:
     """A server's counters and timings since it started."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from attrs import define, field
 
 from hraftd.server.monitoring.stats import Durations
+from hraftd.web.monitoring.grpc_metrics import GrpcMetrics
 from hraftd.web.parsing.target import PARAMETERS
 
 if TYPE_CHECKING:
@@ -84,6 +85,7 @@ class HttpMetrics:
         self._paths: dict[bytes, str] = {}
         #: Statistics, keyed by route and method.
         self.tallies: dict[tuple[str, str], RouteStats] = {}
+        self.grpc = GrpcMetrics()
 
     def register_routes(self, rules: Iterable[Rule]) -> None:
         """Register Klein's routes, so that their counters start at 0."""

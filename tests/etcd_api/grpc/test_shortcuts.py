@@ -186,6 +186,7 @@ class Run:
         return (
             [client.calls for client in self.clients],
             {route: dict(tally.codes) for route, tally in tallies.items()},
+            {path: it.handled for path, it in site.traffic.grpc.methods.items()},
             sorted(self.audited),
             [*self.node.store.records("etcd/key/", None)],
             (site.arriving_bytes, site.output_budget.used),
