@@ -29,6 +29,7 @@ from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.etcd_api.wire import HEADER
 from hraftd.kv.etcd.layout import KeyValue, key_of, omit_defaults, span_of
 from hraftd.kv.etcd.resuming import changes_at, unchanged_until
+from hraftd.kv.etcd.revisions import FIRST
 from hraftd.kv.etcd.undo import Forgotten
 from hraftd.kv.records import INDEX_BYTES
 from hraftd.web.watching.watchers import Watcher
@@ -102,7 +103,8 @@ class EtcdWatcher(Watcher):
         self._span = span_of(fields.key, fields.range_end)
         options = fields.prev_kv, fields.fragment, *sorted(self._filters)
         self.likeness = type(self), fields.key, fields.range_end, *options
-        after = fields.start_revision - 1 if fields.start_revision else watchers.applied
+        # No key changes at the first revision, where an empty store's watches resume.
+        after = max(self._start - 1, FIRST) if self._start else watchers.applied
         super().__init__(watchers, request, self._span.prefix, after)
         if 0 < self._start < backend.compacted:
             self._forgotten = backend.compacted - 1

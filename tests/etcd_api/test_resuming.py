@@ -64,6 +64,20 @@ class ResumingTests(WithNode):
         stream = self.watch(key=b64("a"), range_end=b64("b"), start_revision=start)
         assert self.seen(stream) == ["PUT", "DELETE"]
 
+    def test_watch_from_before_the_first_key_survives_a_restart(self) -> None:
+        """The first user causes a snapshot, and Go's client resumes at revision 1."""
+        start = self.revision()
+        self.restart()
+        stream = self.watch(key=b64("a"), start_revision=start)
+        self.put("a")
+        assert self.seen(stream) == ["PUT"]
+
+    def test_watch_from_revision_1_is_cancelled_if_it_has_missed_a_value(self) -> None:
+        self.put("a")
+        self.put("a")
+        self.restart()
+        assert self.seen(self.watch(key=b64("a"), start_revision=1)) == ["cancelled"]
+
     def test_first_revision_is_repeated_after_a_restart(self) -> None:
         self.put("a1")
         operations = [
