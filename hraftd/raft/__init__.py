@@ -116,6 +116,7 @@ Each builds on those before it:
 7. When you need them: :mod:`~hraftd.raft.configuration` (members),
    :mod:`~hraftd.raft.read_index` (reads), :mod:`~hraftd.raft.progress` (what a leader
    knows of one follower), :mod:`~hraftd.raft.lag` (how far behind it is),
+   :mod:`~hraftd.raft.weights` (how much work its entries are),
    :mod:`~hraftd.raft.catch_up` (when a new member may vote),
    :mod:`~hraftd.raft.incoming_snapshot` and
    :mod:`~hraftd.raft.snapshot_digest` (receiving a snapshot),

@@ -25,9 +25,10 @@ from typing import TYPE_CHECKING
 
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Position
+from hraftd.raft.weights import Weights
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from hraftd.raft.messages import Entry, Snapshot
 
@@ -63,19 +64,25 @@ class Log:
     :ivar configuration: the configuration in force, which is the latest in the log,
         committed or not.
     :ivar configuration_index: the index of the entry with that configuration.
+    :ivar weights: the work of applying the entries from ``first_index`` on.
     """
 
     def __init__(
-        self, entries: Sequence[Entry] = (), snapshot: Snapshot | None = None
+        self,
+        entries: Sequence[Entry] = (),
+        snapshot: Snapshot | None = None,
+        weigh: Callable[[bytes], int] | None = None,
     ) -> None:
         """
         Create a log from the entries and snapshot that were loaded from disk.
 
         :param entries: the stored entries. The first few may also be covered by the
             snapshot.
+        :param weigh: returns a command's weight; by default, each weighs 1.
         :raises ValueError: if the entries are not consecutive, or if there is a gap
             between the snapshot and the first entry.
         """
+        self._weigh = weigh
         self._begin(entries, snapshot)
 
     def _begin(self, entries: Sequence[Entry], snapshot: Snapshot | None) -> None:
@@ -99,6 +106,7 @@ class Log:
         #: the first of them. So the size of any range takes one subtraction.
         self._ends: list[int] = []
         self._start = 0
+        self.weights = Weights(self.last_index)
         self.append(entries)
         if self.last_index < self.snapshot_index:
             raise ValueError(
@@ -275,6 +283,10 @@ class Log:
             self._entries.append(entry)
             end += size_of(entry)
             self._ends.append(end)
+            if self._weigh is not None and isinstance(entry.payload, bytes):
+                self.weights.append(self._weigh(entry.payload))
+            else:
+                self.weights.append(1)
             if entry.term != self._terms[-1][1]:
                 self._terms.append((entry.index, entry.term))
             if (
@@ -298,6 +310,7 @@ class Log:
             raise LookupError(f"entry {index} is not in memory")
         del self._entries[index - self.memory_index - 1 :]
         del self._ends[index - self.memory_index - 1 :]
+        self.weights.truncate(index)
         self.last_index = index - 1
         while self._terms[-1][0] >= index:
             self._terms.pop()
@@ -313,7 +326,8 @@ class Log:
         has to move all the remaining entries, so nothing is evicted until the entries
         up to ``index`` make up at least a sixteenth of those in memory.
 
-        :param max_entries: the maximum number of entries to keep in memory.
+        :param max_entries: the maximum number of entries to keep in memory. Each counts
+            by its weight.
         :param max_bytes: their maximum total size.
         """
         # Removing entries from the front of a list moves all the others. Without this
@@ -322,7 +336,8 @@ class Log:
         if index - self.memory_index < len(self._entries) // 16:
             return
         enough = self._bytes_before(self.last_index + 1) - max_bytes
-        too_many = len(self._entries) - max_entries
+        kept = self.weights.count_within(self.last_index, max_entries)
+        too_many = len(self._entries) - kept
         if enough > self._start:
             too_many = max(too_many, bisect_left(self._ends, enough) + 1)
         if too_many > 0:
@@ -382,6 +397,7 @@ class Log:
         position = self._run_of(index)
         self._terms[: position + 1] = [(index, self._terms[position][1])]
         self.first_index = index + 1
+        self.weights.begin_after(index)
         self._drop(index)
 
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     )
     from hraftd.raft.ready import ConfirmedRead, Timing
 
-#: The limits for the entries that one Ready hands out to be applied: their number, and
+#: The limits for the entries that one Ready hands out to be applied: their weight, and
 #: their size in bytes, which only a single entry may exceed. Otherwise a long log would
 #: keep everything else waiting.
 MAX_COMMITTED = 1024
@@ -142,16 +142,28 @@ class Outbox(ServerState):
         unsynced = self.log.size_between(synced + 1, self.handed_out)
         return unsynced < self.max_unsynced_bytes
 
-    def hand_out_committed(self) -> tuple[Entry, ...]:
+    @property
+    def has_backlog(self) -> bool:
+        """Whether the state machine needs more than one turn to catch up."""
+        weight = self.log.weights.between(self.handed_out, self.commit_index)
+        return weight > MAX_COMMITTED or self.to_restore is not None
+
+    def hand_out_committed(self, applied: int | None) -> tuple[Entry, ...]:
         """
         Return the next batch of committed entries for the driver to apply.
 
         The batch may include entries that are not yet on the local disk;
         :attr:`max_unsynced_bytes` limits the total size of such entries.
+
+        :param applied: see :meth:`hraftd.raft.consensus.ConsensusModule.ready`.
         """
+        if self.handed_out == self.commit_index:
+            return ()
         if self.to_restore is not None:
             return ()
-        last = min(self.commit_index, self.handed_out + MAX_COMMITTED)
+        applied = self.handed_out if applied is None else applied
+        fitting = self.log.weights.last_within(applied, MAX_COMMITTED)
+        last = min(self.commit_index, max(fitting, applied + 1))
         if last > self.stable_index and not self._may_apply_unsynced:
             last = self.stable_index
         if last <= self.handed_out:

@@ -60,6 +60,10 @@ NOT_TUNED = {
         server.health.COPIES_ON_DISK
     """,
     "an estimate of a cost, which is compared with a limit that is set elsewhere": """
+        kv.codec.weights._KEYS_PER_UNIT
+        kv.codec.weights._LIGHT_BYTES
+        kv.codec.weights._OPERATIONS_PER_UNIT
+        kv.codec.weights._WRITES_PER_UNIT
         kv.etcd.deletions._OVERHEAD
         kv.etcd.leases._SEEK_WORK
         kv.etcd.read_view._KEY_OVERHEAD

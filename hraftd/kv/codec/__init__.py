@@ -76,7 +76,7 @@ new command, operation or condition needs no change to this package.
 
 :mod:`.encoder` and :mod:`.decoder` handle whole commands, and :mod:`.headers` reads
 their first bytes. They build on :mod:`.sets`, :mod:`.transactions`,
-:mod:`.messagepack` and :mod:`.fields`.
+:mod:`.messagepack` and :mod:`.fields`. :mod:`.weights` estimates a command's work.
 """
 
 from hraftd.kv.codec.decoder import decode_command, decode_long
@@ -93,6 +93,7 @@ from hraftd.kv.codec.headers import (
 )
 from hraftd.kv.codec.messagepack import decode_etcd, idempotency_keys_in
 from hraftd.kv.codec.sets import decode_pairs
+from hraftd.kv.codec.weights import weight_of
 
 __all__ = [
     "STAMP_BYTES",
@@ -110,4 +111,5 @@ __all__ = [
     "needs_stamp",
     "read_envelope",
     "stamped",
+    "weight_of",
 ]

@@ -77,7 +77,7 @@ def read_envelope(command: bytes) -> tuple[int | None, str | None, int]:
     return now, idempotency_key, position
 
 
-def _find_letter(command: bytes) -> tuple[bytes, int]:
+def find_letter(command: bytes) -> tuple[bytes, int]:
     """Return the first letter after any envelopes, and its offset; never raises."""
     letter, position = command[:1], 0
     if letter == STAMP:
@@ -97,7 +97,7 @@ def kind_of(command: bytes) -> type | None:
 
     The class is ``Timestamped`` for a timestamp without a command.
     """
-    letter, position = _find_letter(command)
+    letter, position = find_letter(command)
     if letter == VERSIONED:
         letter = command[position + 2 : position + 3]
     return KINDS.get(letter)
@@ -105,7 +105,7 @@ def kind_of(command: bytes) -> type | None:
 
 def command_version(command: bytes) -> int:
     """Return the oldest wire version whose servers can apply an encoded command."""
-    letter, position = _find_letter(command)
+    letter, position = find_letter(command)
     if letter == VERSIONED:
         return int.from_bytes(command[position + 1 : position + 2], "big")
     if letter == REQUIRE_VERSION:
@@ -137,7 +137,7 @@ def count_pairs(command: bytes) -> int:
     if command[:1] == SET_IN_LINES:
         start, length = 1 + TWO.size, int.from_bytes(command[1 : 1 + COUNT.size], "big")
         return command.count(b"\n", start, start + length) + 1
-    letter, position = _find_letter(command)
+    letter, position = find_letter(command)
     if letter not in (SET, SET_EXPIRING):
         return 0
     position += 1 if letter == SET else 1 + MILLISECONDS.size

@@ -12,8 +12,9 @@ transaction. A snapshot from the leader is on disk before it replaces the state,
 although it is decoded as it arrives (:mod:`hraftd.server.snapshots.preloading`). So a
 crash leaves either the old state or the new state.
 
-**Timing.** :class:`SnapshotPolicy` sets the thresholds at which a snapshot is due. A
-snapshot that is due is postponed:
+**Timing.** :class:`SnapshotPolicy` sets the thresholds at which a snapshot is due. One
+is also due when entries with many writes would take longer to replay than the snapshot
+to load. A snapshot that is due is postponed:
 
 - while the log has ``threshold_bytes``, but is smaller than the new snapshot would be,
   as when keys are being loaded. The snapshot would rewrite everything without saving
@@ -69,10 +70,13 @@ if TYPE_CHECKING:
 
 _Done = TypeVar("_Done")
 
-#: The bytes added to each entry's payload when the size of the log is compared with the
-#: size of a snapshot. At startup, applying an entry takes as long as reading this many
-#: bytes of a snapshot.
+#: The bytes added for each entry, or unit of weight, when the log is compared with a
+#: snapshot. At startup, applying an entry takes as long as reading this many bytes of a
+#: snapshot.
 ENTRY_BYTES = 256
+
+#: The average weight up to which entries count only by their number.
+_WEIGHT_FACTOR = 2
 
 #: A snapshot that is due only to free space waits this many seconds, for further
 #: deletes and for followers that still need the log.
@@ -88,7 +92,12 @@ _HUNG = "this node's disk is hung; try another node"
 
 @frozen
 class SnapshotPolicy:
-    """When a snapshot is taken, and how much of the log is kept with it."""
+    """
+    When a snapshot is taken, and how much of the log is kept with it.
+
+    Entries with many writes reach a limit on their weight (:mod:`hraftd.raft.weights`)
+    before one on their number. Raising the latter raises the former too.
+    """
 
     #: A snapshot is due when this many entries, or bytes of entries, have been applied
     #: since the previous snapshot.
@@ -214,12 +223,12 @@ class Snapshots:
 
     @property
     def is_needed(self) -> bool:
-        """Whether a snapshot is due, and would be smaller than what it replaces."""
-        return self._is_due and self._could_save_space()
+        """Whether a snapshot is due, and would be smaller or faster than the log."""
+        return (self._is_due and self._could_save_space()) or self._is_slow_to_replay
 
     def take_if_due(self) -> None:
         """Start taking a snapshot if one is due and need not be postponed."""
-        if self._is_due and self._may_begin and self._could_save_space():
+        if self._taking is None and self.is_needed and self._may_begin:
             self._begin()
 
     def poll(self) -> None:
@@ -301,6 +310,30 @@ class Snapshots:
         return self._log_size >= size
 
     @property
+    def _is_slow_to_replay(self) -> bool:
+        """Whether heavy entries take longer to apply than a new snapshot to load."""
+        policy, snapshot = self._policy, self._core.log.snapshot
+        if self._weight < self._weight_limit(policy.threshold_entries):
+            return False
+        size = 0 if snapshot is None else snapshot.size * policy.expansion_factor
+        return self._replay_size >= size and self._exceeds_next(self._replay_size)
+
+    def _weight_limit(self, entries: int) -> int:
+        """Return the limit on weight that accompanies a limit on entries."""
+        return max(_WEIGHT_FACTOR * entries, self._tuning.snapshot_weight)
+
+    @property
+    def _weight(self) -> int:
+        """The weight of the entries that were applied since the latest snapshot."""
+        log = self._core.log
+        return log.weights.between(log.snapshot_index, self._last_applied)
+
+    @property
+    def _replay_size(self) -> int:
+        """The size of a snapshot that would load as slowly as these entries."""
+        return self._bytes_applied + self._weight * ENTRY_BYTES
+
+    @property
     def _log_size(self) -> int:
         """The size of the log since the latest snapshot; see :data:`ENTRY_BYTES`."""
         entries = self._last_applied - self._core.log.snapshot_index
@@ -308,13 +341,16 @@ class Snapshots:
 
     def _could_save_space(self) -> bool:
         """Return false for a long log that is smaller than a new snapshot would be."""
-        if self._bytes_applied < self._policy.threshold_bytes:
-            return True
+        is_short = self._bytes_applied < self._policy.threshold_bytes
+        return is_short or self._exceeds_next(self._log_size)
+
+    def _exceeds_next(self, size: int) -> bool:
+        """Return whether a log of this size has outgrown the next snapshot."""
         factor = self._policy.expansion_factor
         # An estimate is not free, so it is renewed only when the log has caught up.
-        if self._log_size >= self._next_size * factor:
+        if size >= self._next_size * factor:
             self._next_size = self._waste.size()
-        return self._log_size >= self._next_size * factor
+        return size >= self._next_size * factor
 
     @property
     def _must_wait(self) -> bool:
@@ -410,7 +446,7 @@ class Snapshots:
         writing: list[Deferred[bytes]] = []
         batch_bytes = 0
         # How much the log grew while the previous batch of chunks was written.
-        grown, applied_before = 0, bytes_before
+        grown, replay_before = 0, self._replay_size
         # A storage that measures its free space refuses a chunk by itself.
         is_unchecked = self._room() is None and not self.space.can_measure
         chunks = self._state_machine.snapshot()
@@ -428,8 +464,8 @@ class Snapshots:
                     digest = await self._unless_superseded(writing.pop(0), index)
                 await deferLater(self._clock, 0)
                 self._check_not_superseded(index)
-                batch_bytes, grown = 0, self._bytes_applied - applied_before
-                applied_before = self._bytes_applied
+                batch_bytes, grown = 0, self._replay_size - replay_before
+                replay_before = self._replay_size
             while writing:
                 digest = await self._unless_superseded(writing.pop(0), index)
         except InsufficientSpace as error:
@@ -444,11 +480,9 @@ class Snapshots:
             await self._unsynced.add(index)
             self._check_not_superseded(index)
         snapshot = Snapshot(index, term, configuration, size, digest)
+        trailing = self._trailing_entries(snapshot, policy)
         first_index = await self._unless_superseded(
-            self._storage.compact(
-                snapshot, policy.trailing_entries, policy.trailing_bytes
-            ),
-            index,
+            self._storage.compact(snapshot, trailing, policy.trailing_bytes), index
         )
         # The log may have been trimmed meanwhile.
         core.compact(snapshot, max(first_index, core.log.first_index - 1))
@@ -467,6 +501,18 @@ class Snapshots:
             first=first_index,
         )
         return snapshot
+
+    def _trailing_entries(self, snapshot: Snapshot, policy: SnapshotPolicy) -> int:
+        """Return how many entries that a new snapshot covers are worth keeping."""
+        # A follower may as well replay whatever is quicker than loading the snapshot.
+        limit = max(
+            self._weight_limit(policy.trailing_entries), snapshot.size // ENTRY_BYTES
+        )
+        log = self._core.log
+        if log.weights.between(0, snapshot.last_index) <= limit:
+            return policy.trailing_entries
+        fitting = log.weights.count_within(snapshot.last_index, limit)
+        return min(fitting, policy.trailing_entries)
 
     async def _unless_superseded(self, work: Deferred[_Done], index: int) -> _Done:
         """

@@ -1,0 +1,133 @@
+"""Limits on work hold however many writes share an entry."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+
+from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.errors import Overloaded
+from hraftd.kv.store import KeyValueStore
+from hraftd.raft.outbox import MAX_COMMITTED
+from hraftd.server.snapshots.lifecycle import ENTRY_BYTES, SnapshotPolicy
+from tests.tools.servers import Group
+
+
+class Counter(KeyValueStore):
+    """A state machine whose commands say how much work they are."""
+
+    def __init__(self, snapshot_bytes=20):
+        super().__init__()
+        self.total = self.work = 0
+        self._snapshot_bytes = snapshot_bytes
+
+    command_weight = staticmethod(int)
+
+    def apply_in_steps(self, index, command):
+        return None
+
+    def apply(self, index, command):
+        self.total += int(command)
+        self.work += int(command)
+
+    def snapshot(self):
+        return (chunk for chunk in [b"%*d" % (self._snapshot_bytes, self.total)])
+
+    def restore(self):
+        return self
+
+    def add(self, chunk):
+        self.total = int(chunk)
+
+    def finish(self):
+        pass
+
+
+def three(make_store=Counter, **options):
+    group = Group(make_store=make_store, **options)
+    group.first("a")
+    group.join("b")
+    group.join("c")
+    return group
+
+
+def write(group, entries, weight):
+    for _ in range(entries):
+        group.settled(group.leader().propose(b"%d" % weight))
+    group.ticks(5)
+
+
+def catch_up(group, name):
+    """Start a server, and return how much it has had to apply."""
+    group.start(name)
+    group.until(lambda: group.stores[name].total == group.stores["a"].total)
+    return group.stores[name].work
+
+
+def test_restart_replays_a_bounded_weight():
+    group = three()
+    write(group, 100, 1000)
+    assert 0 < catch_up(group, "c") < DEFAULT_TUNING.snapshot_weight
+
+
+@pytest.mark.parametrize(("missed", "needs_snapshot"), [(19, False), (60, True)])
+def test_follower_replays_only_a_short_absence(missed, needs_snapshot):
+    group = three()
+    group.kill("c")
+    write(group, missed, 1000)
+    assert group.leader().snapshots_taken
+    assert catch_up(group, "c") < 20_000
+    assert group.servers["c"].counts.snapshots_restored == needs_snapshot
+
+
+def test_log_is_kept_while_it_is_quicker_than_a_large_snapshot():
+    group = three(lambda: Counter(40_000 * ENTRY_BYTES))
+    group.kill("c")
+    write(group, 35, 1000)
+    group.settled(group.leader().take_snapshot())
+    assert catch_up(group, "c") == 35_000
+
+
+def test_raised_options_raise_the_limits_on_weight():
+    group = three(policy=SnapshotPolicy(100_000, trailing_entries=100_000))
+    write(group, 100, 1000)
+    assert not group.leader().snapshots_taken
+    group.settled(group.leader().take_snapshot())
+    assert group.leader().status().first_log_index <= 2
+
+
+def test_lowered_threshold_still_counts_entries():
+    group = three(policy=SnapshotPolicy(20))
+    write(group, 10, 100)
+    assert not group.leader().snapshots_taken
+
+
+def test_turn_applies_a_bounded_weight_even_after_a_slow_save():
+    group = three()
+    store, turns = group.stores["c"], [0]
+    after_event = group.world.happened
+
+    def record(process):
+        turns.append(store.work)
+        after_event(process)
+
+    group.world.happened = record
+    group.disk("c").hold()
+    for _ in range(30):
+        group.settled(group.leader().propose(b"300"))
+        group.tell()
+    group.disk("c").release()
+    group.until(lambda: store.work == 9000)
+    assert max(map(int.__sub__, turns[1:], turns)) <= MAX_COMMITTED
+
+
+def test_leader_refuses_commands_only_beyond_the_pending_weight():
+    group = three(tuning=evolve(DEFAULT_TUNING, pending_weight=1000))
+    leader, outcomes = group.leader(), []
+    for weight in (999, 5000, 1):
+        leader.propose(b"%d" % weight).addBoth(outcomes.append)
+    assert [each.type for each in outcomes] == [Overloaded]
+    assert leader.backlog().unapplied_weight == 5999
+    group.ticks(1)
+    write(group, 1, 1)
+    assert group.stores["a"].total == 6000
