@@ -15,7 +15,7 @@ from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from hraftd.kv.store import KeyValueStore
 from hraftd.simulator.whole.checks.states import COMPACTED, ETCD_KEYS, State
@@ -114,6 +114,11 @@ class Timeline:
         self.highest_revision = 0
         #: The steps of each entry.
         self._by_log_index: dict[int, list[Step]] = {}
+
+    def begin_with(self, state: State) -> None:
+        """Replace the empty state of a cluster that has not started yet."""
+        [first] = self.steps
+        self.steps = [evolve(first, state=state)]
 
     @property
     def latest(self) -> Step:

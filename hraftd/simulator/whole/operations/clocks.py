@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _CHANCE = 0.5
 
 #: Higher indexes come from the time of day.
-_FROM_CLOCK = 10**12
+_FROM_CLOCK = 3 * 10**12
 
 
 @define(eq=False)

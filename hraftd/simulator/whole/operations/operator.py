@@ -12,6 +12,7 @@ from hraftd.simulator.whole.operations.backups import Backups
 from hraftd.simulator.whole.operations.disasters import Disasters
 from hraftd.simulator.whole.operations.divergence import Divergence
 from hraftd.simulator.whole.operations.drills import Drills
+from hraftd.simulator.whole.operations.head_start import give_head_start
 from hraftd.simulator.whole.operations.impairments import IMPAIRMENTS, Impairment
 from hraftd.simulator.whole.operations.inspection import get
 from hraftd.simulator.whole.operations.members import Members
@@ -112,16 +113,22 @@ class Operator:
         self._monitoring = Monitoring(user)
         self.doing = "create the cluster"
 
-    async def run(self, actions: Sequence[str], pause: float) -> None:
+    async def run(
+        self, actions: Sequence[str], pause: float, *, has_head_start: bool = False
+    ) -> None:
         """
         Create the cluster, and carry out random actions until the user is done.
 
         :param pause: the mean number of seconds between two actions.
+        :param has_head_start: see :mod:`.head_start`.
         """
         user, cluster, upkeep = self._user, self._cluster, self._upkeep
         user.start("ops.monitoring", self._monitoring.run())
         async with upkeep.working_on(None):
-            await upkeep.create([cluster.new_machine() for _ in range(cluster.size)])
+            machines = [cluster.new_machine() for _ in range(cluster.size)]
+            if has_head_start:
+                give_head_start(cluster, machines[0])
+            await upkeep.create(machines)
         next_action = user.now + self._rng.expovariate(1 / pause)
         while not user.is_done:
             if cluster.lost is not None:
