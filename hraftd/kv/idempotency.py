@@ -113,6 +113,7 @@ class IdempotencyTable:
         #: chunks that have been dropped.
         self._full_at: deque[float] = deque()
         self._forgotten_at = -inf
+        self._loaded_at = 0.0
 
     def __len__(self) -> int:
         return self._count
@@ -126,7 +127,7 @@ class IdempotencyTable:
         assumed to have done so unless it is nearly empty.
         """
         self._seconds, limits, now = seconds, self._limits, seconds()
-        self._full_at = deque(now for _ in self._full_at)
+        self._full_at, self._loaded_at = deque(now for _ in self._full_at), now
         fullness = max(
             self._count / limits.idempotency_keys,
             self._bytes / limits.idempotency_bytes,
@@ -138,6 +139,10 @@ class IdempotencyTable:
     def remembered_seconds(self) -> float:
         """Return a lower bound on the age of every key that has been forgotten."""
         return self._seconds() - self._forgotten_at
+
+    def seconds_in_use(self) -> float:
+        """Return how long ago the node started, or this table replaced another."""
+        return self._seconds() - self._loaded_at
 
     def find(self, idempotency_key: str) -> IdempotencyRecord | None:
         """Return the record of an idempotency key, or ``None`` if it is unknown."""

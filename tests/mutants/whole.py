@@ -462,7 +462,7 @@ WHOLE_MUTANTS = (
     _bug(
         "a node takes a forgotten idempotency key for a new one",
         "gateway.writes.attempts",
-        "store.forgotten_index <= since <= applied",
+        "self._remembers(since) and since <= applied",
         "since <= applied",
         only="late attempts",
     ),

@@ -410,8 +410,9 @@ def test_recovery_that_crashes_at_any_step_changes_nothing_and_can_be_repeated(
     with stopped_node(data_dir, Tuning(chunk_keys=1)) as node:
         node.replace_members(NEW, NOW)
     monkeypatch.undo()
-    # One write for each of the two keys, two for etcd's revision, and one to finish.
-    assert len(images) == 5
+    # One write for each of the two keys, two for etcd's revision, one for the history's
+    # start, and one to finish.
+    assert len(images) == 6
     for image in images:
         assert reload(image) == before
         with stopped_node(image) as node:

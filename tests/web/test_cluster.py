@@ -57,6 +57,7 @@ class StatusTests(ScriptedServerTestCase):
             "term": 3,
             "commit_index": 7,
             "last_applied": 6,
+            "history_start": 0,
             "first_log_index": 2,
             "last_log_index": 8,
             "snapshot_index": 5,

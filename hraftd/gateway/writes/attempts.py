@@ -7,6 +7,9 @@ that *the write has not run at or before that index*. A client can take any inde
 it saw before its first attempt. If the table has forgotten nothing after that index, a
 missing key is new. The index is not stored in the log.
 
+A restore, a recovery or an import may lose any key. So an index from before the latest
+of these, :attr:`Attempts.history_start`, proves nothing.
+
 The node that receives an attempt checks it against its own table, and moves an old
 ``since`` up to its applied index. The leader checks again just before it appends the
 command, because a forwarded command may have been delayed too.
@@ -23,7 +26,7 @@ log entry. Remote calls have their own table; see
 from __future__ import annotations
 
 from collections import deque
-from math import isinf
+from math import inf, isinf
 from typing import TYPE_CHECKING
 
 from attrs import define, field
@@ -36,6 +39,7 @@ from hraftd.kv.commands import Batch, JournalEntry
 from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.idempotency import digest_of
 from hraftd.kv.results import plain
+from hraftd.server.identity.cluster_ids import ClusterId
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
 
@@ -52,22 +56,6 @@ DELAYED = (
     "the request was delayed while the cluster forgot earlier idempotency keys; "
     "try again"
 )
-
-
-def too_old(index: int, remembered_seconds: float) -> Refusal:
-    """
-    Return the refusal of an attempt whose key is missing, but may have been forgotten.
-
-    :param index: the index up to which this node has looked for the key.
-    :param remembered_seconds: no key that was recorded this recently is forgotten.
-    """
-    return Refusal(
-        ErrorCode.ATTEMPT_TOO_OLD,
-        "the index in Hraftd-Since is too old or belongs to another cluster, so this "
-        "node cannot tell whether an earlier attempt has run; this attempt has not",
-        index=index,
-        remembered_seconds=None if isinf(remembered_seconds) else remembered_seconds,
-    )
 
 
 @define(eq=False)
@@ -91,6 +79,35 @@ class Attempts:
     #: The log index and the size of each unapplied journal entry.
     _journal_entries: deque[tuple[int, int]] = field(factory=deque, init=False)
 
+    def __attrs_post_init__(self) -> None:
+        # An estimate is best if it is made early, and the next snapshot then keeps it.
+        self._server.on_change(lambda: self.history_start)
+
+    @property
+    def history_start(self) -> int:
+        """The store's :attr:`~.KeyValueStore.history_start`, or an upper bound."""
+        store = self._store
+        if (start := store.history_start) is None:
+            cluster = ClusterId.parse(self._server.cluster_id or "")
+            start = cluster.start
+            if store.was_restored or cluster.is_imported:
+                # That has happened at or before the snapshot that this node loaded.
+                applied = store.client_index(self._server.last_applied)
+                start = store.history.complete_after(applied)
+            store.start_history(start)
+        return start
+
+    def seconds_unbroken(self, since: int) -> float:
+        """Return a lower bound on the age of any break in history after an index."""
+        if since >= self.history_start:
+            return inf
+        return self._store.idempotency_table.seconds_in_use()
+
+    def _remembers(self, since: int) -> bool:
+        """Return whether the table has every key that was recorded after an index."""
+        forgotten = self._store.idempotency_table.forgotten_index
+        return since >= forgotten and since >= self.history_start
+
     # On the node that receives an attempt.
 
     def is_ahead(self, since: int) -> bool:
@@ -106,7 +123,7 @@ class Attempts:
         """
         store = self._store
         applied = self._server.last_applied + store.history.index_offset
-        is_covered = since is None or store.forgotten_index <= since <= applied
+        is_covered = since is None or (self._remembers(since) and since <= applied)
         recent = store.tuning.recent_entries
         if since is not None and is_covered and applied - since < recent:
             return since
@@ -116,10 +133,28 @@ class Attempts:
             return applied
         return since if since > applied and not self.is_ahead(since) else None
 
-    def refusal(self) -> Refusal:
+    def refusal(self, since: int) -> Refusal:
         """Return the refusal of an attempt that :meth:`renew` has just rejected."""
         applied = self._store.client_index(self._server.last_applied)
-        return too_old(applied, self._store.idempotency_table.remembered_seconds())
+        seconds = self._store.idempotency_table.remembered_seconds()
+        return self.too_old(since, applied, seconds)
+
+    def too_old(self, since: int, index: int, remembered_seconds: float) -> Refusal:
+        """
+        Return the refusal of an attempt whose key is missing, but may be forgotten.
+
+        :param index: the index up to which this node has looked for the key.
+        :param remembered_seconds: the table has dropped no key that is this recent.
+        """
+        seconds = min(remembered_seconds, self.seconds_unbroken(since))
+        return Refusal(
+            ErrorCode.ATTEMPT_TOO_OLD,
+            "the index in Hraftd-Since is too old or belongs to another cluster, so "
+            "this node cannot tell whether an earlier attempt has run; this attempt "
+            "has not",
+            index=index,
+            remembered_seconds=None if isinf(seconds) else seconds,
+        )
 
     # On the leader.
 
@@ -144,7 +179,7 @@ class Attempts:
                     # The sender then submits the writes one by one.
                     raise Overloaded("the batch contains a retry; try again")
                 return self._replay(command, keys[0], since)
-            if since < self._store.forgotten_index:
+            if not self._remembers(since):
                 raise Overloaded(DELAYED)
         self._recent.update(dict.fromkeys(keys, index))
         self._keyed_entries.append((index, keys))

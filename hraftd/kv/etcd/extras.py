@@ -1,5 +1,7 @@
 """
-What a snapshot says about the past of etcd's keys, which a node can do without.
+What a snapshot says about the past, which a node can do without.
+
+That is the past of etcd's keys, and the index at which the cluster's history starts.
 
 These items would be optional chunks (:mod:`hraftd.kv.snapshot`), but releases up to
 0.7.0 refuse every unknown kind and name. So they come first among the items of kind R,
@@ -16,6 +18,11 @@ from hraftd.kv.etcd import deletions, revisions
 if TYPE_CHECKING:
     from hraftd.kv.state import StoreState
 
+#: Begins the history's start, followed by the number of its format, and then 64 bits.
+_START_MARK = b"\0history start "
+_START_FORMAT = _START_MARK + b"1\n"
+_START_BYTES = 8
+
 
 def _uses_etcd(state: StoreState) -> bool:
     return bool(state.history.deletions) or any(state.records.items("etcd/", None))
@@ -30,12 +37,14 @@ def items_of(state: StoreState) -> list[tuple[str, bytes]]:
     last, announced = history.revisions.last, history.revisions.announced
     if last > revisions.FIRST or (last and (uses_etcd or announced)):
         parts.append(history.revisions.encode())
+    if state.history_start:
+        parts.append(_START_FORMAT + state.history_start.to_bytes(_START_BYTES))
     return [("done", part) for part in (*parts, b"")] if parts else []
 
 
 def mark_of(name: bytes, part: bytes) -> bytes | None:
     """Return the mark with which an item begins, if it is one of these."""
-    marks = (deletions.MARK, revisions.MARK) if name == b"done" else ()
+    marks = (deletions.MARK, revisions.MARK, _START_MARK) if name == b"done" else ()
     return next(filter(part.startswith, marks), None)
 
 
@@ -46,3 +55,5 @@ def load(state: StoreState, found: dict[bytes, bytes]) -> None:
     if not _uses_etcd(state):
         history.revisions.resume(revisions.FIRST)
     history.revisions.load(found.get(revisions.MARK, b""))
+    start = found.get(_START_MARK, b"").removeprefix(_START_FORMAT)
+    state.history_start = int.from_bytes(start) if len(start) == _START_BYTES else None

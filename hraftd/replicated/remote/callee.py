@@ -114,9 +114,10 @@ class MemberCallee:
             finished(*earlier)
             return pending
         attempts = self._service.attempts
-        if is_repeatable and (since := attempts.renew(tag, since)) is None:
-            raise attempts.refusal()
-        self._service.call(invocation, finished, lambda: pending.is_done, tag, since)
+        renewed = attempts.renew(tag, since) if is_repeatable else since
+        if renewed is None and since is not None:
+            raise attempts.refusal(since)
+        self._service.call(invocation, finished, lambda: pending.is_done, tag, renewed)
         return pending
 
     def retry(
@@ -166,7 +167,11 @@ class MemberCallee:
         remote_calls = self._service.replica.remote_calls
         earlier = remote_calls.find(_tag(name, body, key))
         if earlier is None:
-            if remote_calls.remembers_since(began):
+            # With an index, the call itself finds out whether history has broken.
+            unbroken = self._gateway.attempts.seconds_unbroken(0)
+            age = self._clock.seconds() - began
+            may_be_undone = has_age and since is None and age >= unbroken
+            if remote_calls.remembers_since(began) and not may_be_undone:
                 return self._call(name, body, key, since)
             if not has_age:
                 # A caller that is still waiting just tries again.

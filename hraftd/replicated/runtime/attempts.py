@@ -17,7 +17,7 @@ from attrs import define, field
 
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import Overloaded
-from hraftd.gateway.writes.attempts import DELAYED, too_old
+from hraftd.gateway.writes.attempts import DELAYED
 from hraftd.kv.codec import decode_command
 from hraftd.kv.commands import JournalEntry
 from hraftd.replicated.journal.batches import decode_batch
@@ -71,9 +71,10 @@ class CallAttempts:
             return None
         return max(since, self._index)
 
-    def refusal(self) -> Refusal:
+    def refusal(self, since: int) -> Refusal:
         """Return the refusal of an attempt that :meth:`renew` has just rejected."""
-        return too_old(self._index, self._replica.remote_calls.remembered_seconds())
+        seconds = self._replica.remote_calls.remembered_seconds()
+        return self._gateway.attempts.too_old(since, self._index, seconds)
 
     def check_entry(self, command: bytes, since: int, unapplied: Sequence[int]) -> None:
         """
@@ -82,6 +83,8 @@ class CallAttempts:
         :param unapplied: the sizes of the journal entries that are only in the log.
         :raises Overloaded: if one of its calls could run twice.
         """
+        if since < self._gateway.attempts.history_start:
+            raise Overloaded(DELAYED)
         # Usually too few entries follow the index to matter. The replica is then not
         # consulted, because a long query may be holding it back.
         entries = max(0, self._gateway.applied_index - since) + len(unapplied) + 1
@@ -101,9 +104,8 @@ class CallAttempts:
             raise Overloaded(DELAYED)
 
     def _remembers(self, since: int, more: int = 0) -> bool:
-        # A restore forgets the calls that were made after its backup.
-        replica = self._replica
-        return since >= max(replica.epoch, replica.remote_calls.forgotten_index(more))
+        forgotten = self._replica.remote_calls.forgotten_index(more)
+        return since >= max(forgotten, self._gateway.attempts.history_start)
 
 
 def _most_calls(size: int) -> int:

@@ -8,7 +8,8 @@ of hraftd refuses a peer whose cluster id differs from its own, so each recovery
 gives the cluster a new id. There are three forms:
 
 ``ORIGINAL``
-    A cluster that was never recovered has a random UUID.
+    A cluster that was never recovered has a random UUID, or one of version 5 if it was
+    imported from etcd.
 ``ORIGINAL.TERM.INDEX.START.RANDOM``
     A recovered cluster. Its data comes from one node, the *source*, whose log ended at
     ``TERM`` and ``INDEX``. The new log begins after index ``START``.
@@ -35,6 +36,7 @@ __all__ = ["START_OVER", "ClusterId", "Position", "missed_recovery", "rejoin_adv
 _RECOVERED = re.compile(
     r"([^.]+)\.([0-9]{1,19})\.([0-9]{1,19})(?:\.([0-9]{1,19})\.([0-9a-f]+))?"
 )
+_IMPORTED = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-5[0-9a-f-]{21}")
 
 #: The way out of any mix of recoveries. It depends neither on the nodes' clocks, nor on
 #: their releases, nor on whose log ends last.
@@ -69,6 +71,11 @@ class ClusterId(NamedTuple):
     @property
     def is_pending(self) -> bool:
         return self.position is not None and not self.start
+
+    @property
+    def is_imported(self) -> bool:
+        """Whether the cluster was imported from etcd, and has not been recovered."""
+        return self.position is None and bool(_IMPORTED.fullmatch(self.original))
 
     def __str__(self) -> str:
         parts: list[object] = [self.original, *(self.position or ())]
