@@ -6,6 +6,7 @@ Every member of the cluster does this by itself, so the result depends only on t
 
 from __future__ import annotations
 
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 from hraftd.common.parsing import format_size
@@ -30,6 +31,7 @@ from hraftd.web.parsing.target import quote_briefly
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from hraftd.etcd_api.snapshots.bbolt import Item
     from hraftd.kv.accounts import Accounts
 
 #: etcd's limit for a lease, and the highest revision that JSON clients read exactly.
@@ -48,6 +50,7 @@ class RestoredState:
     The current keys and the leases in a database of etcd.
 
     :ivar revision: the revision of the last change.
+    :ivar bump: how much of that is due to ``--bump-revision``.
     :ivar key_count: the number of etcd's keys.
     :ivar size: about how many bytes the :meth:`chunks` have.
     """
@@ -55,6 +58,7 @@ class RestoredState:
     def __init__(self, file: BinaryIO, limits: Limits, quota: float) -> None:
         """Read a whole database; raise :exc:`Damaged` or :exc:`Unsuitable`."""
         self.revision, self.key_count, self.size = FIRST, 0, 0
+        self.bump = 0
         self._records: dict[str, bytes] = {}
         self._deadlines: dict[str, bytes] = {}
         #: Commands recognise negative lease ids only in a state of a later version.
@@ -117,6 +121,13 @@ class RestoredState:
         if found := [self._revision_at(meta[it]) for it in COMPACTIONS if it in meta]:
             self._put(layout.COMPACTED, max(found), str(max(found)))
 
+    def _find_bump(self, last_items: list[Item]) -> None:
+        """Measure the gap before the last item, if it is the empty one of a bump."""
+        match last_items:
+            case [(position, b""), *earlier] if len(position) == POSITION.size:
+                before = self._revision_at(earlier[0][0]) if earlier else FIRST
+                self.bump = max(self._revision_at(position) - before, 0)
+
     def _add_lease(self, lease: Any) -> None:
         # etcd records the remaining time only if it makes checkpoints of leases.
         seconds = (lease.TTL, lease.RemainingTTL or lease.TTL)
@@ -129,8 +140,10 @@ class RestoredState:
 
     def _current_keys(self, database: Reader) -> Iterator[KeyValue]:
         """Yield the latest version of each key, unless that is a deletion."""
-        seen = set()
-        for position, value in database.descending(b"key"):
+        seen, items = set(), database.descending(b"key")
+        last_items = [*islice(items, 2)]
+        self._find_bump(last_items)
+        for position, value in chain(last_items, items):
             revision, it = self._revision_at(position), _parse("KeyValue", value)
             is_current = it.key not in seen and len(position) == POSITION.size
             seen.add(it.key)

@@ -3,6 +3,11 @@ Creates a node's database from a directory that ``etcdutl snapshot restore`` has
 
 Each member stores the same Raft snapshot, whose index is etcd's revision, so keys keep
 their revisions. :mod:`hraftd.node.etcd.data_directory` puts the database in its place.
+
+``--bump-revision`` asks for revisions above all that the old cluster has issued. That
+cluster may have jumped to the time of day (:mod:`hraftd.kv.indexes`) after the snapshot
+was saved. Clocks differ, so one member has to choose the revision for all. Such an
+import therefore ends with a recovery, whose source is the member with the lowest name.
 """
 
 from __future__ import annotations
@@ -21,8 +26,9 @@ from hraftd.common.paths import is_dir
 from hraftd.etcd_api.snapshots.restoring import RestoredState, Unsuitable
 from hraftd.etcd_api.snapshots.schema import Damaged
 from hraftd.etcd_api.snapshots.wal import restored_members
+from hraftd.kv.indexes import MAX_BUMPED_INDEX
 from hraftd.node.etcd.undone_restore import IMPORT_TERM
-from hraftd.node.recovery import continue_term, write_chunks
+from hraftd.node.recovery import continue_term, source_of, stopped_node, write_chunks
 from hraftd.node.resources.quota_monitor import default_quota
 from hraftd.raft.configuration import Configuration, Server, check_server_id
 from hraftd.raft.messages import HardState, Snapshot
@@ -79,6 +85,11 @@ class EtcdImport:
             raise Unsuitable(
                 f"{path} is damaged ({error}); restore the snapshot again, or another"
             ) from error
+        if self._state.bump and self._state.revision > MAX_BUMPED_INDEX:
+            raise Unsuitable(
+                f"its revision is above {MAX_BUMPED_INDEX}; restore the snapshot again "
+                "with a smaller --bump-revision"
+            )
         needed = 2 * self._state.size + _SPARE_DISK_BYTES
         if (free := shutil.disk_usage(member_dir).free) < needed:
             raise Unsuitable(
@@ -91,18 +102,24 @@ class EtcdImport:
         state, configuration = self._state, self._configuration
         # Restoring the same snapshot again gives the same cluster id. With new terms, a
         # member at least cannot vote twice, or take an old entry for a new one.
-        term = continue_term(IMPORT_TERM, self._system.time_of_day())
+        now = self._system.time_of_day()
+        term = continue_term(IMPORT_TERM, now)
         with closing(Database(directory, self._id, self._system.tuning)) as database:
             database.open()
             content = write_chunks(database, state.chunks())
+            index = state.revision - state.bump
             snapshot = Snapshot(
-                state.revision, IMPORT_TERM, configuration, content.size, content.digest
+                index, IMPORT_TERM, configuration, content.size, content.digest
             )
             # Members that were restored differently must refuse each other.
             servers = [(server.id, server.raft) for server in configuration.servers]
             origin = ascii([self._member_ids, servers, content.digest.hex()])
             cluster_id = str(uuid.uuid5(uuid.NAMESPACE_OID, origin))
-            database.write(HardState(term), [], cluster_id, snapshot=snapshot)
+            # A recovery moves the term to the time itself.
+            hard_state = HardState(IMPORT_TERM if state.bump else term)
+            database.write(hard_state, [], cluster_id, snapshot=snapshot)
+        if state.bump:
+            self._recover(directory, now)
         # No older release has reported a revision, so the revision need not rise.
         MarkerFile(directory, "revisions").write(b"%d\n" % term)
         _log.info(
@@ -110,6 +127,15 @@ class EtcdImport:
             keys=state.key_count,
             revision=state.revision,
         )
+
+    def _recover(self, directory: Path, now: float) -> None:
+        """Make the revisions continue from the time of day, or else from the bump."""
+        members = sorted(self._configuration.servers, key=lambda it: it.id)
+        bump = self._state.bump if self._id == source_of(members) else 0
+        with stopped_node(directory, self._system.tuning) as node:
+            for warning in node.index_warnings(members, now, bump):
+                _log.warn("importing a snapshot: {warning}", warning=warning)
+            node.replace_members(members, now, self._system.rng, bump)
 
 
 def _configuration_of(

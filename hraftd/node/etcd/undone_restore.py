@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
+from hraftd.server.identity.cluster_ids import ClusterId
+
 if TYPE_CHECKING:
     from hraftd.kv.store import KeyValueStore
     from hraftd.server.raft_server import RaftServer
@@ -39,7 +41,9 @@ def watch_for_undone_restore(server: RaftServer, store: KeyValueStore) -> None:
         # Terms continue from the time of the import, so a lower one began before it.
         term = core.log.term_at(max(revision + 1, core.log.snapshot_index)) or 0
         is_older = has_run_before or term < first_term
-        if is_older and store.history.revisions.last > revision:
+        # A bump has raised the revision without any write.
+        imported = max(revision, ClusterId.parse(server.cluster_id or "").start)
+        if is_older and store.history.revisions.last > imported:
             _log.warn(
                 "the cluster has been running since an earlier restore of this "
                 "snapshot, so {id} now has its newer keys. If you meant to go back to "

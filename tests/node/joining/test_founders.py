@@ -40,6 +40,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
+    from hraftd.node.settings import Settings
+
 pytestmark = pytest.mark.medium
 
 #: Enough seconds for two grace periods and an election.
@@ -87,7 +89,11 @@ class Cluster:
             return self._parts[name][1]
 
         system = System(rng=self.rng, new_storage=new_storage)
-        node = self.nodes[name] = Node(options.settings, reactor, pytest.fail, system)
+        self._run(options.settings, reactor, system)
+
+    def _run(self, settings: Settings, reactor: Any, system: System) -> None:
+        name = settings.me.id
+        node = self.nodes[name] = Node(settings, reactor, pytest.fail, system)
         node.on_removed = lambda: self.exited.append(name)
         with reactor.program.running():
             node.startService()

@@ -1,0 +1,134 @@
+"""The previous release and this one each take over after the other's disasters."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from contextlib import closing
+from http.client import HTTPConnection
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.etcd_api.etcd_files import database, key_value, log, position, restore
+from tests.integration.releases import PREVIOUS, transfer_leadership_to
+from tests.integration.test_recovery import members_file
+from tests.tools.nodes import ask_leader, until_caught_up, until_compared, write
+from tests.tools.processes import DEADLINE, command, environment, until
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.tools.nodes import Node, Processes
+
+
+def attempt(node: Node, key: str, since: int) -> int:
+    """Return the status of a write, once a leader has decided on it."""
+
+    def decided() -> int | None:
+        headers = {"Idempotency-Key": key, "Hraftd-Since": str(since)}
+        with closing(HTTPConnection(node.http, timeout=DEADLINE)) as connection:
+            connection.request("POST", "/key?forward", json.dumps({key: ""}), headers)
+            status = connection.getresponse().status
+        return status if status < 500 else None
+
+    return until(decided, f"{node.id} decides on {key}")
+
+
+class Members:
+    """Two members with etcd's flags, each of which runs either release."""
+
+    def __init__(self, processes: Processes, released: Path) -> None:
+        self.nodes = [processes.prepare(name) for name in "ab"]
+        self.older = {"PYTHONPATH": str(released.parent)}
+        self.urls = {node.id: f"http://{node.raft}" for node in self.nodes}
+        for node in self.nodes:
+            node.line = [
+                command("hraftd-etcd"),
+                *("--name", node.id, "--data-dir", str(node.data_dir)),
+                *("--listen-client-urls", f"http://{node.http}"),
+                *("--listen-peer-urls", self.urls[node.id]),
+                *("--initial-cluster", ",".join(map("=".join, self.urls.items()))),
+            ]
+
+    def start(self, older: str) -> int:
+        """Start the members, these with the previous release; return a new index."""
+        for node in self.nodes:
+            node.environment = self.older if node.id in older else {}
+            node.launch()
+        return write(self.nodes, started="").content["index"]
+
+    def stop(self) -> None:
+        until_caught_up(self.nodes)
+        for node in self.nodes:
+            assert node.ask("POST", "/snapshot").status == 200
+        for node in self.nodes:
+            node.kill()
+
+    def import_snapshot(self, revision: int, bump: int) -> None:
+        items = {position(revision): key_value(b"k", revision)}
+        if bump:
+            items[position(revision + bump)] = b""
+        for node in self.nodes:
+            shutil.rmtree(node.data_dir)
+            restore(node.data_dir, database(key=items), log(self.urls))
+
+    def recover_copies(self, copies: Path, older: str) -> None:
+        for node in self.nodes:
+            shutil.rmtree(node.data_dir)
+            shutil.copytree(copies / node.id, node.data_dir)
+            line = "recover", "--yes", node.data_dir, members_file(copies, self.nodes)
+            variables = environment(self.older if node.id in older else {})
+            subprocess.run(
+                [command("hraftd"), *line], env=variables, check=True, timeout=DEADLINE
+            )
+
+
+@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
+@pytest.mark.parametrize(
+    ("event", "older"),
+    [
+        *(
+            (it, older)
+            for it in ("restore", "recovery", "bump")
+            for older in ("", "ab")
+        ),
+        ("import", "b"),
+    ],
+)
+def test_late_attempt_is_refused_after_a_rollback_and_an_upgrade(
+    processes: Processes, released: Path, tmp_path: Path, event: str, older: str
+) -> None:
+    """:param older: the members that run the previous release during the event."""
+    members = Members(processes, released)
+    nodes = members.nodes
+    since = members.start(older)
+    backup = nodes[0].ask("GET", "/backup").body
+    members.stop()
+    for node in nodes:
+        shutil.copytree(node.data_dir, tmp_path / "copies" / node.id)
+    members.start(older)
+    assert attempt(nodes[0], "late", since) == 200
+    if event == "restore":
+        assert ask_leader(nodes, "POST", "/restore", backup).status == 200
+    members.stop()
+    if event == "recovery":
+        members.recover_copies(tmp_path / "copies", older)
+    elif event != "restore":
+        members.import_snapshot(since + 100, 10**9 if event == "bump" else 0)
+
+    for phase, rolled_back in enumerate((older, "a", "ab", "")):
+        index = members.start(rolled_back)
+        for node in nodes:
+            assert (node.status()["version"] == PREVIOUS) == (node.id in rolled_back)
+        if rolled_back == "a":
+            until_compared(nodes)
+        for node in nodes:
+            transfer_leadership_to(node, nodes)
+            for other in nodes:
+                assert attempt(other, f"{phase}{node.id}{other.id}", index) == 200
+                if other.id not in rolled_back:
+                    assert attempt(other, "late", since) == 409
+        members.stop()
+    processes.assert_no_alarm()
