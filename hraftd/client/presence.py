@@ -3,7 +3,8 @@ Keys that exist only while a program runs, so that others can discover it.
 
 A restarted program often registers the same value as its predecessor, so a program
 recognizes its own key by the index of its last write as well as by the value. The index
-alone is not enough, because a new cluster at the same address reuses indexes.
+alone is not enough, because a new cluster at the same address reuses indexes. A restore
+or a recovery may change the key's index too, so a node is asked whether there was one.
 """
 
 from __future__ import annotations
@@ -19,8 +20,9 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from hraftd.client.errors import Closed, HraftdError, OutcomeUnknown
 from hraftd.client.failover.retry import Call
 from hraftd.client.locking.keepalive import Removal
+from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.messages.validation import in_path, renewable, utf8
-from hraftd.client.responses import VersionedValue
+from hraftd.client.responses import VersionedValue, read
 from hraftd.client.shielding import await_at_shutdown, shield
 from hraftd.client.shutdown import remove_at_shutdown
 from hraftd.client.transactions import (
@@ -161,6 +163,9 @@ class Presence:
             elif not isinstance(found, VersionedValue):
                 # It has expired, after an outage for example.
                 expected, delay = None, 0
+            elif not may_have_written and await self._is_own_restored(found):
+                expected = self._index = found.index
+                delay = 0
             elif found.value == self._value:
                 self._is_shared |= not may_have_written
                 # The writer is this program or another. If it is alive, it renews the
@@ -173,6 +178,12 @@ class Presence:
                 )
                 has_warned = True
             may_have_written = False
+
+    async def _is_own_restored(self, found: VersionedValue) -> bool:
+        """Return whether only a restore or a recovery has changed the key's index."""
+        if self._is_shared or found.value != self._value:
+            return False
+        return await _is_restored(self._client, found, self._index, self._ttl / 3)
 
     async def _set_if_at(self, index: int | None) -> TransactionResult:
         """Set the key if it has this value and index or, for ``None``, is absent."""
@@ -190,19 +201,52 @@ class Presence:
 
 
 @frozen
+class _Status:
+    #: Nodes up to 1.1.0 do not report this.
+    history_start: int = 0
+
+
+@frozen
 class _RemovalAtIndex(Removal):
     """A removal that also requires the key to have a certain index."""
 
     index: int = field(kw_only=True)
 
     async def send(self, client: KeyIterators, timeout: float) -> None:
-        session, key = client._session, self.condition.key
-        conditions: list[Condition] = [self.condition, ChangedAt(key, self.index)]
-        call = _transaction(client, conditions, Delete(key), timeout)
+        session = client._session
+        deadline = session.seconds() + timeout
         with suppress(HraftdError):
-            await session.attempts(call, session.waiter)
+            found = await self._remove_at(self.index, client, timeout)
+            if (
+                isinstance(found, VersionedValue)
+                and found.value == self.condition.value
+            ):
+                share = (deadline - session.seconds()) / 2
+                if share > 0 and await _is_restored(client, found, self.index, share):
+                    await self._remove_at(found.index, client, share)
         if session.is_closed:
             await session.connections.close()
+
+    async def _remove_at(
+        self, index: int, client: KeyIterators, timeout: float
+    ) -> object:
+        """Remove the key if it has this index, or else return what it holds."""
+        session, key = client._session, self.condition.key
+        conditions: list[Condition] = [self.condition, ChangedAt(key, index)]
+        call = _transaction(client, conditions, Delete(key), timeout)
+        return (await session.attempts(call, session.waiter)).results[0]
+
+
+async def _is_restored(
+    client: KeyIterators, found: VersionedValue, written: int, timeout: float
+) -> bool:
+    """Return whether a restore or a recovery, but no write, has followed a write."""
+    session, request = client._session, Request(RequestKind.LOCAL, "GET", "/status")
+    call = Call(request, lambda it: read(it.content, _Status), timeout, is_renewal=True)
+    with suppress(HraftdError):
+        status = await session.attempts(call, session.waiter)
+        return written < status.history_start and found.index <= status.history_start
+    return False
 
 
 def _transaction(

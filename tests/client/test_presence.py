@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from io import BytesIO
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -68,6 +69,28 @@ def test_key_is_removed_after_it_was_registered_again() -> None:
     assert world.get("k") is not None
     leave(world, presence)
     assert world.get("k") is None
+
+
+def restore_latest_backup(world: RealWorld) -> None:
+    backup = BytesIO()
+    world.result_of(world.other.backup(backup.write))
+    world.result_of(world.other.restore(BytesIO(backup.getvalue()).read), 10)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("has_successor", [False, True])
+@pytest.mark.parametrize("seconds", [0, 1.5 * TTL])
+def test_restore_is_not_taken_for_a_successor(
+    seconds: float, has_successor: bool
+) -> None:
+    world = RealWorld()
+    presence = register(world)
+    restore_latest_backup(world)
+    if has_successor:
+        register(world)
+    assert_stays(world, seconds)
+    leave(world, presence)
+    assert (world.get("k") is not None) == has_successor
 
 
 def renewed_at(index: int) -> FakeResponse:
