@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -92,10 +93,11 @@ class MemberService:
             return record
 
         # The offset may grow meanwhile. Erring towards a later entry is harmless.
-        offset = self._backend.store.index_offset
+        indexes = copy(self._backend.store.history.indexes)
         index = await self._store(check)
+        log_index = indexes.log_index(index)
         await self._catch_up()
-        if record.is_learner and (name := self._voter_before(index - offset, address)):
+        if record.is_learner and (name := self._voter_before(log_index, address)):
             # Its join has overtaken this call, so it keeps the id that it had.
             await self._store(lambda: Record(numeric_id(name), scheme, address, name))
             raise wire.failed_precondition(_URL_EXISTS)

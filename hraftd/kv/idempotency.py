@@ -19,7 +19,7 @@ table holds only small dictionaries of strings and bytes. Idempotency keys are l
 in the same kind of map as the store's keys; the chunks only record their order. A full
 chunk never changes, so a snapshot does not need to copy it. The keys of a dropped chunk
 are removed from the map a few at a time. Until then, lookups recognise and ignore them,
-because their log indexes are lower than that of the oldest key still in the table. That
+because their indexes are lower than that of the oldest key still in the table. That
 comparison is reliable because the keys of one log entry are never split between chunks.
 
 The *record* of an idempotency key consists of the index of its log entry (8 bytes,
@@ -56,7 +56,7 @@ _RESULT = _INDEX + DIGEST_BYTES
 
 
 class IdempotencyRecord(msgspec.Struct, frozen=True):
-    """The log index, command digest and result stored for an idempotency key."""
+    """The index, command digest and result stored for an idempotency key."""
 
     #: The index of the entry that was applied.
     index: int
@@ -239,7 +239,7 @@ class IdempotencyTable:
         """
         Add the next idempotency key from a snapshot.
 
-        :param may_share_index: whether the idempotency key may have the same log index
+        :param may_share_index: whether the idempotency key may have the same index
             as the previous one.
         :raises CodecError: if the idempotency key is malformed, or is not in log order.
         """

@@ -1,5 +1,5 @@
 """
-Where the indexes that clients see continue after a recovery or a restore.
+How clients' indexes relate to the log, and continue after a recovery or a restore.
 
 Clients use indexes as fencing tokens, so an index must never decrease or be used twice.
 But the data that survives a disaster does not show how far the lost cluster had got.
@@ -32,6 +32,31 @@ MAX_BUMPED_INDEX = 2**52
 
 #: The lowest index that Lua's JSON library rounds.
 _TOO_LONG_FOR_LUA = 10**14
+
+
+class IndexConverter:
+    """
+    Converts between log indexes and the indexes that clients see.
+
+    Restores (:mod:`hraftd.kv.staged_backup`) and batches of etcd's writes
+    (:mod:`hraftd.kv.etcd.batches`) put the latter ever further ahead. So a result
+    is exact only for the last applied entry and the start of the next. A copy keeps
+    converting as of the moment when it was made.
+    """
+
+    def __init__(self) -> None:
+        self._offset = 0
+
+    def set_offsets(self, by_restores: int, by_batches: int) -> None:
+        self._offset = by_restores + by_batches
+
+    def client_index(self, log_index: int) -> int:
+        """Convert a log index; too high for earlier entries, and too low for later."""
+        return log_index + self._offset
+
+    def log_index(self, client_index: int) -> int:
+        """Do the reverse of :meth:`client_index`."""
+        return client_index - self._offset
 
 
 class BumpTooLarge(ValueError):

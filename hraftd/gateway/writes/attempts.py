@@ -122,7 +122,7 @@ class Attempts:
         :return: ``None`` if this node cannot tell.
         """
         store = self._store
-        applied = self._server.last_applied + store.history.index_offset
+        applied = store.client_index(self._server.last_applied)
         is_covered = since is None or (self._remembers(since) and since <= applied)
         recent = store.tuning.recent_entries
         if since is not None and is_covered and applied - since < recent:
@@ -166,12 +166,12 @@ class Attempts:
         if not keys and kind is not JournalEntry:
             return None
         self._drop_old()
-        index = self._server.consensus.log.last_index + 1
+        log_index = self._server.consensus.log.last_index + 1
         if kind is JournalEntry:
             if since is not None:
                 sizes = [size for _, size in self._journal_entries]
                 self.check_journal_entry(command, since, sizes)
-            self._journal_entries.append((index, len(command)))
+            self._journal_entries.append((log_index, len(command)))
             return None
         if since is not None and not self._are_new(keys, since):
             if any(map(self._is_used, keys)):
@@ -181,8 +181,8 @@ class Attempts:
                 return self._replay(command, keys[0], since)
             if not self._remembers(since):
                 raise Overloaded(DELAYED)
-        self._recent.update(dict.fromkeys(keys, index))
-        self._keyed_entries.append((index, keys))
+        self._recent.update(dict.fromkeys(keys, log_index))
+        self._keyed_entries.append((log_index, keys))
         return None
 
     def _are_new(self, keys: list[str], since: int) -> bool:
