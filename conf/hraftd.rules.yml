@@ -92,11 +92,14 @@ groups:
           description: The network, a disk, or a processor is slower than half a second.
 
       - alert: HraftdMemberLags
-        expr: hraftd_peer_lag_entries > 10000
+        # An entry may hold a thousand writes, so a member can lag by only a few.
+        expr: |
+          hraftd_peer_lag_entries > 10000
+            or (hraftd_peer_lag_seconds > 5 and hraftd_peer_linked == 1)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.peer }} is {{ $value }} entries behind the leader"
+          summary: "{{ $labels.peer }} is far behind the leader"
 
       - alert: HraftdSlowDisk
         expr: |

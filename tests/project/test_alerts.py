@@ -126,6 +126,14 @@ CASES = {
         },
         ["HraftdDiskFills"],
     ),
+    "a member lags by a few large entries": (
+        {
+            "hraftd_peer_lag_entries{instance='a', peer='b'}": "300x40",
+            "hraftd_peer_lag_seconds{instance='a', peer='b'}": "20x40",
+            "hraftd_peer_linked{instance='a', peer='b'}": "1x40",
+        },
+        ["HraftdMemberLags"],
+    ),
     "a member is gone": (
         {
             "hraftd_peer_linked{instance='a', peer='c'}": "0x40",

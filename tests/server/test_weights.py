@@ -127,7 +127,6 @@ def test_leader_refuses_commands_only_beyond_the_pending_weight():
     for weight in (999, 5000, 1):
         leader.propose(b"%d" % weight).addBoth(outcomes.append)
     assert [each.type for each in outcomes] == [Overloaded]
-    assert leader.backlog().unapplied_weight == 5999
     group.ticks(1)
     write(group, 1, 1)
     assert group.stores["a"].total == 6000

@@ -196,5 +196,3 @@ class Backlog:
     unsynced_bytes: int
     #: How long the running save has taken so far, in seconds; 0.0 if none is running.
     save_seconds: float
-    #: The work of applying the rest of the log; see :mod:`hraftd.raft.weights`.
-    unapplied_weight: int = 0
