@@ -62,10 +62,11 @@ class ClusterChanges:
         :return: fires with the index of the configuration that contains the server. For
             a voter, it fires only once the server has caught up and been promoted.
         """
-        rank = "member" if newcomer.suffrage is Suffrage.NONVOTER else "voter"
+        is_voter = newcomer.suffrage is not Suffrage.NONVOTER
+        rank = "voter" if is_voter else "member"
         return self._change(
             AddServer(newcomer, applicant),
-            on_follower,
+            on_follower if is_voter else self._policy_for(newcomer.id, on_follower),
             f"{newcomer.id} is not a {rank} yet; it may be catching up, or waiting to "
             "replace an unresponsive voter; try again",
         )
@@ -91,7 +92,7 @@ class ClusterChanges:
         """
         return self._change(
             RemoveServer(server_id, force or None),
-            on_follower,
+            self._policy_for(server_id, on_follower),
             f"{server_id} has not been removed yet, but the removal may still "
             "complete; try again",
         )
@@ -120,6 +121,13 @@ class ClusterChanges:
             "no node has taken over as leader yet, but the transfer may still "
             "complete; try again",
         ).addCallback(transferred)
+
+    def _policy_for(
+        self, leaving: str, on_follower: OnFollower | None
+    ) -> OnFollower | None:
+        """Forward if this node is a leader that leaves, since it hands over first."""
+        is_leaving = self._server.leads and leaving == self._server.server_id
+        return OnFollower.FORWARD if is_leaving else on_follower
 
     def _change(
         self, request: LeaderRequest, on_follower: OnFollower | None, on_timeout: str

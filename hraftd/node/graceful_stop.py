@@ -3,7 +3,8 @@ The first part of a node's stop, which lets its clients move to other nodes.
 
 The node keeps serving throughout, so that no request fails because of the stop:
 
-1. ``/readyz`` begins to fail, and a leader transfers its leadership.
+1. ``/readyz`` begins to fail, the node starts no more elections, and a leader transfers
+   its leadership.
 2. The client ports close, and every connection is told that it will end.
 3. The node answers the requests that it has read, or that were already on their way.
 
@@ -19,6 +20,8 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
 
+from hraftd.server.leadership.handover import HAND_OVER_SECONDS
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
@@ -29,10 +32,6 @@ if TYPE_CHECKING:
     from hraftd.node.listening import Listener
     from hraftd.server.raft_server import RaftServer
     from hraftd.web.site import HttpSite
-
-#: Timeout in seconds for transferring leadership. A transfer is quick, unless no other
-#: member is up to date and responding.
-HAND_OVER_SECONDS = 1.0
 
 #: Seconds for which clients that were redirected to a former leader can still connect.
 REDIRECT_SECONDS = 0.1
@@ -74,7 +73,7 @@ class GracefulStop(Service):
         end = self._clock.seconds() + SERVING_SECONDS
         self._server.health.record_stop_request()
         queues_left = self._site.end_lock_waits(HAND_OVER_SECONDS)
-        if self._server.leads:
+        if self._server.handover.is_needed:
             await self._hand_over()
         await queues_left
         await self.drain_clients(end - self._clock.seconds())

@@ -190,6 +190,12 @@ class Health:
         return Unfitness.NONE if self.free_disk_bytes is None else Unfitness.FULL_DISK
 
     @property
+    def reported_unfitness(self) -> Unfitness:
+        """Like :attr:`unfitness`, but also for what is no reason to give up leading."""
+        is_busy = self.is_stop_requested or self._core.has_backlog
+        return max(self.unfitness, Unfitness.BUSY) if is_busy else self.unfitness
+
+    @property
     def founder(self) -> str | None:
         """
         The node that this server has promised to follow when forming a new cluster.
@@ -356,6 +362,7 @@ class Health:
     def record_stop_request(self) -> None:
         """Record that this server will stop soon, though it still serves requests."""
         self.is_stop_requested = True
+        self._core.stop_campaigning()
 
     def record_draining(self) -> None:
         """Record that this server accepts no more proposals."""

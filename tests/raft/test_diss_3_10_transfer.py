@@ -36,7 +36,7 @@ from hraftd.raft.messages import (
 )
 from hraftd.raft.roles import Candidate, Follower
 from tests.raft.answers import accept, beat, fail, lapse, leading, respond_until_idle
-from tests.raft.one_server import member, save, server
+from tests.raft.one_server import campaign, member, save, server
 
 if TYPE_CHECKING:
     from hraftd.raft.consensus import ConsensusModule
@@ -115,6 +115,41 @@ def test_lagging_target_receives_a_snapshot_before_the_transfer() -> None:
     assert told(core) == ["c"]
 
 
+def test_transfer_ends_as_soon_as_the_target_declines_or_fails() -> None:
+    core = leading()
+    core.transfer_leadership("b")
+    [call] = save(core).early_calls
+    core.response_received(call, TimeoutNowResponse(core.current_term))
+    assert core.transferring_to is None
+    core.propose(b"x")
+    to_b, to_c = save(core).early_calls
+    core.transfer_leadership("b")
+    core.call_failed(to_c)
+    assert core.transferring_to == "b"
+    core.call_failed(to_b)
+    assert core.transferring_to is None
+
+
+def test_transfer_goes_on_if_the_target_may_be_campaigning() -> None:
+    core = leading()
+    core.transfer_leadership("b")
+    assert told(core) == ["b"]
+    core.call_failed(beat(core)[0])
+    assert core.transferring_to == "b"
+
+
+def test_server_that_is_about_to_stop_starts_no_election() -> None:
+    core = following()
+    core.stop_campaigning()
+    assert core.handle(NOW) == TimeoutNowResponse(2)
+    core = following()
+    calls = campaign(core)
+    core.stop_campaigning()
+    for call in calls:
+        core.response_received(call, RequestVoteResponse(2, True))
+    assert isinstance(core.role, Follower)
+
+
 def test_nothing_is_appended_during_a_transfer() -> None:
     """Otherwise the target's log would fall behind again (3.10; hashicorp 581)."""
     core = leading()
@@ -129,7 +164,7 @@ def test_nothing_is_appended_during_a_transfer() -> None:
             core.add_server(member("d"))
         with pytest.raises(TransferInProgress):
             core.remove_server("c")
-        accept(core, *save(core).early_calls)
+        save(core)
     assert core.log.between(1, core.log.last_index) == log
     assert core.configuration.get("d") is None
     assert told(core) == []

@@ -32,7 +32,7 @@ from hraftd.server.monitoring.fault_tolerance import silent_voters
 from hraftd.server.waiters import Waiters
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from hraftd.raft.configuration import Configuration, Server
     from hraftd.raft.consensus import ConsensusModule
@@ -104,6 +104,10 @@ class MembershipChanges:
     screen: Callable[[Server, Applicant | None], Server] = field(
         default=lambda it, _: it, init=False
     )
+    #: Hands over the leadership before this server loses its vote, if it is set.
+    before_leaving: Callable[[], Awaitable[None]] | None = field(
+        default=None, init=False
+    )
     _changes: Waiters[int, Change] = field(factory=Waiters, init=False)
     _stopped: bool = field(default=False, init=False)
 
@@ -136,6 +140,8 @@ class MembershipChanges:
                 before.with_server(claim)
             if server.id != core.server_id:
                 await self._check_addresses(server, known, applicant)
+            elif not after.is_voter(server.id):
+                await self._hand_over()
             if self._stopped:
                 raise Stopped("this server is not running")
             if core.configuration.get(server.id) != known:
@@ -303,6 +309,8 @@ class MembershipChanges:
             leader.check_change()
             if not force:
                 self._check_majority(server_id, core.configuration.without(server_id))
+            if server_id == core.server_id:
+                await self._hand_over()
             core.remove_server(server_id)
             self._wake()
         elif not any(
@@ -311,6 +319,23 @@ class MembershipChanges:
         ):
             raise NoSuchServer(f"the cluster has no member named {server_id}")
         return await self._until_committed(server_id, None)
+
+    async def _hand_over(self) -> None:
+        """
+        Leave it to a successor to take this server's vote, if one can be found.
+
+        :raises NotLeader: if one has been found.
+        :raises ChangeInProgress: if the checks of the change have become outdated.
+        """
+        if self.before_leaving is None:
+            return
+        before = self._core.configuration
+        await self.before_leaving()
+        if self._stopped:
+            raise Stopped("this server is not running")
+        self._core.check_leader()
+        if self._core.configuration is not before:
+            raise ChangeInProgress("another membership change came first; try again")
 
     def _until_committed(self, server_id: str, wanted: Server | None) -> Deferred[int]:
         """Return a Deferred that fires once the change is committed and applied."""

@@ -74,6 +74,8 @@ class Cluster:
     members: list[Machine] = field(factory=list)
     #: The machines with a disk that a member once had, which may start again.
     retired: list[Machine] = field(factory=list)
+    #: The hosts whose nodes are removed while they serve clients.
+    removed_hosts: set[str] = field(factory=set, init=False)
     #: The programs of the users and of the operator.
     clients: list[Program] = field(factory=list)
     #: The one of them that has last asked to renew a lock, until it has a response.

@@ -89,7 +89,9 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
     """
     # These take most of a schedule, so only some themes add them.
     lengthy = *SLIPS, *RETIREMENTS, "start old disk", "restore volumes", *IMPAIRMENTS
-    by_the_book = [action for action in ACTIONS if action not in lengthy]
+    # These matter only beside the clients that never retry.
+    planned = "overlap work", "retire leader"
+    by_the_book = [action for action in ACTIONS if action not in lengthy + planned]
     # An older backup or copy would need an older version of the class.
     by_the_book.remove("upgrade class")
     # A fault could keep the node from noticing that its address is useless.
@@ -505,12 +507,12 @@ def _in_memory(plan: Plan, rng: Random) -> Plan:
 
 def _planned_work(plan: Plan, rng: Random) -> Plan:
     """Do routine work without any fault, beside clients that never retry."""
-    others = "transfer", "take snapshot", "back up", "renew member"
+    others = "transfer", "take snapshot", "back up", "renew member", "retire leader"
     return evolve(
         plan,
-        size=max(plan.size, 3),
+        size=max(plan.size, rng.choice((3, 5))),
         faults=evolve(plan.faults, kinds=()),
-        actions=("restart", "restart", *_some(rng, others, 0.6)),
+        actions=("restart", "overlap work", *_some(rng, others, 0.6)),
         operator_pause=0.3,
         tasks=_with_tasks(plan, ["http without retries", "grpc without retries"]),
     )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING
 
 from attrs import evolve
@@ -61,6 +61,53 @@ class Members:
         async with self._upkeep.working_on(machine):
             await self._upkeep.stop(machine)
             machine.start()
+            await self._upkeep.until_whole()
+        return True
+
+    async def overlap_work(self) -> bool:
+        """Restart as many members at once as the majority allows, beside a transfer."""
+        cluster, upkeep, rng = self._cluster, self._upkeep, self._rng
+        machines = rng.sample(cluster.members, len(cluster.members))
+        if rng.random() < 0.8:
+            machines.sort(key=lambda it: not (it.running and it.running.leads))
+        machines = machines[: (len(machines) - 1) // 2]
+        async with AsyncExitStack() as stack:
+            for machine in machines:
+                await stack.enter_async_context(upkeep.working_on(machine))
+            if rng.random() < 0.3:
+                self._user.start("ops.transfer", self._transfer())
+            for machine in rng.sample(machines, len(machines)):
+                await self._user.sleep(rng.choice((0.0, 0.0, 0.003, 0.02)))
+                machine.is_enabled = False
+                machine.stop()
+            for machine in machines:
+                await upkeep.stop(machine)
+            await upkeep.start(machines)
+            await upkeep.until_whole()
+        return bool(machines)
+
+    async def _transfer(self) -> None:
+        with suppress(HraftdError):
+            await self._user.client.transfer(self._rng.choice(self._cluster.members).id)
+
+    async def retire_leader(self) -> bool:
+        """Remove the leader while it runs, or take its vote for a while."""
+        cluster = self._cluster
+        leaders = [one for one in cluster.members if one.running and one.running.leads]
+        if len(cluster.members) < 3 or not leaders:
+            return False
+        old = leaders[0]
+        async with self._upkeep.working_on(old):
+            if len(cluster.members) > 3 and self._rng.random() < 0.5:
+                cluster.removed_hosts.add(old.host)
+                await self._upkeep.remove_member(old.id)
+                await self._upkeep.stop(old)
+                cluster.set_members(each for each in cluster.members if each is not old)
+                cluster.retired.append(old)
+            else:
+                await self._set_vote(old, is_voter=False)
+                await self._user.sleep(0.5)
+                await self._set_vote(old, is_voter=True)
             await self._upkeep.until_whole()
         return True
 

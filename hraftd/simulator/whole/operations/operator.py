@@ -56,6 +56,8 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "replace": lambda operator: operator.members.replace(),
     "restart": lambda operator: operator.members.restart(),
     "renew member": lambda operator: operator.members.renew(),
+    "overlap work": lambda operator: operator.members.overlap_work(),
+    "retire leader": lambda operator: operator.members.retire_leader(),
     "move": lambda operator: operator.members.move(),
     "move all": lambda operator: operator.members.move_all(),
     "back up": lambda operator: operator.backups.take(),

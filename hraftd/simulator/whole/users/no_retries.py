@@ -52,7 +52,8 @@ async def _choose_host(user: User) -> str | None:
 
 def _judge(user: User, host: str, outcome: object, *, is_success: bool) -> None:
     user.cluster.transcript.seen["Judged during planned work"] += 1
-    if not (is_success or user.cluster.options.limits.may_overload):
+    is_excused = user.cluster.options.limits.may_overload
+    if not (is_success or is_excused or host in user.cluster.removed_hosts):
         user.verdict.fail(Promise.PLANNED_WORK, f"a call to {host} ends with {outcome}")
 
 

@@ -1,0 +1,120 @@
+"""A leader that leaves finds a successor that stays, and finishes its writes first."""
+
+from __future__ import annotations
+
+from itertools import combinations
+
+import pytest
+from attrs import evolve
+
+from hraftd.interfaces import Applied
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Set
+from hraftd.raft.configuration import Suffrage
+from hraftd.raft.errors import NotLeader
+from hraftd.raft.messages import Unfitness
+from hraftd.raft.outbox import MAX_COMMITTED
+from hraftd.raft.ready import Timing
+from tests.tools.servers import Group, member, set_command
+
+
+def cluster(names, **options):
+    group = Group(**options)
+    group.first(names[0])
+    for name in names[1:]:
+        group.join(name)
+    group.ticks(5)
+    return group
+
+
+def outcome(group, answer, ticks=400):
+    outcomes = []
+    answer.addBoth(outcomes.append)
+    group.until(lambda: bool(outcomes), ticks)
+    return outcomes[0]
+
+
+def stop(group, name):
+    group.servers[name].health.record_stop_request()
+
+
+@pytest.mark.parametrize("stopping", [*combinations("bcd", 1), *combinations("bcd", 2)])
+@pytest.mark.parametrize("leave", [stop, Group.kill])
+def test_successor_is_not_a_server_that_leaves_at_the_same_time(stopping, leave):
+    group = cluster("abcde")
+    leader = group.leader()
+    for name in stopping:
+        leave(group, name)
+    written = leader.propose(set_command("a", "1"))
+    # That is too soon for any timeout.
+    outcome(group, leader.hand_over(1.0), ticks=10)
+    assert group.leader().server_id not in ("a", *stopping)
+    assert isinstance(outcome(group, written), Applied)
+
+
+@pytest.mark.parametrize("timeout", [20, 80])
+def test_leader_does_not_wait_if_all_others_are_stopping(timeout):
+    group = cluster("abc", timing=Timing(election_timeout=timeout))
+    for name in "abc":
+        stop(group, name)
+    outcome(group, group.leader().hand_over(1.0), ticks=2)
+    assert group.leader().server_id == "a"
+
+
+def test_candidate_that_is_told_to_stop_hands_over_once_it_leads():
+    group = cluster("abc")
+    group.disk("b").hold()
+    group.settled(group.servers["a"].transfer_leadership("b").addErrback(lambda _: 0))
+    stop(group, "b")
+    handed_over = group.servers["b"].hand_over(1.0)
+    group.disk("b").release()
+    assert group.leader().server_id == "b"
+    outcome(group, handed_over, ticks=10)
+    assert group.leader().server_id != "b"
+
+
+def test_successor_that_has_applied_its_log_is_preferred():
+    group = cluster("abc")
+    assert group.leader().consensus.check_leader().successor == "c"
+    # A command that never ends keeps c from applying the rest.
+    committed = group.servers["c"]._driver.committed
+    committed._apply_in_steps = lambda *_: iter(lambda: None, 0)
+    pairs = tuple((str(number), "") for number in range(3200))
+    for _ in range(2 * MAX_COMMITTED // 100 + 1):
+        group.settled(group.leader().propose(encode_command(Set(pairs))))
+    group.ticks(5)
+    assert group.servers["c"].health.reported_unfitness is Unfitness.BUSY
+    outcome(group, group.leader().transfer_leadership(None))
+    assert group.leader().server_id == "b"
+
+
+CHANGES = {
+    "removal": lambda server: server.remove_server("a"),
+    "demotion": lambda server: server.add_server(
+        evolve(member("a"), suffrage=Suffrage.NONVOTER)
+    ),
+}
+
+
+def leaving_as_a_node_does(group):
+    leader = group.leader()
+    leader._driver.changes.before_leaving = leader.handover.before_leaving
+    return leader
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_leader_leaves_its_own_change_to_a_successor_that_is_ready(change):
+    group = cluster("abc")
+    refusal = outcome(group, CHANGES[change](leaving_as_a_node_does(group)))
+    assert refusal.check(NotLeader)
+    assert isinstance(outcome(group, CHANGES[change](group.leader())), int)
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_leader_without_a_successor_makes_its_own_change(change):
+    group = cluster("abc")
+    for name in "bc":
+        stop(group, name)
+    index = outcome(group, CHANGES[change](leaving_as_a_node_does(group)))
+    assert isinstance(index, int)
+    assert not group.servers["a"].configuration.is_voter("a")
