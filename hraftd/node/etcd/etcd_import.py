@@ -131,7 +131,12 @@ class EtcdImport:
     def _recover(self, directory: Path, now: float) -> None:
         """Make the revisions continue from the time of day, or else from the bump."""
         members = sorted(self._configuration.servers, key=lambda it: it.id)
-        bump = self._state.bump if self._id == source_of(members) else 0
+        source = source_of(members)
+        _log.info(
+            "--bump-revision makes this import a recovery, which waits for {source}",
+            source=source,
+        )
+        bump = self._state.bump if self._id == source else 0
         with stopped_node(directory, self._system.tuning) as node:
             for warning in node.index_warnings(members, now, bump):
                 _log.warn("importing a snapshot: {warning}", warning=warning)
