@@ -586,10 +586,11 @@ class Lock:
                     entry.choose(index)
                     self._flag = entry.flag
                 gives_way = can_wait and may_see_queue and condition != self.condition
+                read = entry.inspected()
                 taking = self._client.transact(
                     [condition, *entry.conditions()] if gives_way else [condition],
-                    [Set(self.name, self._value, self._ttl), *entry.removed()],
-                    [Get(self.name), *entry.renewed()],
+                    [Set(self.name, self._value, self._ttl), *read, *entry.removed()],
+                    [Get(self.name), *read, *entry.renewed()],
                     timeout=min(self._timeout, left),
                 )
                 try:
@@ -610,6 +611,8 @@ class Lock:
                     # A queued program keeps waiting while there is no majority.
                     await sleep(self._reactor, PAUSE)
                     continue
+                if read:
+                    entry.record_inspection(outcome.results[1])
                 if outcome.succeeded:
                     if condition != self.condition and self._is_nearly_over(began):
                         # Renew it first, rather than lose it as the work begins.
@@ -684,7 +687,8 @@ class Lock:
         """
         entry = self._queue_entry.removed()
         self._queue_entry.leave()
-        return Removal(self.condition, entry, self._flag)
+        successor = self._queue_entry.successor if self._flag else None
+        return Removal(self.condition, entry, self._flag, successor)
 
     async def _remove(self, removal: Removal) -> str | None:
         return await removal.send(self._client, min(self._timeout, self._ttl))

@@ -1,10 +1,16 @@
 """Waiters get a lock in the order of their requests."""
 
+from contextlib import asynccontextmanager
+from itertools import pairwise
 from random import Random
+from unittest.mock import Mock
 
 import pytest
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred, gatherResults, succeed
 
+from hraftd.client import Set
+from hraftd.client.locking import lock_queue, queue_reader
+from hraftd.client.locking.waiter_group import WaiterGroup
 from hraftd.client.transport.waiters import sleep
 from tests.client import A, FakeResponse, World
 from tests.client.test_locks import RealWorld, leave, take
@@ -59,6 +65,119 @@ def test_dead_waiter_never_makes_a_request_for_a_free_lock_fail(wait, delay):
     add_dead_waiter(world, "job")
     leave(world, holder)
     assert world.result_of(world.other.lock("job", 9, wait=wait).acquire(), delay + 0.1)
+
+
+def queue_up(world, kinds, granted, monkeypatch, work=None):
+    """
+    Add a waiter for each letter.
+
+    ``L`` and ``M`` are two live clients, and ``D`` is one that dies. Each ``S`` is a
+    separate client, and so is each ``O``, which is old and ignores roll calls.
+    """
+
+    async def take_turn(client, place):
+        async with client.lock("job", 60):
+            granted.append(place)
+            await (work or succeed(None))
+
+    clients = {kind: world.new_client((A,)) for kind in "LMD"}
+    for place, kind in enumerate(kinds):
+        with monkeypatch.context() as patch:
+            if kind in "SO":
+                clients[kind] = world.new_client((A,))
+            if kind == "O":
+                clients[kind].watch = without_sets(clients[kind].watch)
+                patch.setattr(lock_queue, "_SUFFIX_BYTES", 8)
+            Deferred.fromCoroutine(take_turn(clients[kind], place))
+            world.pass_time(0.03, step=0.01)
+    world.pass_time(0.05)
+    clients["D"]._session.connections.exchange = lambda *_: Deferred()
+
+
+def without_sets(watch):
+    @asynccontextmanager
+    async def watch_removals(*arguments, **options):
+        async with watch(*arguments, **options) as changes:
+            yield (change async for change in changes if change.kind != "set")
+
+    return watch_removals
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "kinds",
+    ["D" * 40 + "L", "DL" * 10, "DDOLDOLL", "DSSDS", "LDDLODL", "LM" * 10 + "DLSML"],
+)
+def test_dead_waiters_cost_a_few_seconds_and_nobodys_place(kinds, monkeypatch):
+    world, granted = RealWorld(), []
+    holder = take(world, world.client.lock("job", 60))
+    queue_up(world, kinds, granted, monkeypatch)
+    leave(world, holder)
+    # The stall is noticed at the next renewal, and two seconds of grace follow.
+    live = [place for place, kind in enumerate(kinds) if kind != "D"]
+    world.until(lambda: len(granted) == len(live), lock_queue.LONGEST_PAUSE + 2.5)
+    assert granted == live
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("kinds", ["DSLODLS", "DLMLDOML"])
+def test_roll_call_keeps_the_entries_of_live_waiters(kinds, monkeypatch):
+    world, granted = RealWorld(), []
+    holder = take(world, world.client.lock("job", 60))
+    queue_up(world, kinds, granted, monkeypatch, work=Deferred())
+    entries = world.result_of(world.client.list("job/waiting/")).items
+    leave(world, holder)
+    world.until(lambda: granted == [1])
+    # This is well before the next regular renewals.
+    world.pass_time(1.5)
+    queue = world.result_of(world.client.list("job/waiting/")).items
+    live = [it.key for it, kind in zip(entries, kinds, strict=True) if kind != "D"]
+    assert [item.key for item in queue] == live[1:]
+
+
+@pytest.mark.medium
+def test_waiters_of_one_client_share_their_renewals(monkeypatch):
+    world, granted, waiters = RealWorld(), [], 20
+    holder = take(world, world.client.lock("job", 600))
+    queue_up(world, "L" * waiters, granted, monkeypatch)
+    before = world.result_of(world.client.list("job/waiting/"))
+    world.pass_time(4 * lock_queue.LONGEST_PAUSE, step=0.25)
+    after = world.result_of(world.client.list("job/waiting/"))
+    assert len(after.items) == waiters
+    assert after.index - before.index < 2 * waiters
+    assert len(world.network.open_connections) < waiters / 2
+    leave(world, holder)
+    world.until(lambda: granted == list(range(waiters)), 1)
+    world.pass_time(0.1)
+    assert world.result_of(world.client.list("job")).items == ()
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_shared_renewal_leaves_no_entry_behind_and_wakes_on_failure(is_refused):
+    world = RealWorld()
+    group, member = WaiterGroup.of(world.client, "q/"), Mock()
+    member.delegate_renewal.return_value = Set("q" * (9999 if is_refused else 1), "")
+    group.add("q", member)
+    group.renew()
+    group.discard("q")
+    world.pass_time(0.2)
+    assert (world.get("q"), member.wake.called) == (None, is_refused)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("spread", [1, 5, 10**9])
+def test_search_finds_the_entry_ahead_among_ties_and_other_keys(spread, monkeypatch):
+    monkeypatch.setattr(queue_reader, "_SEARCH_PAGE", 3)
+    world, rng = RealWorld(), Random(spread)
+    keys = sorted(
+        f"q/{rng.randrange(spread):016x}-{rng.randbytes(rng.choice((8, 9))).hex()}"
+        for _ in range(40)
+    )
+    others = [f"{key}/{number}" for key in keys[::7] for number in range(4)]
+    world.result_of(world.client.set_all(dict.fromkeys(keys + others, "")))
+    reader = queue_reader.QueueReader(world.client, "q/")
+    for ahead, key in list(pairwise(keys))[::3]:
+        assert world.result_of(reader.predecessor(key, keys[0])) == ahead
 
 
 @pytest.mark.parametrize("may_use_queue", [True, False])

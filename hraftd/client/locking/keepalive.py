@@ -46,6 +46,8 @@ class Removal:
     also: Sequence[Operation] = ()
     #: The flag of a queue that the program has been in, to remove if that is empty.
     flag: str | None = None
+    #: An entry of that queue. If it still exists, the queue need not be listed.
+    successor: str | None = None
 
     async def send(self, client: KeyIterators, timeout: float) -> str | None:
         """
@@ -57,13 +59,16 @@ class Removal:
         """
         session, key = client._session, self.condition.key
         then, otherwise = [Delete(key), *self.also], [Get(key), *self.also]
+        if self.successor is not None:
+            then.append(Get(self.successor))
         call = _transaction(client, self.condition, then, otherwise, timeout)
         deadline = session.seconds() + timeout
         found = None
         with suppress(HraftdError):
             outcome = await session.attempts(call, session.waiter)
             found = None if outcome.succeeded else outcome.results[0]
-            if self.flag is not None:
+            has_waiter = outcome.succeeded and self.successor and outcome.results[-1]
+            if self.flag is not None and not has_waiter:
                 await _remove_unused_flag(client, self.flag, deadline)
         if session.is_closed:
             await session.connections.close()

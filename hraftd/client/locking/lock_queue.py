@@ -4,6 +4,7 @@ The queue of programs that wait for a lock.
 Each waiter has a key of its own, its *queue entry*, whose name records when the waiter
 arrived. The first waiter watches the lock, and every other waiter watches the entry
 ahead of its own, so releasing the lock wakes one program rather than all of them.
+The waiters of one client share that work (:mod:`hraftd.client.locking.waiter_group`).
 
 A transaction cannot ask whether the queue is empty, so waiters also set a *flag*. While
 it exists, only the first waiter takes the lock. The last to leave removes it, and a
@@ -13,20 +14,29 @@ a program that lists or watches the queue sees only waiters.
 
 Safety does not depend on the queue: a lock belongs to the program that creates its key.
 Each waiter looks at that key whenever it renews its entry. If the first waiter leaves
-the lock free, the others delete its entry; should it be alive, it regains its place at
+the lock free, another deletes its entry; should it be alive, it regains its place at
 its next renewal.
+
+Waiters often die together, so the same transaction begins a *roll call*: it marks every
+other entry and shortens its TTL. A waiter that sees the mark on the entry ahead renews
+its own at once, and the entries of the dead expire together. Clients up to 1.1.0 ignore
+the mark, so their entries are given until their next regular renewal.
 """
 
 from __future__ import annotations
 
-import re
+from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING
 from zlib import crc32
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from hraftd.client.errors import Closed, Compacted, HraftdError, Refused
-from hraftd.client.transactions import Absent, ChangedAt, Delete, Set
+from hraftd.client.locking.queue_reader import QueueReader
+from hraftd.client.locking.waiter_group import WaiterGroup
+from hraftd.client.responses import VersionedValue
+from hraftd.client.transactions import Absent, ChangedAt, Delete, Get, Set
 from hraftd.client.transport.waiters import sleep
 from hraftd.common.timeouts import with_timeout
 
@@ -46,7 +56,19 @@ _GRACE = 1.0
 #: The queue's keys contain only this much of a lock's name, which limits their length.
 _MAX_NAME = 200
 
-_ENTRY_NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]+")
+#: A waiter that is not among this many has to search for the entry ahead of its own.
+_NEAR_HEAD = 16
+
+#: The random bytes in an entry's name. Clients that ignore roll calls use fewer.
+_SUFFIX_BYTES = 9
+
+#: The value of an entry during a roll call, until its waiter renews it.
+_ROLL_CALL = "(awaiting renewal)"
+
+#: The most entries in one roll call, and the seconds that each adds to the time to
+#: answer it, since all waiters answer at once.
+_MAX_ROLL_CALL = 5000
+_SECONDS_PER_ANSWER = 0.002
 
 
 class QueueEntry:
@@ -56,6 +78,7 @@ class QueueEntry:
     :ivar key: the entry's key; empty while the program is not queued. Keys sort in
         order of arrival.
     :ivar flag: the key that exists while the queue has waiters.
+    :ivar successor: the entry that was next when this one was last seen to be first.
     """
 
     def __init__(
@@ -70,6 +93,7 @@ class QueueEntry:
         """
         self._client = client
         self._reactor = client._session.reactor
+        self._seconds = client._session.seconds
         self._lock = lock
         self._holder = holder
         self._renewal_interval = min(ttl / 3, LONGEST_PAUSE)
@@ -78,12 +102,16 @@ class QueueEntry:
             self._queue_prefix += f"{crc32(lock.encode()):08x}/"
         self.flag = self._queue_prefix.removesuffix("/") + "~"
         self.key = ""
+        self.successor: str | None = None
+        self._reader = QueueReader(client, self._queue_prefix)
         self._is_first = False
-        #: The first waiter's entry when the lock was found free, and since when.
-        self._head: ChangedAt | None = None
-        self._head_since = 0.0
+        self._group = WaiterGroup.of(client, self._queue_prefix)
+        #: When the group last renewed the entry during the current wait.
+        self._renewed_at = -inf
+        self._promoted: Deferred[None] = succeed(None)
+        self._checking: Deferred[None] = succeed(None)
         self._watching: Deferred[None] | None = None
-        self._woken: Deferred[None] = Deferred()
+        self._woken: Deferred[bool] = Deferred()
 
     def choose(self, index: int) -> None:
         """
@@ -94,20 +122,38 @@ class QueueEntry:
             same index or a smaller one.
         """
         # Several requests may share a log entry, so a random suffix breaks ties.
-        suffix = self._client._session.random_hex(8)
+        suffix = self._client._session.random_hex(_SUFFIX_BYTES)
         self.key = f"{self._queue_prefix}{index:016x}-{suffix}"
+        self._group.add(self.key, self)
 
     def conditions(self) -> list[Absent]:
         """Return the conditions under which taking the lock passes no waiter."""
         return [] if self._is_first else [Absent(self.flag)]
 
+    def inspected(self) -> list[Get]:
+        """Return a read of the entry, if other waiters rely on this one to follow."""
+        is_needed = self._group.is_foremost(self.key) and self._group.has_others()
+        return [Get(self.key)] if is_needed else []
+
+    def record_inspection(self, found: object) -> None:
+        """Renew the group's entries if its watch may have missed a roll call."""
+        if not isinstance(found, VersionedValue) or found.value == _ROLL_CALL:
+            self._group.renew(except_key=self.key)
+
     def renewed(self) -> list[Set]:
         """Return the operations that create or renew the entry (none if not queued)."""
         if not self.key:
             return []
-        entry = Set(self.key, self._holder, self._renewal_interval * 3)
         # The flag has to outlast the entries of all waiters, whatever their TTLs.
-        return [entry, Set(self.flag, "", LONGEST_PAUSE * 3)]
+        return [self._renewal(), Set(self.flag, "", LONGEST_PAUSE * 3)]
+
+    def _renewal(self) -> Set:
+        return Set(self.key, self._holder, self._renewal_interval * 3)
+
+    def delegate_renewal(self) -> Set:
+        """See :class:`hraftd.client.locking.waiter_group.Member`."""
+        self._renewed_at = self._seconds()
+        return self._renewal()
 
     def removed(self) -> list[Delete]:
         """Return the operations that remove the entry (none if not queued)."""
@@ -122,81 +168,98 @@ class QueueEntry:
         :param seconds: the maximum time to wait.
         :param is_free: whether that attempt has left a free lock to other waiters.
         """
-        now = self._client._session.seconds
-        deadline = now() + seconds
-        earlier = None
-        if is_free:
-            self._stop_watching()
-            if not (earlier := await self._live_predecessors(seconds)):
-                return
-            seconds = min(deadline - now(), _GRACE)
+        if is_free and self._is_first:
+            return
+        if is_free and self._checking.called and self._group.is_foremost(self.key):
+            # A moving queue also leaves the lock free, so the watch stays open.
+            self._checking = Deferred.fromCoroutine(self._check_first_waiter())
         self._woken = Deferred()
         if self._watching is None:
-            self._watching = Deferred.fromCoroutine(self._until_next(index, earlier))
-            self._watching.addBoth(self._wake)
-        seconds = min(seconds, self._renewal_interval)
-        await with_timeout(self._reactor, seconds, self._woken, lambda: None)
+            self._watching = Deferred.fromCoroutine(self._until_next(index, is_free))
+            self._watching.addBoth(self._watch_ended)
+        interval, began = self._renewal_interval, self._seconds()
+        self._renewed_at = -inf
+        woken, pause = self._woken, min(seconds, interval)
+        while await with_timeout(self._reactor, pause, woken, lambda: True):
+            now = self._seconds()
+            pause = self._renewed_at + interval - now
+            if pause < _RETRY_PAUSE:
+                self._group.renew(except_key=self.key)
+                break
+            # Only an attempt shows a stalled queue, or the holder to name on giving up.
+            if self._group.is_foremost(self.key) or now + interval >= began + seconds:
+                break
+            woken = self._woken = Deferred()
 
-    async def _predecessors(self, timeout: float | None = None) -> list[Item]:
-        """Return the entries ahead of this one, and record if there are none."""
+    async def _predecessors(self, count: int = 2) -> list[Item]:
+        """Return up to ``count`` entries from the head, and record if none is ahead."""
         if self._is_first:
             return []
-        prefix = self._queue_prefix
         try:
-            page = await self._client.list(
-                prefix, limit=1000, level="linearizable", timeout=timeout
-            )
+            entries = await self._reader.entries(count)
         except Refused:
             # A program that may not read the queue would never learn of its turn.
             self._is_first = True
             raise
-        earlier = [
-            item
-            for item in page.items
-            if item.key < self.key and _ENTRY_NAME.fullmatch(item.key, len(prefix))
-        ]
-        self._is_first = not earlier
+        earlier = [item for item in entries if item.key < self.key]
+        if not earlier:
+            self._is_first = True
+            self.successor = next((it.key for it in entries if it.key > self.key), None)
         return earlier
 
-    async def _live_predecessors(self, seconds: float) -> list[Item]:
-        """
-        Check on the waiters that a free lock is left to, and delete a dead first one.
+    async def _check_first_waiter(self) -> None:
+        """Pass the first waiter if it leaves the lock free for too long."""
+        # The next attempt that finds the lock free checks again.
+        with suppress(HraftdError, CancelledError):
+            while earlier := await self._predecessors():
+                head = earlier[0]
+                await sleep(self._reactor, _GRACE)
+                # Each attempt of a live waiter changes or deletes its entry.
+                if head not in await self._predecessors():
+                    break
+                if not await self._evict(head):
+                    break
+        if self._is_first:
+            # The program may stop waiting, and could not cancel a running coroutine.
+            self._reactor.callLater(0, self.wake)
 
-        :return: their entries; none if the caller should try again without waiting.
-        """
-        session = self._client._session
-        timeout = min(max(seconds, _RETRY_PAUSE), session.timeout)
-        try:
-            if not (earlier := await self._predecessors(timeout)):
-                return []
-            head = earlier[0]
-            # Each attempt of a live waiter changes or deletes its entry.
-            is_unchanged = ChangedAt(head.key, head.index)
-            if is_unchanged != self._head:
-                self._head, self._head_since = is_unchanged, session.seconds()
-            if session.seconds() < self._head_since + _GRACE:
-                return earlier
-            delete = Delete(head.key)
-            await self._client.transact([is_unchanged], [delete], timeout=timeout)
-        except HraftdError:
-            await sleep(self._reactor, _RETRY_PAUSE)
-        return []
+    async def _evict(self, head: Item) -> bool:
+        """Delete the first entry and begin a roll call, unless the queue has moved."""
+        has_stalled = Absent(self._lock), ChangedAt(head.key, head.index)
+        delete = Delete(head.key)
+        if head.value != _ROLL_CALL:
+            others = await self._reader.entries(_MAX_ROLL_CALL, head.key)
+            marks = [_marked(item, len(others)) for item in others]
+            # A node's limits may not allow a transaction of this size.
+            with suppress(Refused):
+                outcome = await self._client.transact(has_stalled, [delete, *marks])
+                return outcome.succeeded
+        return (await self._client.transact(has_stalled, [delete])).succeeded
 
-    async def _until_next(self, index: int, earlier: list[Item] | None) -> None:
+    async def _until_next(self, index: int, is_free: bool) -> None:
         """
-        Wait for the preceding waiter to leave the queue.
+        Wait for the preceding waiter to leave the queue, and answer roll calls.
 
         If this program is first in the queue, wait for the lock to be released instead.
-
-        :param earlier: the preceding entries, if they have just been read.
         """
         try:
-            earlier = earlier or await self._predecessors()
+            if not self._group.is_foremost(self.key):
+                self._promoted = Deferred()
+                await self._promoted
+                await self._predecessors()
+                return
+            earlier = await self._predecessors(_NEAR_HEAD)
+            if is_free and not earlier:
+                return
             ahead = earlier[-1].key if earlier else self._lock
+            if len(earlier) == _NEAR_HEAD:
+                ahead = await self._reader.predecessor(self.key, ahead)
             async with self._client.watch(ahead, after=index) as changes:
                 async for change in changes:
                     if change.key == ahead and change.kind != "set":
                         break
+                    if change.key == ahead and change.value == _ROLL_CALL:
+                        self._group.renew()
             await self._predecessors()
         except Closed:
             return
@@ -205,21 +268,38 @@ class QueueEntry:
             await sleep(self._reactor, _RETRY_PAUSE)
         except HraftdError:
             # The program tries for the lock again anyway, after a delay.
-            await sleep(self._reactor, self._renewal_interval)
+            pause = _RETRY_PAUSE if is_free else self._renewal_interval
+            await sleep(self._reactor, pause)
 
-    def _wake(self, result: object) -> None:
+    def _watch_ended(self, result: object) -> None:
         self._watching = None
+        self.wake()
+
+    def promote(self) -> None:
+        """See :class:`hraftd.client.locking.waiter_group.Member`."""
+        if not self._promoted.called:
+            self._promoted.callback(None)
+
+    def wake(self) -> None:
+        """See :class:`hraftd.client.locking.waiter_group.Member`."""
         if not self._woken.called:
-            self._woken.callback(None)
+            self._woken.callback(False)
 
     def leave(self) -> None:
         """Stop waiting for the lock."""
-        self.key, self._is_first, self._head = "", False, None
-        self._stop_watching()
-
-    def _stop_watching(self) -> None:
+        self._group.discard(self.key)
+        self.key, self._is_first = "", False
         # A coroutine that still awaits the old Deferred is being closed, and must not
         # be resumed.
         self._woken = Deferred()
+        self._checking.cancel()
         if self._watching is not None:
             self._watching.cancel()
+
+
+def _marked(entry: Item, waiters: int) -> Set:
+    """Return the write that lets an entry expire unless its waiter is alive."""
+    seconds = LONGEST_PAUSE
+    if len(entry.key.rpartition("-")[2]) == 2 * _SUFFIX_BYTES:
+        seconds = min(seconds, waiters * _SECONDS_PER_ANSWER)
+    return Set(entry.key, _ROLL_CALL, _GRACE + seconds)

@@ -1,0 +1,93 @@
+"""
+Lets the waiters of one client share their work in a lock's queue.
+
+With a watch and renewals of its own for each, a thousand waiting tasks would keep the
+program so busy that the first of them could not take its turn. So only the foremost
+follows the queue, and any of them renews the entries of all.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from typing import TYPE_CHECKING, Protocol
+from weakref import WeakValueDictionary
+
+from attrs import define, field
+from twisted.internet.defer import CancelledError, Deferred
+
+from hraftd.client.errors import HraftdError
+from hraftd.client.transactions import Delete
+
+if TYPE_CHECKING:
+    from hraftd.client.keys import KeyIterators
+    from hraftd.client.transactions import Set
+
+#: The most entries in one transaction.
+_BATCH = 1000
+
+#: By the id of a client, which its group keeps alive, and the prefix of a queue.
+_groups: WeakValueDictionary[tuple[int, str], WaiterGroup] = WeakValueDictionary()
+
+
+class Member(Protocol):
+    """A waiter in a group."""
+
+    def delegate_renewal(self) -> Set:
+        """Return the write that renews the entry, and rely on the caller to make it."""
+
+    def wake(self) -> None:
+        """Make an attempt for the lock, which also renews the entry."""
+
+    def promote(self) -> None:
+        """Begin to follow the queue, as the foremost member."""
+
+
+@define(eq=False)
+class WaiterGroup:
+    """The waiters of one client in one queue."""
+
+    _client: KeyIterators
+    _members: dict[str, Member] = field(factory=dict)
+    #: The keys of their entries, sorted.
+    _keys: list[str] = field(factory=list)
+
+    @staticmethod
+    def of(client: KeyIterators, prefix: str) -> WaiterGroup:
+        """Return a client's group for a queue. It lasts while anything refers to it."""
+        return _groups.setdefault((id(client), prefix), WaiterGroup(client))
+
+    def add(self, key: str, member: Member) -> None:
+        self._members[key] = member
+        insort(self._keys, key)
+
+    def discard(self, key: str) -> None:
+        """Remove a member, if there is one, and promote the next if it was foremost."""
+        if self._members.pop(key, None) is not None:
+            place = bisect_left(self._keys, key)
+            del self._keys[place]
+            if place == 0 and self._keys:
+                promote = self._members[self._keys[0]].promote
+                self._client._session.reactor.callLater(0, promote)
+
+    def is_foremost(self, key: str) -> bool:
+        return self._keys[:1] == [key]
+
+    def has_others(self) -> bool:
+        return len(self._keys) > 1
+
+    def renew(self, except_key: str | None = None) -> None:
+        """Renew the entries in the background. If that fails, each member tries."""
+        keys = [key for key in self._keys if key != except_key]
+        for start in range(0, len(keys), _BATCH):
+            Deferred.fromCoroutine(self._renew(keys[start : start + _BATCH]))
+
+    async def _renew(self, keys: list[str]) -> None:
+        members = [self._members[key] for key in keys]
+        try:
+            await self._client.transact([], [it.delegate_renewal() for it in members])
+            # The renewal may have brought back the entry of a waiter that has left.
+            if left := [Delete(key) for key in keys if key not in self._members]:
+                await self._client.transact([], left)
+        except (HraftdError, CancelledError):
+            for member in members:
+                self._client._session.reactor.callLater(0, member.wake)
