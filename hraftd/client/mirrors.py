@@ -22,6 +22,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hraftd.client.errors import Closed, NotAuthenticated, Refused, Unavailable
+from hraftd.client.failover.race import find_healthy_node
+from hraftd.client.mirror_snapshot import Snapshot
 from hraftd.client.transport.waiters import sleep
 from hraftd.common.timeouts import with_timeout
 
@@ -50,7 +52,7 @@ _FORKED = (
 #: Seconds for which a forked process waits for fresh keys before it uses its parent's.
 _RELOAD_SECONDS = 1.0
 
-#: The same for a mirror that has a cache, which leaves time to skip a silent node.
+#: The same for a mirror that has a cache, which leaves time to find a healthy node.
 _CACHE_SECONDS = 2.0
 
 #: It waits only this long if every node has failed by then.
@@ -89,12 +91,8 @@ class Mirrored(Mapping[str, str]):
     """
 
     @abstractmethod
-    def _now(self) -> dict[str, str]:
-        """
-        Return the current keys and values.
-
-        The dictionary is never mutated: an update replaces it with a new one.
-        """
+    def _now(self) -> Snapshot:
+        """Return the current keys and values."""
 
     def __getitem__(self, key: str) -> str:
         return self._now()[key]
@@ -143,7 +141,7 @@ class Mirror(Mirrored):
         #: Set while the password is refused, with the seconds until the next attempt.
         self._refusal: Refused | None = None
         self._login_pause = 1.0
-        self._values: dict[str, str] = {}
+        self._values = Snapshot({})
         #: The process that has filled the mirror; ``None`` before that.
         self._pid: int | None = None
         #: Why the mirror has ended; ``None`` before that.
@@ -151,7 +149,7 @@ class Mirror(Mirrored):
         self._filling = DeferredLock()
         self._is_followed = False
         #: The keys that the parent process had at the fork, if it had started.
-        self._inherited: dict[str, str] | None = None
+        self._inherited: Snapshot | None = None
         #: The index that ``_values`` has reached, and until when it is current.
         self._index: int | None = None
         self._current_until = -inf
@@ -262,7 +260,7 @@ class Mirror(Mirrored):
                 del self._waiting[waiting]
                 waiting.callback(None)
 
-    def _now(self) -> dict[str, str]:
+    def _now(self) -> Snapshot:
         self._check_not_ended()
         if self._pid != os.getpid():
             raise RuntimeError(_NOT_STARTED if self._pid is None else _FORKED)
@@ -276,7 +274,9 @@ class Mirror(Mirrored):
             raise self._error.with_traceback(None)
 
     def __repr__(self) -> str:
-        return f"<mirror of {self._error or self._values!r}>"
+        # The values may be secrets, and error reports show local variables.
+        state = repr(self._error) if self._error else f"{len(self._values)} keys"
+        return f"<mirror of {self._watch._prefix!r}: {state}>"
 
     def start(self) -> Deferred[Mirror]:
         """
@@ -309,7 +309,7 @@ class Mirror(Mirrored):
         self._error = parent._error
         if self._cache and parent._cache:
             # A daemon has changed its working directory by now.
-            self._cache.path = parent._cache.path
+            self._cache.files.path = parent._cache.files.path
         self._inherited = parent._inherited if parent._pid is None else parent._values
         return self._inherited is not None
 
@@ -335,7 +335,10 @@ class Mirror(Mirrored):
         asked = session.tick()
         cache = self._cache
         cached = cache.load() if cache and self._inherited is None else None
-        arrived = self._watch.arrived()
+        if cached is not None and len(session.endpoints.given) > 1:
+            arrived = Deferred.fromCoroutine(self._arrived_from_any_node())
+        else:
+            arrived = self._watch.arrived()
         if self._inherited is not None:
             arrived.addTimeout(_RELOAD_SECONDS, session.reactor)
         elif cached is not None:
@@ -347,6 +350,9 @@ class Mirror(Mirrored):
             await arrived
         except StopAsyncIteration:
             raise Closed("the mirror is closed") from None
+        except Refused as error:
+            await self._discard_cache_if_revoked(error)
+            raise
         except (Unavailable, TimeoutError) as error:
             if self._inherited is not None:
                 # A running mirror keeps its keys during an outage, even across a fork.
@@ -365,6 +371,25 @@ class Mirror(Mirrored):
         else:
             self._update()
             self._confirmed = asked
+
+    async def _arrived_from_any_node(self) -> None:
+        """Wait for the keys, without spending the cache's timeout on silent nodes."""
+        watch = self._watch
+        try:
+            if not watch.is_closed:
+                finding = find_healthy_node(watch._session, watch._prefix)
+                await watch._one_at_a_time(finding)
+        except CancelledError:
+            if not watch.is_closed:
+                raise
+            raise Closed("the mirror is closed") from None
+        await watch.arrived()
+
+    async def _discard_cache_if_revoked(self, error: Refused) -> None:
+        """Delete the cache if the cluster, not a proxy, denies access to its keys."""
+        if self._cache and error.code in ("not_authenticated", "not_allowed"):
+            self._cache.discard()
+            await self._cache.flush()
 
     def _with_cache_timeout(self, arrived: Deferred[None]) -> Deferred[None]:
         session = self._watch._session
@@ -422,14 +447,16 @@ class Mirror(Mirrored):
         except Unavailable:
             pass
         except Refused as error:
+            self._refusal, is_first = error, self._refusal is None
+            self._current_until = self._watch.current_until = -inf
+            await self._discard_cache_if_revoked(error)
             is_throttled = error.code == "login_throttled"
             if not (isinstance(error, NotAuthenticated) or is_throttled):
                 raise
-            if self._refusal is None:
+            if is_first:
                 text = "the mirror of %r cannot log in, and keeps trying: %s"
                 getLogger("hraftd.client").warning(text, self._watch._prefix, error)
-            self._refusal = error
-            self._current_until = self._watch.current_until = -inf
+            self._check_not_ended()
             await self._watch._one_at_a_time(self._back_off())
         else:
             self._refusal, self._login_pause = None, 1.0
@@ -460,30 +487,30 @@ class Mirror(Mirrored):
 
     def _update(self) -> bool:
         """Apply all changes that have arrived; return whether any value changed."""
-        before = values = self._values
-        is_first = self._index is None
+        before = self._values
+        changes: dict[str, str | None] = {}
+        is_resync = False
         tick = self._watch._session.tick()
         while (event := self._watch.take()) is not None:
-            if values is before:
-                values = before.copy()
             if not self._has_reached(event.index):
                 self._arrivals.append((event.index, tick))
             if event.kind == "resync":
-                values.clear()
-            elif event.value is None:
-                values.pop(event.key, None)
+                changes, is_resync = {}, True
             else:
-                values[event.key] = event.value
-        self._values = values
+                changes[event.key] = event.value
+        if not is_resync:
+            self._values = before.updated(changes)
+        else:
+            listed = {key: value for key, value in changes.items() if value is not None}
+            if listed != before.as_dict():
+                self._values = Snapshot(listed)
         self._index, self._current_until = self._watch.index, self._watch.current_until
         if self._cluster != self._watch.cluster:
             self._cluster, self._confirmed = self._watch.cluster, 0
             self._arrivals.clear()
-        has_changed = values is not before and values != before
-        cache = self._cache
-        is_unsaved = has_changed or is_first or (cache and cache.has_failed)
-        if cache and is_unsaved and self._index is not None:
-            cache.save(values, self._cluster, self._index)
+        has_changed = self._values is not before
+        if self._cache and self._index is not None and self._refusal is None:
+            self._cache.save(self._values, self._cluster, self._index)
         self._wake_waiters()
         return has_changed
 

@@ -1,18 +1,26 @@
 """Mirrors that start from a file, and that outlast a refused password."""
 
+import json
 import os
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from zlib import crc32
 
 import pytest
 
-from hraftd.client import Refused, Unavailable
-from hraftd.client.mirror_cache import MirrorCache
-from tests.client import HEAD, A, FakeResponse, World
+from hraftd.client import Closed, Refused, Unavailable
+from hraftd.client.mirror_files import MAX_OTHER_FILES, CacheFiles
+from tests.client import HEAD, SILENT, A, B, C, FakeResponse, World
 from tests.client.test_locks import RealWorld
 from tests.client.test_started_mirrors import OUTAGES, page, serve_one_key
 
 POSIX = pytest.mark.skipif(os.name == "nt", reason="it needs modes and pipes")
 
-WRONG_PASSWORD = FakeResponse(401, {"error": "wrong password"})
+ROOT = pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="it needs root")
+
+WRONG_PASSWORD = FakeResponse(401, {"error": "wrong", "code": "not_authenticated"})
+FORBIDDEN = FakeResponse(403, {"error": "no", "code": "not_allowed"})
 THROTTLED = FakeResponse(429, {"error": "too many", "code": "login_throttled"})
 
 
@@ -25,12 +33,16 @@ def path(tmp_path):
     return path
 
 
-def start_in_outage(path, prefix="k"):
-    world = World(A, timeout=3)
-    del world.network.sites[A]
+def start_in_outage(path, prefix="k", addresses=(A,)):
+    world = World(*addresses, timeout=3)
+    world.network.sites.clear()
     mirror = world.result_of(world.client.mirror(prefix, cache=path).start())
     assert world.clock.seconds() - World(A).clock.seconds() < 0.6
     return mirror
+
+
+def save(path, value, *addresses, cluster="cluster"):
+    CacheFiles(path, "k", addresses).save({"k": value}, cluster, 1)
 
 
 @pytest.mark.medium
@@ -45,6 +57,7 @@ def test_mirror_starts_from_its_cache_and_catches_up(path, outage, caplog):
     assert (mirror, mirror.is_current, seen) == ({"k": "old"}, False, [])
     world[A].otherwise = serve_one_key
     world.until(lambda: mirror.is_current)
+    world.pass_time(0.3)
     assert seen == [start_in_outage(path)] == [{"k": "1"}]
 
 
@@ -59,24 +72,159 @@ def test_cache_follows_changes_until_the_mirror_closes(path):
 
 
 def test_lagging_worker_does_not_replace_a_later_state(path):
-    world = World(A)
-    slow, fast = (MirrorCache(path, "k", world.clock) for _ in range(2))
-    for cache, index in (slow, 1), (fast, 3), (slow, 2):
-        cache.save({"k": str(index)}, "cluster", index)
-        world.result_of(cache.flush())
-    assert start_in_outage(path) == {"k": "3"}
+    slow, fast = (CacheFiles(path, "k", [A]) for _ in range(2))
+    for files, index in (slow, 1), (fast, 4), (slow, 2), (slow, 3):
+        files.save({"k": str(index)}, "cluster", index)
+    assert start_in_outage(path) == {"k": "4"}
     slow.save({"k": "new"}, "its replacement", 1)
-    world.result_of(slow.flush())
     assert start_in_outage(path) == {"k": "new"}
 
 
 def test_cache_follows_a_cluster_whose_indexes_have_fallen(path):
-    world = World(A)
-    cache = MirrorCache(path, "k", world.clock)
+    files = CacheFiles(path, "k", [A])
     for index in 90, 7:
-        cache.save({"k": str(index)}, "cluster", index)
-        world.result_of(cache.flush())
+        files.save({"k": str(index)}, "cluster", index)
     assert start_in_outage(path) == {"k": "7"}
+
+
+def test_each_environment_has_its_own_cache(path, caplog):
+    with pytest.raises(Unavailable):
+        start_in_outage(path, addresses=(B, C))
+    assert f"written for other addresses, {A}" in caplog.text
+    # A copy of a cluster's disks has the same id.
+    save(path, "production", A)
+    save(path, "staging", B, C)
+    CacheFiles(path, "l", [A]).save({"l": "another prefix"}, "cluster", 1)
+    assert start_in_outage(path) == {"k": "production"}
+    assert start_in_outage(path, addresses=(C,)) == {"k": "staging"}
+    assert start_in_outage(path, "l") == {"l": "another prefix"}
+
+
+def test_cache_follows_addresses_that_change_one_by_one(path):
+    assert start_in_outage(path, addresses=(A, B)) == {"k": "old"}
+    save(path, "old", A, B)
+    save(path, "old", B, C)
+    assert start_in_outage(path, addresses=(C,)) == {"k": "old"}
+    assert list(path.parent.iterdir()) == [path]
+    with pytest.raises(Unavailable):
+        start_in_outage(path)
+
+
+@pytest.mark.medium
+def test_ever_new_addresses_do_not_fill_the_disk(path):
+    for port in range(1, 3 * MAX_OTHER_FILES):
+        save(path, "temporary", f"tunnel:{port}")
+    assert len(list(path.parent.iterdir())) == 1 + MAX_OTHER_FILES
+    assert start_in_outage(path) == {"k": "old"}
+
+
+def test_file_without_addresses_serves_until_its_own_cluster_claims_it(path):
+    state = {"prefix": "k", "cluster": "production", "index": 1, "keys": {"k": "1.1.0"}}
+    body = json.dumps(state).encode()
+    path.write_bytes(b"hraftd mirror cache 1 %08x\n" % crc32(body) + body)
+    save(path, "staging", B, cluster="staging")
+    assert start_in_outage(path) == {"k": "1.1.0"}
+    assert start_in_outage(path, addresses=(B,)) == {"k": "staging"}
+    save(path, "1.1.0", A, cluster="production")
+    with pytest.raises(Unavailable):
+        start_in_outage(path, addresses=(C,))
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("outage", OUTAGES)
+def test_every_address_is_tried_before_the_cache_is_used(path, outage):
+    addresses = A, B, C, "d:1", "e:1"
+    world = World(*addresses)
+    for address in addresses:
+        world[address].otherwise = OUTAGES[outage]
+    stale = world.result_of(world.client.mirror("k", cache=path).start(), 2.1)
+    assert stale == {"k": "old"}
+    world.result_of(stale.close())
+    world["e:1"].otherwise = serve_one_key
+    mirror = world.new_client(addresses).mirror("k", cache=path)
+    assert world.result_of(mirror.start(), 0.5) == {"k": "1"}
+
+
+def test_healthy_first_address_is_the_only_one_to_be_asked(path):
+    world = World(A, B)
+    world[A].otherwise = serve_one_key
+    world.result_of(world.client.mirror("k", cache=path).start(), 0.1)
+    world.pass_time(0.5)
+    assert world[B].asked == []
+
+
+@pytest.mark.parametrize("closed", ["mirror", "client"])
+def test_closing_ends_the_search_for_a_healthy_node(path, closed):
+    world = World(A, B)
+    world[A].otherwise = world[B].otherwise = SILENT
+    mirror = world.client.mirror("k", cache=path)
+    starting = mirror.start()
+    world.pass_time(0.1)
+    (mirror if closed == "mirror" else world.client).close()
+    with pytest.raises(Closed):
+        world.result_of(starting, 0.1)
+    world.pass_time(0.5)
+    assert world[B].asked == []
+
+
+def test_burst_of_changes_is_written_once_and_a_deleted_file_returns(path, monkeypatch):
+    world, written, write = RealWorld(), [], CacheFiles._write
+    world.result_of(world.client.mirror("k", cache=path).start())
+    monkeypatch.setattr(CacheFiles, "_write", lambda *it: written.append(write(*it)))
+    for value in "abcde":
+        world.result_of(world.client.set("k", value))
+        world.pass_time(0.1)
+    world.pass_time(5, step=0.25)
+    assert len(written) == 1
+    path.unlink()
+    world.until(path.exists, 3)
+    assert start_in_outage(path) == {"k": "e"}
+
+
+def test_endless_changes_are_still_written(path):
+    world = RealWorld()
+    world.result_of(world.client.mirror("k", cache=path).start())
+    for number in range(12):
+        world.result_of(world.client.set("k", str(number)))
+        world.pass_time(0.1)
+    assert "k" in start_in_outage(path)
+
+
+def test_repr_shows_no_values(path):
+    assert repr(start_in_outage(path)) == "<mirror of 'k': 1 keys>"
+
+
+def test_no_folder_is_created_in_place_of_a_home(tmp_path, monkeypatch, caplog):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(os.path, "expanduser", os.fspath)
+    world = RealWorld()
+    world.result_of(world.client.mirror("k", cache="~/.cache/app").start())
+    assert list(tmp_path.iterdir()) == []
+    assert "no home directory" in caplog.text
+
+
+@contextmanager
+def as_user(uid):
+    os.seteuid(uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+
+
+@ROOT
+@pytest.mark.parametrize("users", [(0, 1234), (1234, 0)])
+def test_run_as_root_leaves_the_application_its_cache(users):
+    with TemporaryDirectory() as home:
+        os.chown(home, 1234, -1)
+        path = Path(home, ".cache", "shop", "app")
+        for uid in users:
+            with as_user(uid):
+                save(path, str(uid), A)
+        for uid in users:
+            with as_user(uid):
+                [state] = CacheFiles(path, "k", [A]).usable({}).values()
+            assert state.keys == {"k": str(uid)}
 
 
 def test_inherited_mirror_keeps_its_file_in_another_directory(path, monkeypatch):
@@ -90,13 +238,14 @@ def test_inherited_mirror_keeps_its_file_in_another_directory(path, monkeypatch)
     assert start_in_outage(path) == {}
 
 
-def test_any_damage_is_noticed(path, caplog):
-    intact, cache = path.read_bytes(), MirrorCache(path, "k", None)
+@pytest.mark.medium
+def test_any_damage_is_noticed(path):
+    intact, files = path.read_bytes(), CacheFiles(path, "k", [A])
     for at, byte in enumerate(intact):
         for content in intact[:at], intact[:at] + bytes([byte ^ 1]) + intact[at + 1 :]:
             path.write_bytes(content)
-            assert cache.load() is None
-    assert caplog.text.count("it is damaged") == 2 * len(intact)
+            assert files.usable(problems := {}) == {}
+            assert "it is damaged" in str(problems[path])
 
 
 def test_cache_of_another_prefix_is_ignored(path, caplog):
@@ -144,21 +293,43 @@ def test_only_abandoned_temporary_files_are_removed(path):
     assert sorted(path.parent.iterdir()) == [path, new]
 
 
+@pytest.mark.parametrize("addresses", [(A,), (A, B)])
 @pytest.mark.parametrize(
-    "refusal", [WRONG_PASSWORD, THROTTLED, FakeResponse(403, {"error": "no"})]
+    ("refusal", "is_revoked"),
+    [
+        (WRONG_PASSWORD, True),
+        (FORBIDDEN, True),
+        (THROTTLED, False),
+        (FakeResponse(403, {"message": "a proxy's own refusal"}), False),
+    ],
 )
-def test_cache_does_not_hide_a_refusal(path, refusal):
-    world = World(A)
-    world[A].otherwise = refusal
+def test_cache_does_not_hide_a_refusal(path, addresses, refusal, is_revoked):
+    save(path, "staging", C)
+    world = World(*addresses)
+    world[A].otherwise = world[B].otherwise = refusal
     with pytest.raises(Refused):
         world.result_of(world.client.mirror("k", cache=path).start())
+    assert path.exists() != is_revoked
+    assert start_in_outage(path, addresses=(C,)) == {"k": "staging"}
+
+
+def test_running_mirror_deletes_its_cache_when_it_loses_its_right(path):
+    world = RealWorld()
+    mirror = world.client.mirror("k", cache=path)
+    world.result_of(mirror.fill())
+    world.close_gate()
+    world.network.sites[A], world[A].otherwise = world[A], FORBIDDEN
+    with pytest.raises(Refused):
+        world.result_of(mirror.follow(None))
+    world.result_of(mirror.close())
+    assert not path.exists()
 
 
 @pytest.mark.medium
 @pytest.mark.parametrize("refusal", [WRONG_PASSWORD, THROTTLED])
-def test_mirror_follows_again_once_its_password_works(refusal, caplog):
+def test_mirror_follows_again_once_its_password_works(refusal, path, caplog):
     world = RealWorld()
-    mirror = world.result_of(world.client.mirror("k").start())
+    mirror = world.result_of(world.client.mirror("k", cache=path).start())
     world.close_gate()
     world.network.sites[A], world[A].otherwise = world[A], refusal
     world.pass_time(100, step=1)
@@ -167,8 +338,10 @@ def test_mirror_follows_again_once_its_password_works(refusal, caplog):
         mirror.get("k")
     assert len(world[A].asked) < 10
     assert caplog.text.count("cannot log in") == 1
+    assert path.exists() == (refusal is THROTTLED)
     world.close_gate()
     world.open_gate()
     world.result_of(world.other.set("k", "1"))
     world.until(lambda: mirror.is_current, 31)
-    assert mirror == {"k": "1"}
+    world.pass_time(0.6)
+    assert mirror == start_in_outage(path) == {"k": "1"}

@@ -23,26 +23,26 @@ SAVED = (
 
 
 def mirror_during_an_outage(cache):
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{unused.getsockname()[1]}"
-        with (
-            Client([address], timeout=0.2, tls=False) as client,
-            client.mirror("app/", cache=cache) as mirror,
-        ):
-            assert not mirror.is_current
-            return dict(mirror)
+    with (
+        Client([DOWN], timeout=0.2, tls=False) as client,
+        client.mirror("app/", cache=cache) as mirror,
+    ):
+        assert not mirror.is_current
+        return dict(mirror)
 
 
 # Starting from a cache logs a warning.
 logging.getLogger("hraftd").setLevel(logging.ERROR)
 
-with TemporaryDirectory() as folder:
+with TemporaryDirectory() as folder, socket.socket() as unused:
+    unused.bind(("127.0.0.1", 0))
+    # A cache serves only the addresses that it was written for.
+    DOWN = f"127.0.0.1:{unused.getsockname()[1]}"
     old, new = Path(folder, "old"), Path(folder, "new")
     old.touch(0o600)
     old.write_bytes(SAVED)
     with (
-        Client([ADDRESS], secure=SECURE, timeout=30) as client,
+        Client([ADDRESS, DOWN], secure=SECURE, timeout=30) as client,
         client.mirror("app/", cache=new) as mirror,
     ):
         keys = dict(mirror)

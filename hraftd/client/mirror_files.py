@@ -1,0 +1,234 @@
+"""
+The files of a mirror's cache, and which of them a mirror may use.
+
+A file has two lines: its format's name with the CRC-32 of the rest, and the state as
+JSON. Processes that share it each write a temporary file and rename that.
+
+One path may serve several environments, such as staging and production, and several
+accounts. The first gets the path itself, and the others get ``PATH.other1`` and so on.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import stat
+import sys
+from contextlib import suppress
+from glob import escape
+from pathlib import Path
+from typing import TYPE_CHECKING
+from zlib import crc32
+
+import msgspec
+
+from hraftd.common.environment import TEST_STORE
+from hraftd.security.private_files import replacing
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+_HEADER = b"hraftd mirror cache 1 %08x"
+
+#: Beyond this many further files, the one that was written longest ago is reused.
+MAX_OTHER_FILES = 15
+
+#: The age in seconds at which a temporary file is taken for a killed process's.
+_ABANDONED_SECONDS = 600
+
+
+class State(msgspec.Struct, frozen=True):
+    """The contents of a file."""
+
+    prefix: str
+    cluster: str | None
+    index: int
+    keys: dict[str, str]
+    #: The addresses of the client that wrote it. 1.1.0 omits and ignores them.
+    addresses: frozenset[str] | None = None
+
+
+class CacheFiles:
+    """The files under one path, as one mirror sees them. All methods block."""
+
+    def __init__(
+        self, path: str | os.PathLike[str], prefix: str, addresses: Iterable[str]
+    ) -> None:
+        if not os.path.basename(path):
+            raise ValueError(f"cache must be the path of a file, not {path!r}")
+        expanded = Path(os.path.expanduser(path))
+        self.path = Path(os.path.abspath(expanded))
+        if TEST_STORE in os.environ:
+            # A real site must never start with the keys of its tests.
+            self.path = Path(f"{self.path}.test")
+        #: The path's first part if that names a home directory which does not exist.
+        self._no_home = expanded.parts[0] if str(expanded).startswith("~") else None
+        self.prefix = prefix
+        self._addresses = frozenset(addresses)
+        #: The keys of the latest successful save.
+        self._saved_keys: dict[str, str] | None = None
+        #: The file of that save, its version then, and whether this mirror wrote it.
+        self._file = self.path
+        self._version: object = None
+        self._is_author = False
+
+    def usable(self, problems: dict[Path, object]) -> dict[Path, State]:
+        """
+        Return the states that the mirror may start from, the newest first.
+
+        :param problems: receives the reason why each other file is unusable.
+        """
+        states = self._read_all(problems)
+        own = {path: it for path, it in states.items() if self._is_own(it)}
+        for path, state in states.items():
+            if state.prefix != self.prefix:
+                problems[path] = f"it belongs to another prefix, {state.prefix!r}"
+            elif state.addresses is None:
+                # Nothing says where it came from, so it is the last resort.
+                own = own or {path: state}
+            elif path not in own:
+                others = ", ".join(sorted(state.addresses))
+                problems[path] = f"it was written for other addresses, {others}"
+        return own
+
+    def remove(self) -> None:
+        """Delete the files that the mirror could start from."""
+        for path in self.usable({}):
+            path.unlink(missing_ok=True)
+
+    def save(self, keys: dict[str, str], cluster: str | None, index: int) -> None:
+        """
+        Write a state, unless the mirror's file has these keys or later ones.
+
+        :raises OSError, ValueError: if the file cannot be written.
+        """
+        state = State(self.prefix, cluster, index, keys, self._addresses)
+        is_intact = self._version == _version(self._file)
+        if is_intact and keys is self._saved_keys:
+            return
+        # Reading a large file costs more than writing it.
+        path, saved = self._file, None
+        if not (is_intact and self._is_author):
+            path, saved = self._choose(cluster)
+        is_due = saved is None or not self._is_superseded(state, saved)
+        if is_due:
+            self._write(path, state)
+        self._file, self._version = path, _version(path)
+        self._saved_keys, self._is_author = keys, is_due
+
+    def _paths(self) -> list[Path]:
+        numbers = range(1, MAX_OTHER_FILES + 1)
+        return [self.path, *(Path(f"{self.path}.other{it}") for it in numbers)]
+
+    def _read_all(self, problems: dict[Path, object]) -> dict[Path, State]:
+        """Return the states of all intact files, the newest first."""
+        found = []
+        for path in self._paths():
+            try:
+                found.append((path.stat().st_mtime_ns, path, _read(path)))
+            except (FileNotFoundError, NotADirectoryError):
+                pass
+            except (OSError, ValueError) as error:
+                problems[path] = getattr(error, "strerror", None) or error
+        return {path: state for _, path, state in sorted(found, reverse=True)}
+
+    def _is_own(self, state: State) -> bool:
+        has_own_address = not self._addresses.isdisjoint(state.addresses or ())
+        return has_own_address and state.prefix == self.prefix
+
+    def _choose(self, cluster: str | None) -> tuple[Path, State | None]:
+        """Return the file to write, with its state if that is this mirror's."""
+        with suppress(FileNotFoundError):
+            _check_regular(self.path)
+        paths = [path for path in self._paths() if not _is_of_another_account(path)]
+        states = {path: it for path, it in self._read_all({}).items() if path in paths}
+        for path, state in states.items():
+            is_unclaimed = state.addresses is None and state.prefix == self.prefix
+            if self._is_own(state) or (is_unclaimed and state.cluster == cluster):
+                return path, state
+        free = [path for path in paths if path not in states]
+        oldest = [path for path in reversed(states) if path != self.path]
+        if not (choices := free + oldest):
+            raise ValueError("its files belong to other users")
+        return choices[0], None
+
+    def _is_superseded(self, state: State, saved: State) -> bool:
+        """Return whether another process has saved this state, or a later one."""
+        if state.keys is self._saved_keys:
+            return True
+        # Indexes fall if the cluster returns to a copy of its disks. They therefore do
+        # not count against a mirror's first state, or in favor of its previous one.
+        may_lag = self._saved_keys not in (None, saved.keys)
+        if may_lag and state.cluster and state.cluster == saved.cluster:
+            return saved.index >= state.index
+        return saved == state
+
+    def _write(self, path: Path, state: State) -> None:
+        body = msgspec.json.encode(state) + b"\n"
+        with suppress(FileNotFoundError):
+            _check_regular(path)
+        for directory in reversed(path.parents):
+            if not directory.is_dir():
+                if directory.name == self._no_home:
+                    raise ValueError(f"there is no home directory for {directory.name}")
+                _make_directory(directory)
+        with replacing(path, f".{secrets.token_hex(8)}.part") as file:
+            file.write(_HEADER % crc32(body) + b"\n" + body)
+        if self._saved_keys is None:
+            for part in path.parent.glob(f"{escape(path.name)}.{'?' * 16}.part"):
+                with suppress(OSError):
+                    if path.stat().st_mtime - part.stat().st_mtime > _ABANDONED_SECONDS:
+                        part.unlink()
+
+
+def _version(path: Path) -> object:
+    """Return a value that changes when a file is written, replaced or deleted."""
+    with suppress(OSError):
+        status = path.stat()
+        return status.st_ino, status.st_mtime_ns, status.st_size
+    return object()
+
+
+def _check_regular(path: Path) -> None:
+    """Refuse a path such as ``/dev/null``, or a pipe, which would block."""
+    if not stat.S_ISREG(path.stat().st_mode):
+        raise ValueError("it is not a regular file")
+
+
+def _is_of_another_account(path: Path) -> bool:
+    if sys.platform != "win32":
+        with suppress(OSError):
+            return path.stat().st_uid != os.geteuid()
+    return False
+
+
+def _make_directory(path: Path) -> None:
+    """Create a private directory. Root gives it to the owner of its parent."""
+    path.mkdir(0o700, exist_ok=True)
+    if sys.platform != "win32" and os.geteuid() == 0:
+        # That owner could replace the directory with a link, so use a descriptor.
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        try:
+            parent = os.stat("..", dir_fd=descriptor)
+            with suppress(OSError):
+                if not os.listdir(descriptor):
+                    os.fchown(descriptor, parent.st_uid, parent.st_gid)
+        finally:
+            os.close(descriptor)
+
+
+def _read(path: Path) -> State:
+    _check_regular(path)
+    with path.open("rb") as file:
+        if sys.platform != "win32":
+            status = os.fstat(file.fileno())
+            is_own = status.st_uid in (os.geteuid(), 0)
+            if not is_own or status.st_mode & stat.S_IWOTH:
+                raise ValueError("another user may have written it")
+        header, _, body = file.read().partition(b"\n")
+    if header != _HEADER % crc32(body):
+        raise ValueError("it is damaged, or has an unknown format")
+    try:
+        return msgspec.json.decode(body, type=State)
+    except msgspec.DecodeError:
+        raise ValueError("it is damaged") from None
