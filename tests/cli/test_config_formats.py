@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import sys
 import tracemalloc
+from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -452,9 +453,16 @@ def test_thousands_of_toml_tables_may_be_out_of_order() -> None:
 
 
 def test_toml_statements_may_span_lines() -> None:
-    text = 'a = """\n[x] \\""" #\n""""\n"b=" = [ # ]\n\'\\\', "]",\n]\nc = {\nd = 1,\n}'
+    text = 'a = """\n[x] \\""" #\n""""\n"b=" = [ # ]\n\'\\\', "]",\n]\n'
     assert read("a.toml", text) == {
         "a": '[x] """ #\n"',
         "b=": r'["\\", "]"]',
-        "c/d": "1",
     }
+
+
+@pytest.mark.skipif(
+    tuple(map(int, version("tomlkit").split(".")[:2])) < (0, 15),
+    reason="earlier versions of tomlkit read only TOML 1.0",
+)
+def test_inline_tables_of_toml_1_1_may_span_lines() -> None:
+    assert read("a.toml", "c = {\nd = 1,\n}") == {"c/d": "1"}

@@ -149,6 +149,10 @@ def _progress_bar(
     :return: a context manager that provides a function to call with each block of data.
         The function advances the bar and returns the block unchanged.
     """
+    if not screen.err.isatty():
+        # Before rich 14.3, even a disabled bar prints an empty line.
+        yield lambda data: data
+        return
     # Imported here so that other commands start faster.
     from rich.console import Console
     from rich.progress import (
@@ -167,7 +171,6 @@ def _progress_bar(
         TransferSpeedColumn(),
         TimeElapsedColumn(),
         console=Console(file=screen.err),
-        disable=not screen.err.isatty(),
         transient=True,
     )
     with progress:
