@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cost import keys
+from tests.cost import keys, ranges
 from tests.cost.meter import Meter
 
 pytestmark = pytest.mark.medium
@@ -29,6 +29,10 @@ TURN_LINES = 300_000
 OPERATIONS = [
     (keys.put_and_get_beside_keys, 500, CONSTANT),
     (keys.renew_and_revoke_beside_leases, 15, CONSTANT),
+    (ranges.keys_at_an_old_revision_beside_changes, 300, CONSTANT),
+    (ranges.list_at_an_old_revision_beside_changes, 20, LINEAR),
+    (ranges.join_a_queue_as_go_does, 1000, LINEAR),
+    (ranges.take_a_lock_before_a_queue, 1000, LINEAR),
 ]
 
 

@@ -8,12 +8,14 @@ from random import Random
 
 import pytest
 
-from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.common.steps import PAUSE_SECONDS
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv.etcd import view
 from hraftd.kv.history import History
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.test_watching import results
 from tests.kv.stores import restore
+from tests.web import Browser, OneNode
 
 ALL = {"key": b64("a"), "range_end": b64("z")}
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
@@ -93,6 +95,47 @@ class ReadTests(PastTestCase):
         # The test means little unless refusals and answers are both common.
         assert min(seen[True], seen[False]) > 30
 
+    @pytest.mark.medium
+    def test_pages_are_right_however_their_steps_interleave_with_writes(self):
+        # Even the record of deletions is often incomplete.
+        tuning = Tuning(
+            etcd_step_keys=2, leaf_keys=4, history_changes=64, deletion_bytes=100
+        )
+        self.node = OneNode(self.clock, tuning)
+        self.browser = Browser(self.node.site, self.clock)
+        rng, keys, states, reads, overlaps = Random(2), {}, {}, [], 0
+        for number in range(300):
+            key = f"{rng.randrange(rng.choice([2, 30])):02}"
+            if rng.random() < 0.7 or key not in keys:
+                keys[key] = f"v{number}"
+                write = self.begin("kv/put", **kv(key, keys[key]))
+            else:
+                del keys[key]
+                write = self.begin("kv/deleterange", key=b64(key))
+            while not write.called:
+                self.browser.network.settle(0.001)
+            header = self.successResultOf(write).json["header"]
+            states[int(header["revision"])] = sorted(keys.items())
+            overlaps += any(not pending.called for pending, *_ in reads[-1:])
+            first = f"{rng.randrange(rng.choice([2, 30])):02}"
+            end = rng.choice([first + "\0", f"{rng.randrange(30):02}", "z"])
+            page = {
+                "revision": rng.choice([0, 0, 0, *list(states)[-20:]]),
+                "limit": rng.choice([0, 1, 3, 25]),
+            }
+            pending = self.begin("kv/range", key=b64(first), range_end=b64(end), **page)
+            reads.append((pending, first, end, *page.values()))
+            self.browser.network.settle(0.0, *[PAUSE_SECONDS] * rng.randrange(14))
+        self.browser.finish_steps()
+        for pending, first, end, revision, limit in reads:
+            response = self.successResultOf(pending).json
+            state = states[revision or int(response["header"]["revision"])]
+            expected = [each for each in state if first <= each[0] < end]
+            assert values(response) == expected[: limit or None]
+            assert int(response.get("count", 0)) == len(expected)
+            assert ("more" in response) == (0 < limit < len(expected))
+        assert overlaps > 30
+
     def test_keys_of_an_expired_lease_can_be_read_at_an_earlier_revision(self):
         lease = self.response_to("lease/grant", TTL=1)["ID"]
         revision = self.write("kv/put", **kv("a", "1", lease=lease))
@@ -119,12 +162,11 @@ class ReadTests(PastTestCase):
         revision = self.put("a", "1")
         many = [
             {"request_put": kv(f"~{n}")}
-            for n in range(2 * DEFAULT_TUNING.etcd_step_keys)
+            for n in range(3 * DEFAULT_TUNING.etcd_step_keys)
         ]
         self.response_to("kv/txn", success=many)
         self.put("a", "2")
         everything = {"key": b64("a"), "range_end": b64(b"\0"), "revision": revision}
-        assert values(self.response_to("kv/range", **everything)) == [("a", "1")]
         read, steps = History.read, []
 
         def read_and_install(*arguments):

@@ -39,6 +39,15 @@ REQUESTS = {
 }
 
 
+#: Requests that sort keys in bulk, and so take fewer steps.
+FIRST = Range(*ALL, limit=1, sort_order="ASCEND", sort_target="CREATE")
+LARGE = Put(b"k30+", b"v" * 5000)
+SORTS = {
+    "first created": (Txn([], [Operation(FIRST)]), 146),
+    "after a put": (Txn([], [Operation(request_put=LARGE), Operation(FIRST)]), 159),
+}
+
+
 @pytest.fixture(scope="module")
 def view():
     store, requests = (
@@ -47,14 +56,22 @@ def view():
     )
     for index, request in enumerate(requests, 1):
         store.apply(index, encode_command(Timestamped(0, EtcdCommand.of(request))))
-    return lambda limit=inf: View(store.etcd_state, index, index + 1, limit, STEP)
+    return lambda limit=inf, is_bulk=False: View(
+        store.etcd_state,
+        index,
+        index + 1,
+        limit,
+        STEP,
+        get_all=store.etcd_state.get_all if is_bulk else None,
+    )
 
 
-@pytest.mark.parametrize("name", REQUESTS)
-def test_request_is_refused_exactly_if_its_work_exceeds_the_limit(view, name):
-    request, work = REQUESTS[name]
+@pytest.mark.parametrize("is_bulk", [False, True])
+@pytest.mark.parametrize("name", REQUESTS | SORTS)
+def test_request_is_refused_exactly_if_its_work_exceeds_the_limit(view, name, is_bulk):
+    request, work = (REQUESTS | SORTS)[name]
     unlimited, enough, too_little = (
-        run_to_completion(evaluate(view(limit), request, None))
+        run_to_completion(evaluate(view(limit, is_bulk), request, None))
         for limit in (inf, work, work - 1)
     )
     assert unlimited == enough != too_little
@@ -63,6 +80,10 @@ def test_request_is_refused_exactly_if_its_work_exceeds_the_limit(view, name):
 def test_request_with_many_keys_takes_many_steps(view):
     for request in DeleteRange(*ALL), Revoke(1), *(it for it, _ in REQUESTS.values()):
         assert len([*evaluate(view(), request, None)]) >= len(KEYS) // STEP, request
+
+
+def test_sort_by_revision_takes_a_step_for_each_run_of_keys(view):
+    assert len([*evaluate(view(), FIRST, None)]) >= len(KEYS) // view().bulk_step > 1
 
 
 @pytest.mark.parametrize("due", [[f"{LEASES}1"], [*map(name_of, KEYS)]])

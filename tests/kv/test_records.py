@@ -277,6 +277,33 @@ def test_frozen_copy_can_be_listed_while_the_map_changes(*, drains: bool) -> Non
     assert found == expected
 
 
+def test_count_of_a_range_is_right_in_the_map_and_in_its_frozen_copies() -> None:
+    records, rng, keys = OrderedRecords(SMALL_LEAVES), Random(4), set[str]()
+    maps = [(records, keys)]
+    for step in range(600):
+        key, first, end = (f"{rng.randrange(40):02}" for _ in range(3))
+        if rng.random() < 0.6:
+            put(records, key, b"%d" % step)
+            keys.add(key)
+        else:
+            records.remove(key)
+            keys.discard(key)
+        if step % 100 == 0:
+            maps.append((records.freeze(), keys.copy()))
+        for each, held in maps:
+            assert each.count(first, end) == sum(first <= it < end for it in held)
+
+
+def test_many_keys_are_fetched_in_the_order_given() -> None:
+    records, rng = OrderedRecords(Tuning(leaf_keys=40)), Random(5)
+    keys = [f"{number:03}" for number in range(300)]
+    stored = {key: key.encode() for key in rng.sample(keys, 250)}
+    records.put_all([*stored], [*stored.values()])
+    for start in range(0, 200, 7):
+        for some in keys[start : start + 100], rng.sample(keys, 100):
+            assert records.get_all(some) == [*map(stored.get, some)]
+
+
 def test_keys_that_come_and_go_leave_nothing_in_a_frozen_copy() -> None:
     records = OrderedRecords()
     frozen = records.freeze()

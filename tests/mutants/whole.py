@@ -288,8 +288,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a read at a revision undoes only a key's latest change",
         "kv.etcd.undo",
-        "if name in span and name not in earlier:",
-        "if name in span:",
+        "indexes[name][bisect_right(indexes[name], revision)]",
+        "indexes[name][-1]",
     ),
     _bug(
         "a read at a revision ignores that the history is incomplete",
@@ -547,8 +547,9 @@ WHOLE_MUTANTS = (
     _bug(
         "a read at a revision is refused if a write overtakes it",
         "kv.etcd.undo",
-        "if index > view.revision:\n                    return earlier",
-        "if index > view.revision:\n                    raise Forgotten",
+        "if index <= view.revision:",
+        "if index > view.revision:\n                    raise Forgotten\n"
+        "                else:",
         only="overlaps",
     ),
     _bug(

@@ -32,7 +32,7 @@ from hraftd.etcd_api.protocol import METHODS, PACKAGE
 from hraftd.gateway.pending import Pending
 from hraftd.interfaces import Applied
 from hraftd.kv.etcd.commands import Evaluated
-from hraftd.kv.etcd.layout import KeyValue, name_of
+from hraftd.kv.etcd.layout import name_of
 from hraftd.kv.etcd.requests import Put, Txn
 from hraftd.server.requests.refusals import Refusal
 
@@ -225,15 +225,10 @@ class Shortcuts:
 
     def _read(self, name: str) -> bytes | None:
         """Return a response without its header; ``None`` if it needs the long way."""
-        if (stored := self._backend.store.stored(name)) is None:
+        if (record := self._backend.store.record(name)) is None:
             return b""
-        if len(stored[1]) > SMALL_BYTES:
-            return None
-        try:
-            return messages.encode_found(KeyValue.read(name, stored))
-        except ValueError:
-            # hraftd's own API can store metadata that is out of range.
-            return None
+        is_small = len(record) <= SMALL_BYTES
+        return messages.encode_found(name, record) if is_small else None
 
     # Writes.
 
@@ -273,7 +268,7 @@ class Shortcuts:
         ):
             revision = result.revision or outcome.index
             header = messages.encode_header(self._backend.header(revision))
-            # As in a lookup, stored metadata may be out of range.
+            # hraftd's own API can store metadata that is out of range.
             with suppress(ValueError):
                 rest = messages.encode(call.method.response, result.text)
                 self._respond(call, header + rest)

@@ -1,0 +1,61 @@
+"""Ranges of etcd's keys that return only a small part of what they concern."""
+
+from __future__ import annotations
+
+from tests.cost.etcd_node import EtcdNode
+from tests.tools.etcd_json import encoded, prefix
+
+#: A queue has no index by age, so each waiter takes a few lines. Decoding and sorting
+#: them one at a time takes about forty.
+LINES_PER_WAITER = 12
+
+
+def keys_at_an_old_revision_beside_changes(size, meter):
+    node = EtcdNode()
+    revision = node.put(["changed", "kept"])
+    node.put(f"other{number}" for number in range(size))
+    node.put(["changed", "created"])
+    with meter:
+        found = [
+            node.call("kv/range", key=key, revision=revision).get("kvs", [])
+            for key in ("changed", "kept", "created", "never")
+        ]
+    assert [[it["version"] for it in each] for each in found] == [[1], [1], [], []]
+
+
+def list_at_an_old_revision_beside_changes(size, meter):
+    node = EtcdNode()
+    revision = node.put(f"key{number:05}" for number in range(size))
+    node.put(f"other{number}" for number in range(10 * size))
+    with meter:
+        for start in range(0, size, 5):
+            span = {"key": f"key{start:05}", "range_end": "kez"}
+            page = node.call("kv/range", **span, limit=5, revision=revision)
+            assert page["count"] == size - start
+
+
+def _queue(size):
+    """Return a node on which the lease 1 holds the lock ``q``, before many waiters."""
+    node = EtcdNode()
+    node.call("lease/grant", ID=1, TTL=600)
+    node.call("kv/put", key="q/1", lease=1)
+    node.put(f"q/0{number}" for number in range(size))
+    return node
+
+
+def join_a_queue_as_go_does(size, meter):
+    node = _queue(size)
+    first = prefix("q/") | {"limit": 1, "sort_order": "ASCEND", "sort_target": "CREATE"}
+    operations = [{"request_put": {"key": "q/2"}}, {"request_range": first}]
+    with meter:
+        _, found = node.call("kv/txn", success=operations)["responses"]
+    assert found["response_range"]["kvs"][0]["key"] == "q/1"
+    assert meter.total < LINES_PER_WAITER * size
+
+
+def take_a_lock_before_a_queue(size, meter):
+    node = _queue(size)
+    with meter:
+        held = node.call("lock/lock", name=encoded("q", "key"), lease=1)
+    assert held["key"] == "q/1"
+    assert meter.total < LINES_PER_WAITER * size

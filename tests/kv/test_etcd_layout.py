@@ -1,0 +1,52 @@
+"""The readers of many records find what the reader of one record does."""
+
+from itertools import product
+
+import pytest
+from msgspec.structs import asdict, replace
+
+from hraftd.etcd_api.grpc.messages import encode_keys
+from hraftd.etcd_api.protobuf import CLASSES
+from hraftd.kv.etcd.layout import KeyValue, name_of, revisions_in
+from hraftd.kv.records import record_of
+
+INDEX = 70_000
+
+#: Anything can be stored through hraftd's own API, so many of these are malformed.
+VALUES = ["", *("v" * size for size in (127, 128, 16_383, 16_384))]
+VALUES += [
+    f"{created} {version} {lease} {rest}"
+    for created, version, lease, rest in product(
+        ("0", "00", "07", str(2**28), "x"),
+        ("0", "3"),
+        ("0", "00", str(2**63 - 1), "-9", "-0"),
+        ("text\n", "text\né", "base64\n/w==", "base64\n/ w==", "base64\n/w", "text"),
+    )
+]
+NAMES = [name_of(b"\xff%d" % number) for number in range(len(VALUES))]
+RECORDS = [record_of(INDEX, value) for value in VALUES]
+
+
+def one_by_one(*, signed=True):
+    return [
+        KeyValue.read(name, (INDEX, value.encode()), signed)
+        for name, value in zip(NAMES, VALUES, strict=True)
+    ]
+
+
+@pytest.mark.parametrize("keys_only", [False, True])
+def test_encoded_keys_are_what_the_protobuf_library_makes_of_them(keys_only):
+    expected = CLASSES["RangeResponse"]()
+    for each in one_by_one():
+        expected.kvs.add(**asdict(replace(each, value=b"") if keys_only else each))
+    encoded = encode_keys(NAMES, RECORDS, keys_only=keys_only)
+    assert CLASSES["RangeResponse"].FromString(encoded) == expected
+
+
+def test_revisions():
+    for signed in False, True:
+        found = zip(*revisions_in(RECORDS, signed=signed), strict=True)
+        assert [*found] == [
+            (each.create_revision, each.mod_revision)
+            for each in one_by_one(signed=signed)
+        ]
