@@ -444,15 +444,32 @@ func updater(connection *grpc.ClientConn, given *settings, place int, stored map
 // The limit of a page of the kind "pages".
 const largePage = 500
 
+// The time between two puts of the kind "pages with writes".
+const writeInterval = 10 * time.Millisecond
+
+// binaryPut returns a put of the key with this number, whose value is not text.
+func binaryPut(given *settings, number uint64) *putRequest {
+	return &putRequest{Key: []byte(given.key(number)), Value: append([]byte{0xff}, given.Value[1:]...)}
+}
+
+// keepWriting puts keys at a fixed rate, however long each put takes.
+func keepWriting(connection *grpc.ClientConn, given *settings) {
+	var number uint64
+	for range time.Tick(writeInterval) {
+		number++
+		go mustCall(connection, given, "KV/Put", binaryPut(given, number), &putResponse{})
+	}
+}
+
 // makeBinary gives every key a value that is not text, unless an earlier turn has.
 func makeBinary(connection *grpc.ClientConn, given *settings) {
-	value, found := append([]byte{0xff}, given.Value[1:]...), &revisionsResponse{}
+	found := &revisionsResponse{}
 	mustCall(connection, given, "KV/Range", &rangeRequest{Key: []byte(given.key(0))}, found)
-	if found.Kvs[0].Value[0] == value[0] {
+	if found.Kvs[0].Value[0] == binaryPut(given, 0).Value[0] {
 		return
 	}
 	for number := uint64(0); number < given.Keys.Count; number++ {
-		mustCall(connection, given, "KV/Put", &putRequest{Key: []byte(given.key(number)), Value: value}, &putResponse{})
+		mustCall(connection, given, "KV/Put", binaryPut(given, number), &putResponse{})
 	}
 }
 
@@ -495,6 +512,9 @@ func closedLoop(given *settings) ([]outcome, time.Duration) {
 		given.lease = response.ID
 	case "pages":
 		makeBinary(connections[0], given)
+	case "pages with writes":
+		makeBinary(connections[0], given)
+		go keepWriting(connect(given, given.Port, 1)[0], given)
 	case "update":
 		response := &revisionsResponse{}
 		mustCall(connections[0], given, "KV/Range", &rangeRequest{Key: firstKey, RangeEnd: endOfKeys, KeysOnly: true}, response)
@@ -519,7 +539,7 @@ func closedLoop(given *settings) ([]outcome, time.Duration) {
 		}
 		if given.Kind == "update" {
 			call = updater(connection, given, place, stored)
-		} else if given.Kind == "pages" {
+		} else if given.Kind == "pages" || given.Kind == "pages with writes" {
 			call = pager(connection, given)
 		}
 		running.Add(1)

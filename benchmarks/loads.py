@@ -93,6 +93,14 @@ def _with_etcd_user(load: Load, title: str) -> Load:
 
 _GRPC_PUT = _grpc("grpc-put", "Put", Kind.PUT, etcd_target=0.95)
 _GRPC_GET = _grpc("grpc-get", "Range, linearizable", Kind.LINEARIZABLE_READ)
+_GRPC_PAGES = _grpc(
+    "grpc-pages",
+    "Pages of 500 values of 2 KB for four clients",
+    Kind.PAGES,
+    clients=4,
+    setting=Setting(keys=5000, value_bytes=2000),
+    etcd_target=0.55,
+)
 
 
 def _idempotent(
@@ -230,13 +238,12 @@ LOADS: dict[str, tuple[Load, ...]] = {
             Kind.LINEARIZABLE_READ,
             is_secure=True,
         ),
-        _grpc(
-            "grpc-pages",
-            "Pages of 500 values of 2 KB for four clients",
-            Kind.PAGES,
-            clients=4,
-            setting=Setting(keys=5000, value_bytes=2000),
-            etcd_target=0.55,
+        _GRPC_PAGES,
+        evolve(
+            _GRPC_PAGES,
+            name="grpc-pages-past",
+            title="Such pages while 100 keys a second change",
+            kind=Kind.PAGES_WITH_WRITES,
         ),
         _grpc(
             "grpc-renew",

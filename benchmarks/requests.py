@@ -82,6 +82,9 @@ class Kind(Enum):
     #: Lists all keys, with binary values, in pages of 500 at one revision, as
     #: Kubernetes does. The pages are counted. Only for gRPC.
     PAGES = "pages"
+    #: The same, while another client rewrites a hundred of the keys a second. So a
+    #: list's later pages are at a past revision.
+    PAGES_WITH_WRITES = "pages with writes"
     #: Reads :data:`PAGE_KEYS` keys from the node's own state.
     LIST = "list"
     #: Reads a key from the node's own state, which may be stale.

@@ -271,7 +271,9 @@ def _request(kind: Kind, value: str) -> Request:
             return Request("GET", f"{path}?level=linearizable")
         case Kind.GATEWAY_PUT | Kind.GATEWAY_TRANSACTION | Kind.GATEWAY_READ:
             return gateway_request(kind, value)
-        case Kind.UPDATE | Kind.WATCH | Kind.RENEW | Kind.PAGES:
+        case (
+            Kind.UPDATE | Kind.WATCH | Kind.RENEW | Kind.PAGES | Kind.PAGES_WITH_WRITES
+        ):
             raise NotImplementedError(kind)
         case _:
             assert_never(kind)

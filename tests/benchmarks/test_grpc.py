@@ -111,6 +111,10 @@ def test_only_requests_that_take_effect_count_as_successful(tmp_path: Path) -> N
         for kind in (Kind.RENEW, Kind.PAGES):
             result = load(port, kind, "c")
             assert result.good > 0 == result.errors
+        before = stored(port)
+        result = load(port, Kind.PAGES_WITH_WRITES, "c")
+        assert result.good > 0 == result.errors
+        assert stored(port) != before
 
         # Without a majority, only serializable reads are answered.
         for node in cluster.nodes:
