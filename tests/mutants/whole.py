@@ -526,7 +526,7 @@ WHOLE_MUTANTS = (
     _bug(
         "a long read reports the revision at its end",
         "etcd_api.execution",
-        "self._clock.callLater), revision",
+        "self._clock.callLater), view.reported",
         "self._clock.callLater), gateway.applied_index",
         only="overlaps",
     ),
