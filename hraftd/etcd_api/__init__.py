@@ -16,7 +16,7 @@ everything else:
 
 :mod:`.auth` manages the users, and :mod:`.members` the membership. :mod:`.queues` and
 :mod:`.waiters` implement locks and elections, and :mod:`.probes` serves ``/livez`` and
-``/readyz``.
+``/readyz``. :mod:`.hashing` lets operators compare the members' keys.
 :mod:`.reading` and :mod:`.response_sizes` keep large reads within the output budget.
 :mod:`.unsupported` explains what hraftd lacks, and :mod:`.fallbacks` supports older
 releases.

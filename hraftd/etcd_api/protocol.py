@@ -150,6 +150,10 @@ MESSAGES = {
         "6 raftTerm uint64, 7 raftAppliedIndex uint64, 8 errors *string",
         "9 dbSizeInUse int64, 10 isLearner bool",
     ),
+    "Hash": _fields("1 revision int64"),
+    "HashResponse": _fields(
+        _HEADER, "2 hash uint64, 3 compact_revision int64, 4 hash_revision int64"
+    ),
     "Alarm": _fields("1 action int64, 2 memberID uint64, 3 alarm int64"),
     "ActiveAlarm": _fields("1 memberID uint64, 2 alarm AlarmType"),
     "AlarmResponse": _fields(_HEADER, "2 alarms *ActiveAlarm"),
@@ -222,6 +226,7 @@ METHODS = {
         "maintenance/transfer-leadership", "MoveLeader", "HeaderResponse"
     ),
     "Maintenance/Status": _method("maintenance/status", "Empty", "StatusResponse"),
+    "Maintenance/HashKV": _method("maintenance/hashkv", "Hash", "HashResponse"),
     "Maintenance/Alarm": _method("maintenance/alarm", "Alarm", "AlarmResponse"),
     "Maintenance/Defragment": _method(
         "maintenance/defragment", "Empty", "HeaderResponse"

@@ -76,6 +76,12 @@ class Compaction(Fields):
     physical: bool = False
 
 
+class Hash(Fields):
+    """The fields of ``/v3/maintenance/hashkv``."""
+
+    revision: int = 0
+
+
 class MemberList(Fields):
     """The fields of ``/v3/cluster/member/list``."""
 

@@ -52,7 +52,7 @@ LEAST_USER = {
         PATCH /key/a
         DELETE /key /key/b /nodes/z
         GRPC /v3/maintenance/snapshot
-        POST /v3/kv/compaction /v3/maintenance/defragment
+        POST /v3/kv/compaction /v3/maintenance/defragment /v3/maintenance/hashkv
         POST /v3/maintenance/transfer-leadership /v3/cluster/member/add
         POST /v3/cluster/member/promote /v3/cluster/member/remove
         POST /v3/cluster/member/update /v3/auth/status /v3/auth/enable /v3/auth/disable

@@ -188,6 +188,7 @@ TABLE = """
     POST /v3/maintenance/status {}
     POST /v3/maintenance/alarm {}
     POST /v3/maintenance/defragment {}
+    POST /v3/maintenance/hashkv {}
     POST /v3/auth/status {}
 .. oo .-m f rr h.s dd .l.
     GRPC /v3/maintenance/snapshot {}
@@ -259,7 +260,9 @@ def is_as_expected(outcome: Outcome | None, letter: str) -> bool:
     if outcome is None or not outcome.is_refused:
         return letter == ("." if outcome else "-")
     words, codes = REASONS.get(letter, ("(?!)", ""))
-    if outcome.text == "etcdserver: no leader":
+    if alarm := re.search("ALARM (CORRUPT|NOSPACE)", outcome.text):
+        return letter == {"CORRUPT": "o", "NOSPACE": "d"}[alarm[1]]
+    if outcome.text == "etcdserver: no leader" or "RAFT NO LEADER" in outcome.text:
         # etcd's clients need these words instead of the reason.
         return "no_leader" in codes
     code = re.search(r'"code": ?"(\w+)"', outcome.text)

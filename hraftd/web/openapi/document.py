@@ -355,6 +355,7 @@ _ETCD_PATHS = (
     "maintenance/status",
     "maintenance/alarm",
     "maintenance/defragment",
+    "maintenance/hashkv",
     "maintenance/transfer-leadership",
     "auth/authenticate",
     "auth/status",
