@@ -14,6 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hraftd.kv.etcd import deletions, revisions
+from hraftd.kv.records import INDEX_BYTES
 
 if TYPE_CHECKING:
     from hraftd.kv.state import StoreState
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
 #: Begins the history's start, followed by the number of its format, and then 64 bits.
 _START_MARK = b"\0history start "
 _START_FORMAT = _START_MARK + b"1\n"
-_START_BYTES = 8
 
 
 def _uses_etcd(state: StoreState) -> bool:
@@ -38,7 +38,7 @@ def items_of(state: StoreState) -> list[tuple[str, bytes]]:
     if last > revisions.FIRST or (last and (uses_etcd or announced)):
         parts.append(history.revisions.encode())
     if state.history_start:
-        parts.append(_START_FORMAT + state.history_start.to_bytes(_START_BYTES))
+        parts.append(_START_FORMAT + state.history_start.to_bytes(INDEX_BYTES))
     return [("done", part) for part in (*parts, b"")] if parts else []
 
 
@@ -56,4 +56,4 @@ def load(state: StoreState, found: dict[bytes, bytes]) -> None:
         history.revisions.resume(revisions.FIRST)
     history.revisions.load(found.get(revisions.MARK, b""))
     start = found.get(_START_MARK, b"").removeprefix(_START_FORMAT)
-    state.history_start = int.from_bytes(start) if len(start) == _START_BYTES else None
+    state.history_start = int.from_bytes(start) if len(start) == INDEX_BYTES else None
