@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from benchmarks.systems.cluster import System
 
-__all__ = ["REFERENCE", "ClientCalls", "aetcd_version", "run_client"]
+__all__ = ["REFERENCE", "ClientCalls", "aetcd_version", "figures_in", "run_client"]
 
 #: The client whose processor time the others are compared with.
 REFERENCE = "http.client"
@@ -89,7 +89,11 @@ def run_client(
     """
     program = [sys.executable, "-m", "benchmarks.client_calls"]
     arguments = [name, method, str(callers), str(port), str(seconds)]
-    output = run_clients([*program, *arguments], seconds + 60)
+    return figures_in(run_clients([*program, *arguments], seconds + 60), name)
+
+
+def figures_in(output: str, name: str) -> Figures:
+    """Return the figures that a client has printed, or raise ``ValueError``."""
     for line in output.splitlines():
         if line.startswith("figures "):
             figures: Figures = json.loads(line.removeprefix("figures "))

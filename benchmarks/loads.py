@@ -12,6 +12,7 @@ from benchmarks.failover import Failover
 from benchmarks.grpc import WATCHES
 from benchmarks.library import TUNED, LibraryCalls
 from benchmarks.load import Load
+from benchmarks.locks import Handovers
 from benchmarks.measurements import Measurement, Setting
 from benchmarks.recovery import Recovery, Restart
 from benchmarks.relay_server import Link
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 __all__ = [
     "CLIENTS",
     "GROUPS",
+    "HANDOVERS",
     "LIBRARY",
     "LOADS",
     "MEASUREMENTS",
@@ -319,6 +321,11 @@ CLIENTS = (
     ClientCalls("client-set-16", "set, 16 callers", _DURABLE, method="set", callers=16),
 )
 
+HANDOVERS = tuple(
+    Handovers(f"lock-{waiters}", f"{waiters:,} waiters", ("hraftd",), waiters=waiters)
+    for waiters in (10, 100, 1500)
+)
+
 #: Groups of scenarios, with a fault, a large store or a slow network.
 SCENARIOS: dict[str, tuple[Scenario, ...]] = {
     "crashes": (Failover("failover", "leader killed", _STORES),),
@@ -420,7 +427,7 @@ LIBRARY = (
 #: A full run measures all of these.
 GROUPS: dict[str, tuple[Measurement, ...]] = {
     **LOADS,
-    "clients": CLIENTS,
+    "clients": (*CLIENTS, *HANDOVERS),
     "library": LIBRARY,
     **SCENARIOS,
 }

@@ -12,7 +12,8 @@ from attrs import frozen
 
 from benchmarks.clients import REFERENCE
 from benchmarks.load import BASELINE
-from benchmarks.loads import CLIENTS, LIBRARY, LOADS, SCENARIOS
+from benchmarks.loads import CLIENTS, HANDOVERS, LIBRARY, LOADS, SCENARIOS
+from benchmarks.locks import UNORDERED
 from benchmarks.measurements import NEVER
 from benchmarks.systems.hraftd import OTHER_CHECKOUT
 
@@ -222,6 +223,17 @@ def _clients(results: Results) -> Table:
     return Table("Python clients", rows)
 
 
+def _handovers(results: Results) -> Table:
+    rows = [["Queue", "Handovers/s", f"With {UNORDERED}", "Ratio", _TARGET]]
+    for queue in HANDOVERS:
+        if ratio := results.ratio(queue.name, "hraftd", UNORDERED):
+            ours = _medians(results, queue.name, "hraftd", "rate")
+            theirs = _medians(results, queue.name, UNORDERED, "rate")
+            verdict = _at_least(queue.target, ratio)
+            rows.append([queue.title, *ours, *theirs, _range(ratio), verdict])
+    return Table("Locks, compared with a client that keeps no order", rows)
+
+
 def _scenarios(results: Results, title: str, scenarios: Sequence[Scenario]) -> Table:
     """Return a row for each figure that was measured, and a column for each system."""
     measured = [each for each in scenarios if results.contenders(each.name)]
@@ -281,6 +293,7 @@ def tables(results: Results) -> list[Table]:
         _beside_post(results),
         _variants(results),
         _clients(results),
+        _handovers(results),
         _beside_other_checkout(results),
         _beside_pysyncobj(results),
         library_table(results),

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cost import keys, ranges
+from tests.cost import client, keys, ranges
 from tests.cost.meter import Meter
 
 pytestmark = pytest.mark.medium
@@ -27,6 +27,8 @@ TURN_LINES = 300_000
 
 #: Each operation, its smaller size, and how its job grows.
 OPERATIONS = [
+    (client.hand_over_a_lock_ahead_of_waiters, 100, CONSTANT),
+    (client.find_a_lock_free_behind_waiters, 40, CONSTANT),
     (keys.put_and_get_beside_keys, 500, CONSTANT),
     (keys.renew_and_revoke_beside_leases, 15, CONSTANT),
     (ranges.keys_at_an_old_revision_beside_changes, 300, CONSTANT),

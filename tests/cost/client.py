@@ -1,0 +1,36 @@
+"""The Python client's locks, with the node's share of the work."""
+
+from __future__ import annotations
+
+from tests.client import A
+from tests.client.test_locks import RealWorld, take
+
+
+def hand_over_a_lock_ahead_of_waiters(size, meter):
+    world = RealWorld()
+    holder, waiters = take(world, world.client.lock("job", 60)), []
+    # Waiters of the same client take a different path from the others.
+    for client in world.other, world.other, world.new_client((A,)), world.other:
+        lock = client.lock("job", 60)
+        waiters.append((lock, lock.acquire()))
+        world.pass_time(0.05, step=0.01)
+    later = {f"job/waiting/{1000 + place:016x}-0": "" for place in range(size)}
+    world.result_of(world.client.set_all(later))
+    with meter:
+        for lock, acquiring in waiters:
+            holder.release()
+            assert world.result_of(acquiring, 0.1)
+            holder = lock
+
+
+def find_a_lock_free_behind_waiters(size, meter):
+    world = RealWorld()
+    index = world.result_of(world.client.set("job/waiting~", ""))
+    for _ in range(size):
+        index = world.result_of(world.client.set(f"job/waiting/{index:016x}-0", ""))
+    with meter:
+        acquiring = world.other.lock("job", 60).acquire()
+        world.pass_time(0.1, step=0.01)
+    assert not acquiring.called
+    world.result_of(world.client.delete_prefix("job/waiting/0"))
+    assert world.result_of(acquiring, 0.1)
