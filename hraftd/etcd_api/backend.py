@@ -13,6 +13,7 @@ from hraftd.etcd_api.rights import writable_by
 from hraftd.etcd_api.waiters import Waiters
 from hraftd.gateway.etcd.roster import numeric_id
 from hraftd.kv.etcd.layout import COMPACTED, compacted_revision
+from hraftd.kv.etcd.resuming import SharedWalks
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -33,6 +34,7 @@ class Backend:
         self.roster = context.gateway.roster
         self.watchers = context.watchers
         self.waiters = Waiters()
+        self.walks = SharedWalks(self.store)
         self.find_permissions = context.find_permissions
         self.requests = EtcdRequests(context.gateway, context.clock)
         self.until_fresh = self.requests.until_fresh

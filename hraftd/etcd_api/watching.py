@@ -28,7 +28,6 @@ from hraftd.common.keepalive import enable_client_keepalive
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.etcd_api.wire import HEADER
 from hraftd.kv.etcd.layout import KeyValue, key_of, omit_defaults, span_of
-from hraftd.kv.etcd.resuming import changes_at, unchanged_until
 from hraftd.kv.etcd.revisions import FIRST
 from hraftd.kv.etcd.undo import Forgotten
 from hraftd.kv.records import INDEX_BYTES
@@ -40,6 +39,7 @@ if TYPE_CHECKING:
     from hraftd.etcd_api.backend import Backend
     from hraftd.etcd_api.wire import Header, WatchCreation
     from hraftd.kv.etcd.layout import Response, Stored
+    from hraftd.kv.etcd.resuming import MissedChanges
     from hraftd.kv.etcd.view import Steps
     from hraftd.kv.history import Change
     from hraftd.web.connections.request import Request
@@ -57,6 +57,7 @@ class EtcdWatcher(Watcher):
         "_events",
         "_filters",
         "_forgotten",
+        "_missed",
         "_rebuilt",
         "_search",
         "_span",
@@ -86,8 +87,9 @@ class EtcdWatcher(Watcher):
         self._created_at = backend.revision
         self._start = fields.start_revision
         #: While the history does not reach back to it: the search for its next change,
-        #: and then the rebuilt changes of that revision.
+        #: what that has found, and the rebuilt changes of one revision.
         self._search: Steps[bool] | None = None
+        self._missed: MissedChanges | None = None
         self._rebuilt: list[tuple[Change, bool]] = []
         #: Has the previous values, if the client has asked for them.
         self._undo = store.undo if fields.prev_kv else None
@@ -122,7 +124,8 @@ class EtcdWatcher(Watcher):
             return False
         history = self._watchers.history
         if self.after >= history.revisions.complete_after:
-            self._search, self.position = None, history.position_after(self.after)
+            self._search = self._missed = None
+            self.position = history.position_after(self.after)
             return True
         self._search = self._search or self._find_next_change()
         try:
@@ -134,18 +137,21 @@ class EtcdWatcher(Watcher):
 
     def _find_next_change(self) -> Steps[bool]:
         """Skip to the next change, or rebuild it; return whether either succeeded."""
-        store, span, after = self._backend.store, self._span, self.after
-        wants_puts = "NOPUT" not in self._filters
-        until = yield from unchanged_until(
-            store, span, after, self._watchers.applied, wants_puts=wants_puts
-        )
-        if until > after:
-            self.after = until
-            return True
+        span, after, applied = self._span, self.after, self._watchers.applied
+        deletions = self._watchers.history.deletions
+        if "NOPUT" in self._filters and deletions.is_complete(span, after):
+            deleted = (index for _, index in deletions.since(span, after))
+            self.after = min(deleted, default=applied + 1) - 1
+            if self.after > after:
+                return True
         with suppress(Forgotten):
-            changes = yield from changes_at(store, span, after + 1)
-            self._rebuilt = [(it, it is changes[-1]) for it in changes]
-        return bool(self._rebuilt)
+            if self._missed is None or not self._missed.covers(after):
+                self._missed = yield from self._backend.walks.find(span, after, applied)
+            self.after = self._missed.unchanged_until(after)
+            if self.after == after:
+                changes = self._missed.rebuild(after + 1)
+                self._rebuilt = [(it, it is changes[-1]) for it in changes]
+        return self.after > after or bool(self._rebuilt)
 
     def send_next(self) -> bool:
         if not self._rebuilt:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cost import client, keys, ranges
+from tests.cost import client, entries, keys, ranges, watches
 from tests.cost.meter import Meter
 
 pytestmark = pytest.mark.medium
@@ -27,6 +27,11 @@ TURN_LINES = 300_000
 
 #: Each operation, its smaller size, and how its job grows.
 OPERATIONS = [
+    (entries.restart_after_shared_puts, 100, CONSTANT),
+    (watches.resume_etcd_watches, 15, LINEAR),
+    (watches.resume_native_watches, 15, LINEAR),
+    (watches.resume_from_before_the_history, 10, LINEAR),
+    (watches.notify_beside_resuming_watches, 20, CONSTANT),
     (client.hand_over_a_lock_ahead_of_waiters, 100, CONSTANT),
     (client.find_a_lock_free_behind_waiters, 40, CONSTANT),
     (keys.put_and_get_beside_keys, 500, CONSTANT),

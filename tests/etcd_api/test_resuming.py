@@ -16,7 +16,7 @@ from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.deletions import Deletions
 from hraftd.kv.etcd.layout import KEYS, span_of
 from hraftd.kv.etcd.requests import DeleteRange, Put
-from hraftd.kv.etcd.resuming import changes_at, unchanged_until
+from hraftd.kv.etcd.resuming import SharedWalks
 from hraftd.kv.etcd.undo import Forgotten, UndoLog
 from hraftd.kv.store import KeyValueStore
 from hraftd.web.watching.watchers import ALIVE_SECONDS, Watchers
@@ -182,6 +182,7 @@ def test_no_change_is_skipped_whatever_has_been_forgotten(seed: int) -> None:
         etcd_step_keys=rng.choice((1, 3)),
     )
     store, changes, applied = KeyValueStore(tuning), [], 1
+    walks = SharedWalks(store)
     # Only the snapshots of a cluster that uses etcd's keys carry deletions.
     store.apply(1, encode_command(Set(((f"{KEYS}0", ""),))))
     keys, weights = "abcdef", [rng.random() ** 4 for _ in range(6)]
@@ -210,30 +211,33 @@ def test_no_change_is_skipped_whatever_has_been_forgotten(seed: int) -> None:
         change()
         key = rng.choice(keys).encode()
         span = span_of(key, rng.choice((b"", b"\0", bytes([key[0] + 2]))))
-        after = rng.randint(max(applied - 40, 0), applied)
-        with contextlib.suppress(Forgotten):
-            rebuilt = run_to_completion(changes_at(store, span, after + 1))
-            assert [each[:3] for each in rebuilt] == [
-                each for each in changes if each[0] == after + 1 and each[1] in span
-            ]
-        began, wants_puts = applied, rng.random() < 0.8
-        steps = unchanged_until(store, span, after, applied, wants_puts=wants_puts)
-        due = [
-            at
-            for at, name, record in changes
-            if at > after and name in span and (wants_puts or record is None)
-        ]
-        if not due and tuning.deletion_bytes > 100:
-            assert run_to_completion(steps) == applied
-            continue
+        after, began = rng.randint(max(applied - 40, 0), applied - 1), applied
+        epoch, steps = store.history.epoch, walks.find(span, after, applied)
+        is_quiet = not any(at > after and name in span for at, name, _ in changes)
+        must_resume = is_quiet and tuning.deletion_bytes > 100
         try:
             while True:
                 next(steps)
-                if applied < began + 5:
+                if applied < began + 5 and not must_resume:
                     change()
+        except Forgotten:
+            assert not must_resume
+            continue
         except StopIteration as end:
-            until = end.value
-        assert until < min(due, default=began + 1)
+            missed = end.value
+        if store.history.epoch != epoch:
+            # A watch begins its search again.
+            assert not missed.covers(after)
+            continue
+        assert missed.unchanged_until(after) > after or not must_resume
+        # Other watches may use the result too, even after further changes.
+        for other in filter(missed.covers, range(max(began - 40, 0), applied)):
+            due = [it for it in changes if it[0] > other and it[1] in span]
+            until = missed.unchanged_until(other)
+            assert until == other or until < min([(applied + 1,), *due])[0]
+            with contextlib.suppress(Forgotten):
+                rebuilt = [each[:3] for each in missed.rebuild(other + 1)]
+                assert rebuilt == [each for each in due if each[0] == other + 1]
 
 
 @pytest.mark.medium
@@ -254,8 +258,12 @@ def test_forgotten_deletions_cast_doubt_on_a_range_but_not_on_an_existing_key() 
     requests = Put(b"a1"), Put(b"a2"), Put(b"a3"), DeleteRange(b"a2", b"b")
     for index, request in enumerate(requests, 1):
         store.apply(index, encode_command(Timestamped(0, EtcdCommand.of(request))))
-    [change] = run_to_completion(changes_at(store, span_of(b"a1", b""), 1))
+
+    def first_changes(span):
+        return run_to_completion(SharedWalks(store).find(span, 0, 4)).rebuild(1)
+
+    [change] = first_changes(span_of(b"a1", b""))
     assert change[:2] == (1, KEYS + "a1")
     for span in span_of(b"a", b"b"), span_of(b"a2", b""):
         with pytest.raises(Forgotten):
-            run_to_completion(changes_at(store, span, 1))
+            first_changes(span)

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 from attrs import define, field
 
+from hraftd.common.tuning import Tuning
 from hraftd.kv.codec import decode_pairs, encode_command
 from hraftd.kv.commands import Delete, Idempotent, Set, Transaction
 from hraftd.kv.history import Change, History
@@ -177,7 +178,8 @@ class TestRead:
         late = on_time = 0
         for seed in range(200):
             rng = Random(seed)
-            history = History(max_changes=rng.choice([20, 30, 400]))
+            tuning = Tuning(segment_changes=rng.choice([1, 3, 500]))
+            history = History(rng.choice([20, 30, 400]), tuning=tuning)
             everything: list[Change] = []
             index = 0
 
@@ -196,7 +198,7 @@ class TestRead:
                     ]
                     return
                 for _ in range(rng.randint(1, 6)):
-                    key = rng.choice(["a", "a/1", "a/2", "b", "b/1"])
+                    key = rng.choice(["a", "a/1", "a/2", "b", "b/1", "c"])
                     record = rng.choice(
                         [None, record_of(index, "x" * rng.randint(0, 50))]
                     )
@@ -239,7 +241,7 @@ class TestRead:
 
     def test_read_stops_at_the_requested_limit(self) -> None:
         """It exceeds the limit only to finish one change."""
-        history = History()
+        history = History(tuning=Tuning(segment_changes=2000))
         for index in range(1, 1001):
             history.record(index, (f"key{index}",), (record_of(index, "x" * 1000),))
         found, position = history.read(0, "", 0, 10, 1 << 30)

@@ -34,9 +34,9 @@ RACE_MUTANTS = (
     ),
     Mutant(
         "one target that declines to campaign speaks for all",
-        "hraftd.raft.consensus",
-        "self.told_to_campaign -= 1",
-        "self.told_to_campaign = 0",
+        "hraftd.raft.leader",
+        "told_to_campaign -= 1",
+        "told_to_campaign = 0",
         "dissertation 6.4.1",
         test=_LEASES,
     ),

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from itertools import accumulate
+from math import inf
 from operator import itemgetter
 from typing import TYPE_CHECKING
 
@@ -97,12 +98,16 @@ class Deletions:
 
     def is_complete(self, span: Span, after: int) -> bool:
         """Return whether :meth:`since` is certain to omit nothing."""
-        if self.start is None or after < self.start:
-            return False
-        return not any(
-            index > after and (prefix in span or span.first.startswith(prefix))
+        return after >= self.complete_after(span)
+
+    def complete_after(self, span: Span) -> float:
+        """Return the index after which all of a span's deletions are known."""
+        doubts = (
+            index
             for prefix, index in self._older.items()
+            if prefix in span or span.first.startswith(prefix)
         )
+        return inf if self.start is None else max([self.start, *doubts])
 
     def forget(self) -> None:
         """Drop everything, because the state was replaced."""

@@ -3,21 +3,28 @@ Lets an etcd watch start before the history does, if it has missed nothing in be
 
 Every change to a key lies on a chain that ends at the current key or at a deletion
 (:mod:`hraftd.kv.etcd.deletions`), and the undo log leads from each change to the one
-before. Following all chains of a range gives its first change since a revision. If a
-link or a deletion has been forgotten, the watch may have missed an event.
+before. Following all chains of a range gives its changes since a revision. If a link or
+a deletion has been forgotten, the watch may have missed an event.
 
 The last link of a chain needs no undo log, so the events of a watch's first revision
 can often be rebuilt. Go's client asks for that revision again when it resumes a watch
 that has had no event, and Patroni starts every watch at the revision that it has read.
+
+That walk visits every key in the range. So its result serves all of a watch's
+revisions, and other watches of the same range too.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections import deque
 from itertools import islice, takewhile
+from math import inf
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
 from hraftd.kv.etcd.undo import Forgotten
-from hraftd.kv.records import encode_index, index_in
+from hraftd.kv.records import index_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,76 +35,145 @@ if TYPE_CHECKING:
     from hraftd.kv.store import KeyValueStore
 
 
-def unchanged_until(
-    store: KeyValueStore, span: Span, after: int, applied: int, *, wants_puts: bool
-) -> Steps[int]:
+class MissedChanges:
     """
-    Return the revision up to which a span has certainly had no change since ``after``.
+    The changes to a span since a revision, as far as they can be found.
 
-    Keys may change between the steps. That hides no earlier change, because each key is
-    followed back from whatever it holds when it is examined. But the search has to
-    begin again if the whole state is replaced.
-
-    :param after: a revision since the cluster's last recovery.
-    :param applied: the current revision, which the result does not exceed.
-    :param wants_puts: false if only deletions matter.
+    Keys may change between the steps of the walk. That hides no earlier change, because
+    each key is followed back from whatever it holds when it is examined. But the result
+    is void if the whole state is replaced.
     """
-    deletions = store.history.deletions
-    if not wants_puts and deletions.is_complete(span, after):
-        return min([applied, *(index - 1 for _, index in deletions.since(span, after))])
-    until, has_existed = applied, False
-    try:
-        for count, index in enumerate(_changes(store, span, after), 1):
-            if index > after:
-                until = min(until, index - 1)
-            else:
-                has_existed = True
-            if count % store.tuning.etcd_step_keys == 0:
-                yield
-    except Forgotten:
-        return after
-    # A single key that existed at the revision has been followed without a gap.
-    is_whole_chain = has_existed and span.end == span.first + "\0"
-    return until if is_whole_chain or deletions.is_complete(span, after) else after
 
+    def __init__(
+        self, store: KeyValueStore, span: Span, after: int, until: int
+    ) -> None:
+        """Prepare to find the changes after one revision, and up to the current one."""
+        self._store, self._span, self._after, self._until = store, span, after, until
+        self._epoch = store.history.epoch
+        #: The latest change up to ``after``. Nothing happened between the two.
+        self._previous = 0
+        #: The latest change whose predecessor is unknown, and the revision after which
+        #: all deletions are known.
+        self._forgotten, self._deletions_after = 0, inf
+        #: By revision, the changed keys. Each has its record if that ends its chain,
+        #: or else the revision of its next change, under which the undo log has it.
+        self._changes: dict[int, dict[str, bytes | int | None]] = {}
+        self._revisions: list[int] = []
+        #: For a single key: from when until when it has certainly existed.
+        self._lifetimes: list[tuple[int, float]] = []
+        self._walk = self._follow_chains()
 
-def changes_at(store: KeyValueStore, span: Span, index: int) -> Steps[list[Change]]:
-    """
-    Rebuild the changes that one revision has made to a span, in the order of the keys.
-
-    :raises Forgotten: if any of them may be missing.
-    """
-    deletions, records = store.history.deletions, {}
-    for count, (name, at, record) in enumerate(_chain_ends(store, span, index - 1), 1):
-        while at > index and (earlier := store.undo.before(at, name)):
-            at, record = earlier[0], encode_index(earlier[0]) + earlier[1]
-        if at == index:
-            records[name] = record
-        if count % store.tuning.etcd_step_keys == 0:
+    def complete(self) -> Steps[None]:
+        """Finish the walk, which any number of callers may take turns to advance."""
+        # With ``yield from``, a caller that is closed would close the walk too.
+        for _ in self._walk:
             yield
-    # One revision changes a key only once. But a restore gives all keys one revision.
-    is_only_key = bool(records) and span.end == span.first + "\0"
-    is_since_restore = deletions.start is not None and deletions.start < index
-    if not (
-        (is_only_key and is_since_restore) or deletions.is_complete(span, index - 1)
-    ):
-        raise Forgotten
-    return [(index, name, records[name], False) for name in sorted(records)]
+
+    def covers(self, after: int) -> bool:
+        """Return whether a new walk would know no more about what follows ``after``."""
+        is_within = self._previous <= after < self._until
+        is_hopeless = after < self._forgotten - 1
+        return self._epoch == self._store.history.epoch and (is_within or is_hopeless)
+
+    def unchanged_until(self, after: int) -> int:
+        """Return the revision up to which the span has certainly had no change."""
+        # A single key that existed at the revision has been followed without a gap.
+        has_existed = any(first <= after < end for first, end in self._lifetimes)
+        is_complete = has_existed or after >= self._deletions_after
+        if after < self._forgotten or not is_complete:
+            return after
+        later = bisect_right(self._revisions, after)
+        if later == len(self._revisions):
+            return self._until
+        return min(self._revisions[later] - 1, self._until)
+
+    def rebuild(self, revision: int) -> list[Change]:
+        """
+        Return the changes that one revision has made, in the order of the keys.
+
+        :raises Forgotten: if any of them may be missing.
+        """
+        found = self._changes.get(revision, {})
+        # A revision changes a key only once. But a restore gives all keys one revision.
+        start = self._store.history.deletions.start
+        is_since_restore = start is not None and start < revision
+        is_only_key = self._span.is_one_key and bool(found) and is_since_restore
+        is_complete = is_only_key or revision > self._deletions_after
+        if revision < self._forgotten or not is_complete:
+            raise Forgotten
+        undo = self._store.undo
+        changes: list[Change] = []
+        for name, link in sorted(found.items()):
+            record = undo.record_before(link, name) if isinstance(link, int) else link
+            changes.append((revision, name, record, False))
+        return changes
+
+    def _follow_chains(self) -> Steps[None]:
+        step = self._store.tuning.etcd_step_keys
+        for count, _ in enumerate(self._visit_links(), 1):
+            if count % step == 0:
+                yield
+        self._deletions_after = self._store.history.deletions.complete_after(self._span)
+        self._revisions = sorted(self._changes)
+
+    def _visit_links(self) -> Iterator[None]:
+        """Record each chain back to its creation or ``after``; yield at each link."""
+        undo = self._store.undo
+        link: bytes | int | None
+        for name, last, record in _chain_ends(self._store, self._span):
+            revision, link = last, record
+            while revision > self._after and revision >= self._forgotten:
+                self._changes.setdefault(revision, {})[name] = link
+                try:
+                    earlier = undo.record_before(revision, name)
+                except Forgotten:
+                    self._forgotten, earlier = revision, None
+                if earlier is None:
+                    break
+                revision, link = index_in(earlier), revision
+                yield
+            if self._previous < revision <= self._after:
+                self._previous = revision
+            if self._span.is_one_key:
+                self._lifetimes.append((revision, inf if record else last))
+            yield
 
 
-def _changes(store: KeyValueStore, span: Span, after: int) -> Iterator[int]:
-    """Yield the indexes on each chain, back to its creation or to a revision."""
-    for name, index, _ in _chain_ends(store, span, after):
-        yield index
-        while index > after and (earlier := store.undo.before(index, name)):
-            index, _ = earlier
-            yield index
+class SharedWalks:
+    """Lets the watches of one range share their :class:`MissedChanges`."""
+
+    def __init__(self, store: KeyValueStore) -> None:
+        self._store = store
+        #: The latest walk of each span, for as long as it is in use or recent.
+        self._latest: WeakValueDictionary[Span, MissedChanges] = WeakValueDictionary()
+        self._recent: deque[MissedChanges] = deque(maxlen=store.tuning.recent_walks)
+
+    def find(self, span: Span, after: int, applied: int) -> Steps[MissedChanges]:
+        """
+        Return a complete walk that covers the changes after a revision.
+
+        :param after: a revision since the last recovery, and before the current one.
+        :raises Forgotten: if no walk can help, because a deletion may be unknown.
+        """
+        deletions = self._store.history.deletions
+        if not (span.is_one_key or deletions.is_complete(span, after)):
+            raise Forgotten
+        while (walk := self._latest.get(span)) is not None:
+            yield from walk.complete()
+            if walk.covers(after):
+                return walk
+            if self._latest.get(span) is walk:
+                break
+        walk = self._latest[span] = MissedChanges(self._store, span, after, applied)
+        self._recent.append(walk)
+        yield from walk.complete()
+        return walk
 
 
 def _chain_ends(
-    store: KeyValueStore, span: Span, after: int
+    store: KeyValueStore, span: Span
 ) -> Iterator[tuple[str, int, bytes | None]]:
-    """Yield each key in a span with its index and record, then the later deletions."""
+    """Yield each key in a span with its index and record, then the known deletions."""
     first = span.first
     while True:
         names = takewhile(span.__contains__, store.etcd_state.names(span.prefix, first))
@@ -109,5 +185,5 @@ def _chain_ends(
                 yield name, index_in(record), record
         first = page[-1] + "\0"
     # These come last, so that they include the keys that were deleted meanwhile.
-    for name, index in store.history.deletions.since(span, after):
+    for name, index in store.history.deletions.since(span, 0):
         yield name, index, None

@@ -1,0 +1,48 @@
+"""Logs whose entries carry many writes."""
+
+from __future__ import annotations
+
+from random import Random
+
+from twisted.internet.task import Clock
+
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Timestamped
+from hraftd.kv.etcd.batches import EtcdBatch
+from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.requests import Put
+from hraftd.kv.store import KeyValueStore
+from hraftd.peers.links import PeerLinks
+from hraftd.server.raft_server import RaftServer
+from hraftd.storage.memory_storage import MemoryStorage
+from tests.tools.servers import member
+
+_ENTRIES = 190
+
+
+def start(storage):
+    clock, store = Clock(), KeyValueStore()
+    server = RaftServer(
+        "a", storage, store, PeerLinks("a", clock), clock, rng=Random(0)
+    )
+    return server, store, clock
+
+
+def restart_after_shared_puts(writes_per_entry, meter):
+    """Restart a store that has the same few keys at either size."""
+    storage = MemoryStorage()
+    server, _, clock = start(storage)
+    server.bootstrap(member("a"))
+    server.startService()
+    clock.pump([0.025] * 4)
+    puts = [Put(b"key%d" % (number % 10)) for number in range(writes_per_entry)]
+    batch = EtcdBatch(tuple(map(EtcdCommand.of, puts)), 0)
+    for _ in range(_ENTRIES):
+        server.propose(encode_command(Timestamped(0, batch)))
+        clock.advance(0)
+    server.stopService()
+    with meter:
+        server, store, clock = start(storage)
+        server.startService()
+        clock.pump([0.025] * 4)
+    assert f" {_ENTRIES * writes_per_entry // 10} " in store.get("etcd/key/key0").value
