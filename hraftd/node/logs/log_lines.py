@@ -12,7 +12,6 @@ import json
 import os
 import sys
 from collections.abc import Callable
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, TypeAlias
 
@@ -73,10 +72,9 @@ def as_text(line: LogLine) -> str:
 
 def as_json(line: LogLine) -> str:
     """Format a record as one line of ASCII, with etcd's fields and levels."""
-    time = datetime.fromtimestamp(line.time, UTC)
     fields = {
         "level": "fatal" if line.level == "critical" else line.level,
-        "ts": f"{time:%Y-%m-%dT%H:%M:%S.%f}Z",
+        "ts": formatTime(line.time, "%Y-%m-%dT%H:%M:%S.%f%z").replace("+0000", "Z"),
         "msg": line.text,
     }
     return json.dumps(fields, separators=(",", ":")) + "\n"

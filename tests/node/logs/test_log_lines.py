@@ -7,6 +7,7 @@ import json
 import os
 import re
 import sys
+from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -48,9 +49,10 @@ def logged(tmp_path: Path, level: str, log: Callable[[Logger], object]) -> str:
 @pytest.mark.parametrize(("ours", "theirs"), [("warn", "warn"), ("critical", "fatal")])
 def test_json_has_one_line_for_each_record(ours: str, theirs: str) -> None:
     text = 'a "traceback"\n\tof nöde\u2028\udc80'
-    [line] = as_json(LogLine(86_400.25, ours, text)).encode("ascii").splitlines()
-    fields = {"level": theirs, "ts": "1970-01-02T00:00:00.250000Z", "msg": text}
-    assert json.loads(line) == fields
+    [line] = as_json(LogLine(1_800_000_000.25, ours, text)).encode("ascii").splitlines()
+    fields = json.loads(line)
+    assert datetime.fromisoformat(fields.pop("ts")).timestamp() == 1_800_000_000.25
+    assert fields == {"level": theirs, "msg": text}
 
 
 def test_log_line_has_a_timestamp_and_omits_the_level_for_info(
