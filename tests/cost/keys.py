@@ -1,4 +1,4 @@
-"""Requests beside many keys or leases that they do not concern."""
+"""Requests beside many keys or leases that they do not return."""
 
 from __future__ import annotations
 
@@ -23,3 +23,11 @@ def renew_and_revoke_beside_leases(size, meter):
         node.call("lease/keepalive", ID=1)
         node.call("lease/revoke", ID=2)
     assert "kvs" not in node.call("kv/range", key="key2")
+
+
+def hash_all_keys(size, meter):
+    node = EtcdNode()
+    node.put(f"key{number}" for number in range(size))
+    with meter:
+        response = node.call("maintenance/hashkv")
+    assert response["hash"]

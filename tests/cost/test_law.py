@@ -35,6 +35,7 @@ OPERATIONS = [
     (client.hand_over_a_lock_ahead_of_waiters, 100, CONSTANT),
     (client.find_a_lock_free_behind_waiters, 40, CONSTANT),
     (keys.put_and_get_beside_keys, 500, CONSTANT),
+    (keys.hash_all_keys, 500, LINEAR),
     (keys.renew_and_revoke_beside_leases, 15, CONSTANT),
     (ranges.keys_at_an_old_revision_beside_changes, 300, CONSTANT),
     (ranges.list_at_an_old_revision_beside_changes, 20, LINEAR),
