@@ -13,6 +13,7 @@ from benchmarks.clients import REFERENCE
 from benchmarks.headline import headline, update_readme
 from benchmarks.load import BASELINE
 from benchmarks.loads import GROUPS
+from benchmarks.locks import UNORDERED
 from benchmarks.report import as_rst, as_text, write_report
 from benchmarks.results import Results, Summary
 from benchmarks.systems.hraftd import OTHER_CHECKOUT
@@ -55,12 +56,13 @@ def results(*turns: dict[str, Any], problems: Sequence[str] = ()) -> Results:
 def everything() -> Results:
     """Return a run in which every contender has the same figures."""
     figures = {"rate": 1000.0, "cpu_us": 100.0, "failover_s": [1.0], "catch_up_s": 1.0}
+    others = BASELINE, OTHER_CHECKOUT, "blocking", UNORDERED
     return results(
         *(
             turn(each.name, contender, **figures)
             for group in GROUPS.values()
             for each in group
-            for contender in (*each.systems, BASELINE, OTHER_CHECKOUT, "blocking")
+            for contender in (*each.systems, *others)
         )
     )
 

@@ -16,6 +16,8 @@ def hand_over_a_lock_ahead_of_waiters(size, meter):
         world.pass_time(0.05, step=0.01)
     later = {f"job/waiting/{1000 + place:016x}-0": "" for place in range(size)}
     world.result_of(world.client.set_all(later))
+    # The first waiter's watch reports those arrivals, since it covers the lock's name.
+    world.pass_time(0.1, step=0.01)
     with meter:
         for lock, acquiring in waiters:
             holder.release()
