@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from hraftd.etcd_api.backend import Backend
     from hraftd.etcd_api.wire import Answer, Methods
     from hraftd.gateway.pending import Pending
-    from hraftd.interfaces import Applied
+    from hraftd.gateway.writes.outcomes import Written
     from hraftd.kv.etcd import requests
     from hraftd.kv.etcd.requests import Compare
     from hraftd.kv.etcd.view import Steps
@@ -189,7 +189,7 @@ class KeyService:
 
     def write_at_once(
         self, fields: Put | Txn, user: User | None
-    ) -> Pending[Applied] | None:
+    ) -> Pending[Written] | None:
         """
         Submit a write of one key, if it is certainly valid and allowed.
 
@@ -212,7 +212,7 @@ class KeyService:
         )
 
     async def finish_write(
-        self, fields: Put | Txn, first: Pending[Applied], request: AnyRequest
+        self, fields: Put | Txn, first: Pending[Written], request: AnyRequest
     ) -> Answer:
         """Return the response to a write whose first attempt has been made."""
         assert request.complete_at is not None

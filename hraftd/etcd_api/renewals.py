@@ -25,7 +25,7 @@ from twisted.python.failure import Failure
 from hraftd.etcd_api.execution import TRY_SECONDS
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.pending import Pending
-from hraftd.interfaces import Applied
+from hraftd.gateway.writes.outcomes import Written
 from hraftd.kv.commands import (
     ETCD_BATCH_VERSION,
     ETCD_VERSION,
@@ -157,7 +157,7 @@ class Renewals:
                     outcomes |= _outcomes_of(await pending, ttls)
             except Refusal:
                 # One command waits for a leader, or fails as any other write would.
-                failed = Pending[Applied](is_done=True, outcome=Failure())
+                failed = Pending[Written](is_done=True, outcome=Failure())
                 outcomes[leases[-1]] = _outcome_of(
                     await self._etcd.complete(
                         KeepAlive(leases[-1]), writable, end, failed
@@ -170,7 +170,7 @@ class Renewals:
 
     def _submit_all(
         self, leases: list[int], *, checks_outage: bool
-    ) -> list[tuple[Pending[Applied], dict[int, int]]]:
+    ) -> list[tuple[Pending[Written], dict[int, int]]]:
         """Submit one command, whose result has the TTLs, or else transactions."""
         gateway, tuning = self._gateway, self._gateway.tuning
         is_many = len(leases) > _MANY_FACTOR * tuning.few_leases
@@ -185,7 +185,7 @@ class Renewals:
 
     def _submit(
         self, leases: list[int], *, checks_outage: bool
-    ) -> tuple[Pending[Applied], dict[int, int]]:
+    ) -> tuple[Pending[Written], dict[int, int]]:
         """Submit one transaction; also return each lease's TTL, or 0 if it is gone."""
         gateway, ttls = self._gateway, {}
         paused, _ = parse_numbers(stored := gateway.store.stored(PAUSED))
@@ -235,7 +235,7 @@ def _unchanged(name: str, stored: Stored | None) -> ChangedAt | Absent:
     return ChangedAt(name, (stored[0],)) if stored else Absent(name)
 
 
-def _outcomes_of(applied: Applied, ttls: dict[int, int]) -> Outcomes:
+def _outcomes_of(applied: Written, ttls: dict[int, int]) -> Outcomes:
     if isinstance(applied.result, Evaluated):
         ttls = dict(zip(ttls, msgspec.json.decode(applied.result.text), strict=True))
     elif not (

@@ -280,11 +280,17 @@ class Clients:
         forwards = self.rng.random() < self.forwarded
         on_follower = OnFollower.FORWARD if forwards else OnFollower.ERROR
         if not self.is_burst:
-            return running.gateway.write(operation.command, on_follower)
-        assert isinstance(operation.request, Set | Delete | Transaction)
-        return running.gateway.write_batched(
-            operation.request, operation.idempotency_key, self.value_length, on_follower
-        ).as_deferred()
+            written = running.gateway.write(operation.command, on_follower)
+        else:
+            assert isinstance(operation.request, Set | Delete | Transaction)
+            written = running.gateway.write_batched(
+                operation.request,
+                operation.idempotency_key,
+                self.value_length,
+                on_follower,
+            ).as_deferred()
+        # These clusters have no offset, so the checks take each index for a log index.
+        return written.addCallback(lambda it: Applied(it.index, it.result))
 
     def _record(
         self, client: _Client, operation: Operation, running: Running, response: object

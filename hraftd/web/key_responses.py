@@ -32,7 +32,7 @@ from hraftd.web.responses import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hraftd.interfaces import Applied
+    from hraftd.gateway.writes.outcomes import Written
     from hraftd.kv.records import Listing, Versioned
     from hraftd.web.parsing.headers import Preconditions
     from hraftd.web.responses import Reply
@@ -109,20 +109,20 @@ def keys_listed(
     return answer(reply, 200, {"index": index, "keys": keys, "more": listing.more})
 
 
-def keys_written(reply: Reply, outcome: Applied) -> bytes:
+def keys_written(reply: Reply, outcome: Written) -> bytes:
     """Respond to a write that set keys."""
     body = b'{"index": %d}\n' % outcome.index
     reply.describe(200, _JSON, len(body))
     return body
 
 
-def key_written(reply: Reply, outcome: Applied) -> bytes:
+def key_written(reply: Reply, outcome: Written) -> bytes:
     """Respond to a write that set one key, with its new index as the ETag."""
     tag(reply, outcome.index)
     return keys_written(reply, outcome)
 
 
-def key_deleted(reply: Reply, outcome: Applied) -> bytes:
+def key_deleted(reply: Reply, outcome: Written) -> bytes:
     """Respond to a delete, reporting whether the key existed."""
     existed = outcome.result
     if isinstance(existed, TransactionResult):
@@ -132,13 +132,13 @@ def key_deleted(reply: Reply, outcome: Applied) -> bytes:
     return json_answer(reply, 200, body)
 
 
-def prefix_deleted(reply: Reply, outcome: Applied) -> bytes:
+def prefix_deleted(reply: Reply, outcome: Written) -> bytes:
     """Respond to a prefix delete, reporting how many keys were removed."""
     assert isinstance(outcome.result, Removed)
     return answer(reply, 200, {"index": outcome.index, "deleted": outcome.result.keys})
 
 
-def ttl_changed(reply: Reply, outcome: Applied) -> bytes:
+def ttl_changed(reply: Reply, outcome: Written) -> bytes:
     """Respond to a TTL change, with a 404 if the key does not exist."""
     assert isinstance(outcome.result, TransactionResult)
     [exists] = outcome.result.results

@@ -15,6 +15,7 @@ from hraftd.gateway.client_requests import ELECTION_SECONDS, Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.garbage import GAP_SECONDS
 from hraftd.gateway.reads import Consistency, ReadLevel
+from hraftd.gateway.writes.outcomes import Written
 from hraftd.interfaces import Applied, ClientRequest
 from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import (
@@ -64,7 +65,7 @@ class WriteTests(Scripted):
     def test_write_is_proposed_unchanged_and_returns_its_index(self) -> None:
         self.server.outcome = Applied(42, None)
         written = self.gateway.write(SET)
-        assert self.successResultOf(written) == Applied(42, None)
+        assert self.successResultOf(written) == Written(42, None)
         [(command, _)] = self.server.proposed
         assert decode_command(command) == SET
         assert_quiet(self.clock)
@@ -75,7 +76,7 @@ class WriteTests(Scripted):
             42, {"first": 7, "result": {"succeeded": True, "results": [["v", 3]]}}
         )
         outcome = self.successResultOf(self.gateway.write(command))
-        assert outcome == Applied(7, TransactionResult(True, (Versioned("v", 3),)))
+        assert outcome == Written(7, TransactionResult(True, (Versioned("v", 3),)))
         [(encoded, _)] = self.server.proposed
         assert decode_command(encoded) == command
 
@@ -96,7 +97,7 @@ class ForwardTests(Scripted):
     def test_write_is_forwarded_unchanged_with_its_remaining_timeout(self) -> None:
         self.server.leaders_outcome = Applied(42, False, index_offset=0)
         outcome = self.successResultOf(self.gateway.write(SET))
-        assert outcome == Applied(42, False)
+        assert outcome == Written(42, False)
         [(_, (request, seconds), _)] = self.server.asked
         assert request == ClientRequest(encode_command(SET))
         assert seconds == 10
@@ -115,7 +116,7 @@ class ForwardTests(Scripted):
         assert steps > 1
         self.assertNoResult(written)
         self.clock.advance(GAP_SECONDS)
-        assert self.successResultOf(written) == Applied(42, None)
+        assert self.successResultOf(written) == Written(42, None)
         [(_, (request, _), _)] = self.server.asked
         assert request == ClientRequest(encode_command(command))
 
@@ -157,7 +158,7 @@ class ForwardTests(Scripted):
             outcome = self.gateway.write(SET)
             self.assertNoResult(outcome)
             seen.errback(error)
-            assert self.successResultOf(outcome) == Applied(42, False)
+            assert self.successResultOf(outcome) == Written(42, False)
 
     def test_write_through_an_older_leader_waits_until_it_is_applied_here(self) -> None:
         """Such a leader does not report its index offset."""
@@ -169,7 +170,7 @@ class ForwardTests(Scripted):
         self.clock.advance(WRITE_TIMEOUT / 2)
         self.assertNoResult(first)
         seen.callback(None)
-        assert self.successResultOf(first) == Applied(42, False)
+        assert self.successResultOf(first) == Written(42, False)
         self.clock.advance(WRITE_TIMEOUT / 2)
         assert self.failureResultOf(second).value.is_unknown
 
@@ -200,7 +201,7 @@ class ForwardTests(Scripted):
             self.assertNoResult(pending)
             self.server.leaders_outcome = Applied(42, None, index_offset=0)
             self.clock.advance(0.05)
-            assert self.successResultOf(pending) == Applied(42, None)
+            assert self.successResultOf(pending) == Written(42, None)
             assert_quiet(self.clock)
 
     def test_write_is_not_resent_if_the_leader_may_have_received_it(self) -> None:
@@ -227,7 +228,7 @@ class ForwardTests(Scripted):
         self.server.leaders_outcome = Applied(42, None, index_offset=0)
         self.server.asked[-1][-1].errback(NotLeader(OTHER))
         self.clock.advance(0.05)
-        assert self.successResultOf(pending) == Applied(42, None)
+        assert self.successResultOf(pending) == Written(42, None)
 
     def test_forwarded_request_is_never_refused_as_misdirected(self) -> None:
         self.server.leaders_outcome = NotLeader(OTHER)
@@ -252,7 +253,7 @@ class ForwardTests(Scripted):
         pending = self.gateway.write(SET)
         self.server.outcome = Applied(42, None)
         self.clock.advance(0.05)
-        assert self.successResultOf(pending) == Applied(42, None)
+        assert self.successResultOf(pending) == Written(42, None)
         assert len(self.server.asked) == 1
 
     def test_cancelling_between_attempts_stops_the_retries(self) -> None:
@@ -280,7 +281,7 @@ class ForwardTests(Scripted):
         assert self.refusal(self.gateway.write(SET)).status == 503
         [(_, _, asked)] = self.server.asked
         asked.callback(Applied(7, None))
-        assert self.successResultOf(written) == Applied(7, None)
+        assert self.successResultOf(written) == Written(7, None)
         self.successResultOf(drained)
         assert_quiet(self.clock)
 
@@ -382,7 +383,7 @@ class ClusterTests(SynchronousTestCase):
     def test_forwarded_write_is_readable_on_the_follower_at_every_level(self) -> None:
         new_gateway = self.new_gateway("b", on_follower=OnFollower.FORWARD)
         applied = self.outcome(new_gateway.write(SET))
-        assert isinstance(applied, Applied)
+        assert isinstance(applied, Written)
         read = self.outcome(
             new_gateway.read("foo", Consistency(ReadLevel.LINEARIZABLE))
         )
@@ -425,7 +426,7 @@ class ClusterTests(SynchronousTestCase):
         pending = new_gateway.write(SET)
         read = new_gateway.read("foo", Consistency(ReadLevel.LINEARIZABLE))
         before = self.group.servers["b"].status().last_log_index
-        assert isinstance(self.outcome(pending), Applied)
+        assert isinstance(self.outcome(pending), Written)
         self.outcome(read)
         # The new leader's own entry, the write, and nothing else.
         self.group.ticks(20)

@@ -12,8 +12,9 @@ from hraftd.common.releases import PeerVersion
 from hraftd.errors import Overloaded
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.writes.outcomes import Written
 from hraftd.gateway.writes.version_gate import VersionGate
-from hraftd.interfaces import Applied, ClientRequest, CommandList
+from hraftd.interfaces import ClientRequest, CommandList
 from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.requests import Compare, DeleteRange, Operation, Put, Range, Txn
 from hraftd.raft.errors import NotLeader
@@ -165,7 +166,7 @@ def test_outcomes_are_true_whenever_the_leader_changes(create) -> None:
         index, line = group.stores["b"].stored(f"etcd/key/{key.decode()}") or (0, b"")
         # The second number in the line counts the writes of the key.
         assert not index or line.split()[1] == b"1"
-        if isinstance(outcome, Applied):
+        if isinstance(outcome, Written):
             assert outcome.index == index
         elif not outcome.is_unknown:
             assert not index

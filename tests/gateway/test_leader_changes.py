@@ -10,7 +10,8 @@ from twisted.python.failure import Failure
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import STARTUP_SECONDS, Consistency, ReadLevel
-from hraftd.interfaces import Applied, ClientRequest
+from hraftd.gateway.writes.outcomes import Written
+from hraftd.interfaces import ClientRequest
 from hraftd.kv.commands import Set
 from hraftd.raft.messages import TimeoutNow
 from hraftd.raft.ready import RESPONSE_TICKS, Timing
@@ -102,7 +103,7 @@ def test_write_gets_a_definite_outcome_from_a_former_leader_that_responds() -> N
     group.ticks(RESPONSE_TICKS - 2)
     group.holds = lambda _: False
     group.deliver()
-    assert isinstance(outcome(group, written, 5), Applied)
+    assert isinstance(outcome(group, written, 5), Written)
 
 
 def test_write_waits_for_a_slow_leader_that_is_not_replaced() -> None:
@@ -114,7 +115,7 @@ def test_write_waits_for_a_slow_leader_that_is_not_replaced() -> None:
     group.ticks(3 * RESPONSE_TICKS)
     group.holds = lambda _: False
     group.deliver()
-    assert isinstance(outcome(group, written, 5), Applied)
+    assert isinstance(outcome(group, written, 5), Written)
 
 
 @pytest.mark.parametrize("is_behind", [False, True])
@@ -127,7 +128,7 @@ def test_transfer_to_a_frozen_node_ends_soon_despite_a_long_election_timeout(
     if is_behind:
         outcome(group, leader.write(SET), 5)
     transferred, written = leader.changes.transfer("c"), leader.write(SET)
-    assert isinstance(outcome(group, written, SOON), Applied)
+    assert isinstance(outcome(group, written, SOON), Written)
     refusal = outcome(group, transferred, 1)
     assert refusal.message == "cannot transfer leadership to c: it is not responding"
     assert not refusal.is_unknown
@@ -162,7 +163,7 @@ def test_transfer_ends_if_its_target_is_removed_before_it_responds() -> None:
     transferred = leader.changes.transfer("c")
     assert outcome(group, leader.changes.remove("c"), 5) > 0
     assert outcome(group, transferred, 1).status == 409
-    assert isinstance(outcome(group, leader.write(SET), 5), Applied)
+    assert isinstance(outcome(group, leader.write(SET), 5), Written)
 
 
 def test_chosen_successor_is_not_a_node_that_has_recently_frozen() -> None:

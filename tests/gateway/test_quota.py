@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 
 from hraftd.gateway.client_requests import Gateway
+from hraftd.gateway.writes.outcomes import Written
 from hraftd.gateway.writes.quota import MARGIN
-from hraftd.interfaces import Applied
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BackupChunk, Delete, JournalEntry, Set, Transaction
 from hraftd.kv.conditions import Absent, Exists
@@ -49,7 +49,7 @@ class QuotaTests(Cluster):
         return outcome
 
     def accepts(self, write, at="a") -> bool:
-        return isinstance(self.outcome(write, at), Applied)
+        return isinstance(self.outcome(write, at), Written)
 
     def count_accepted(self, write_for) -> int:
         return next(n for n in range(1000) if not self.accepts(write_for(n)))

@@ -90,7 +90,7 @@ WHOLE_MUTANTS = (
     _bug(
         "a follower adds its own outdated offset to a forwarded write's index",
         "gateway.forwarding",
-        "Applied(applied.index + applied.index_offset, applied.result)",
+        "Written(applied.index + applied.index_offset, applied.result)",
         "self._with_own_offset(applied)",
     ),
     _bug(

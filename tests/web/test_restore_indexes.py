@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
-    from hraftd.interfaces import Applied
+    from hraftd.gateway.writes.outcomes import Written
     from tests.web import Answer
 
 
@@ -66,7 +66,7 @@ def during_upload(
     """Have other clients do some work between the first two chunks of a restore."""
     put_chunk = RestoreUpload.put
 
-    async def put_slowly(upload: RestoreUpload, piece: bytes) -> Applied:
+    async def put_slowly(upload: RestoreUpload, piece: bytes) -> Written:
         if upload._number == 1:
             work()
             await deferLater(cluster.group.clock, 0.2)

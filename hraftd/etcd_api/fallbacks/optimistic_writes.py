@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.gateway.client_requests import Gateway
-    from hraftd.interfaces import Applied
+    from hraftd.gateway.writes.outcomes import Written
     from hraftd.kv.commands import Command
     from hraftd.kv.etcd.layout import Stored
     from hraftd.kv.etcd.leases import Prefixes
@@ -43,7 +43,7 @@ class OptimisticWrites:
         self,
         gateway: Gateway,
         clock: IReactorTime,
-        submit: Callable[[Command], Deferred[Applied]],
+        submit: Callable[[Command], Deferred[Written]],
     ) -> None:
         self._gateway = gateway
         self._clock = clock

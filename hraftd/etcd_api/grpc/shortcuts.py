@@ -30,7 +30,7 @@ from hraftd.etcd_api.grpc.streams import PREFIX_BYTES, respond_at_once
 from hraftd.etcd_api.keys import SMALL_BYTES
 from hraftd.etcd_api.protocol import METHODS, PACKAGE
 from hraftd.gateway.pending import Pending
-from hraftd.interfaces import Applied
+from hraftd.gateway.writes.outcomes import Written
 from hraftd.kv.etcd.commands import Evaluated
 from hraftd.kv.etcd.layout import name_of
 from hraftd.kv.etcd.requests import Put, Txn
@@ -81,7 +81,7 @@ class _Call(msgspec.Struct):
     user: User | None = None
     #: The stored name that a lookup reads, or the outcome that a write awaits.
     name: str = ""
-    pending: Pending[Applied] | None = None
+    pending: Pending[Written] | None = None
     #: Computed at the first check, which most calls never reach.
     deadline: float | None = None
 
@@ -256,12 +256,12 @@ class Shortcuts:
         return call.pending is not None
 
     def _answer_write(
-        self, call: _Call, fields: Put | Txn, outcome: Applied | Failure
+        self, call: _Call, fields: Put | Txn, outcome: Written | Failure
     ) -> None:
         self._remove(call.stream_id)
         api = self._api
         if (
-            isinstance(outcome, Applied)
+            isinstance(outcome, Written)
             and isinstance(result := outcome.result, Evaluated)
             and result.status == 200
             and len(result.text) <= SMALL_BYTES
@@ -273,7 +273,7 @@ class Shortcuts:
                 rest = messages.encode(call.method.response, result.text)
                 self._respond(call, header + rest)
                 return
-        first = Pending[Applied](is_done=True, outcome=outcome)
+        first = Pending[Written](is_done=True, outcome=outcome)
         self._hand_over(call, partial(api.keys.finish_write, fields, first))
 
     # Both.

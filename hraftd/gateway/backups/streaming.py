@@ -71,7 +71,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.gateway.client_requests import Gateway
-    from hraftd.interfaces import Applied
+    from hraftd.gateway.writes.outcomes import Written
     from hraftd.kv.commands import Command
     from hraftd.server.raft_server import RaftServer
     from hraftd.server.snapshots.lifecycle import SnapshotReading
@@ -304,7 +304,7 @@ class RestoreUpload:
             now += wait
         return now
 
-    async def put(self, chunk: bytes) -> Applied:
+    async def put(self, chunk: bytes) -> Written:
         """
         Replicate and apply the next chunk of the backup.
 
@@ -386,7 +386,7 @@ class RestoreUpload:
         if version > self._backups.gateway.store.version:
             await self._write(RequireVersion(version), is_last=False)
 
-    async def _write(self, command: Command, *, is_last: bool) -> Applied:
+    async def _write(self, command: Command, *, is_last: bool) -> Written:
         """Replicate an idempotent command, retrying if the leader changes."""
         gateway, clock = self._backups.gateway, self._backups.clock
         until = clock.seconds() + LEADER_WAIT_SECONDS

@@ -39,7 +39,8 @@ if TYPE_CHECKING:
 
     from hraftd.gateway.etcd.accounts_monitor import AccountsMonitor
     from hraftd.gateway.etcd.roster import Record
-    from hraftd.interfaces import Applicant, Applied
+    from hraftd.gateway.writes.outcomes import Written
+    from hraftd.interfaces import Applicant
     from hraftd.kv.etcd.layout import Stored
     from hraftd.kv.store import KeyValueStore
     from hraftd.raft.configuration import Configuration
@@ -66,7 +67,7 @@ class RosterKeeper:
         server: RaftServer,
         store: KeyValueStore,
         clock: IReactorTime,
-        write: Callable[[Transaction, OnFollower], Deferred[Applied]],
+        write: Callable[[Transaction, OnFollower], Deferred[Written]],
         accounts: AccountsMonitor,
     ) -> None:
         self._server, self._store, self._clock = server, store, clock

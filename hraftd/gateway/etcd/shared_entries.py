@@ -15,8 +15,7 @@ from twisted.python.failure import Failure
 
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.writes.batches import PendingWrite, WriteBatch
-from hraftd.gateway.writes.outcomes import undecodable_result
-from hraftd.interfaces import Applied
+from hraftd.gateway.writes.outcomes import Written, undecodable_result
 from hraftd.kv.commands import ETCD_BATCH_VERSION, Timestamped
 from hraftd.kv.etcd.batches import EtcdBatch, batched_parts, decode_results
 from hraftd.kv.etcd.requests import Compare, Put
@@ -42,7 +41,7 @@ class SharedEntries:
 
     def add(
         self, command: EtcdCommand, on_follower: OnFollower
-    ) -> Pending[Applied] | None:
+    ) -> Pending[Written] | None:
         """Queue a command; return ``None`` if it cannot share an entry now."""
         batcher, tuning, forwards = self._batcher, self._tuning, on_follower is _FORWARD
         batch, self._latest = self._latest, None
@@ -93,7 +92,7 @@ class _SharedWrites(WriteBatch):
         return Timestamped(0, EtcdBatch(tuple(commands), self._batcher.result_bytes))
 
     def _applied(
-        self, writes: list[PendingWrite], applied: Applied
+        self, writes: list[PendingWrite], applied: Written
     ) -> list[PendingWrite]:
         if len(writes) == 1:
             return super()._applied(writes, applied)
@@ -108,5 +107,5 @@ class _SharedWrites(WriteBatch):
             if result is None:
                 skipped.append(write)
             else:
-                write.resolve(Applied(index, result))
+                write.resolve(Written(index, result))
         return skipped

@@ -18,7 +18,7 @@ from twisted.python.failure import Failure
 from hraftd.gateway.etcd.shared_entries import SharedEntries
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.writes.batches import PendingWrite, WriteBatch
-from hraftd.gateway.writes.outcomes import undecodable_result
+from hraftd.gateway.writes.outcomes import Written, undecodable_result
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import STAMP_BYTES, encode_command
 from hraftd.kv.commands import Set, Timestamped
@@ -64,7 +64,7 @@ class WriteLists:
 
     def add(
         self, command: EtcdCommand, on_follower: OnFollower
-    ) -> Pending[Applied] | None:
+    ) -> Pending[Written] | None:
         """
         Queue a command, to be sent with the batches.
 
@@ -174,10 +174,10 @@ class ListedWrites(WriteBatch):
                 self._failed([write], Failure(outcome))
 
 
-def _evaluated(applied: Applied) -> Applied | Failure:
+def _evaluated(applied: Applied) -> Written | Failure:
     """Convert the leader's outcome of a listed write into what its client sees."""
     try:
         result = msgspec.convert(applied.result, Evaluated)
     except msgspec.ValidationError:
         return Failure(undecodable_result())
-    return Applied(applied.index + (applied.index_offset or 0), result)
+    return Written(applied.index + (applied.index_offset or 0), result)

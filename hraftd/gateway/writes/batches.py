@@ -13,8 +13,7 @@ from hraftd.encoding.entries import CodecError
 from hraftd.errors import Overloaded
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.pending import Pending
-from hraftd.gateway.writes.outcomes import outcome_of, undecodable_result
-from hraftd.interfaces import Applied
+from hraftd.gateway.writes.outcomes import Written, outcome_of, undecodable_result
 from hraftd.kv.batches import batched
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BATCH_VERSION, Batch, Idempotent, Set, Timestamped
@@ -40,7 +39,7 @@ class Batcher(Protocol):
     server: RaftServer
     gate: VersionGate
     deadline: TimeoutQueue
-    send: Callable[[bytes, OnFollower, int | None], Deferred[Applied]]
+    send: Callable[[bytes, OnFollower, int | None], Deferred[Written]]
     refusal: Callable[[Exception, OnFollower], Exception]
     result_bytes: int
 
@@ -48,7 +47,7 @@ class Batcher(Protocol):
     def record_completion(self, answered: int) -> None: ...
 
 
-class PendingWrite(Pending[Applied]):
+class PendingWrite(Pending[Written]):
     """One client's write in a batch."""
 
     write: Write | EtcdCommand
@@ -147,8 +146,8 @@ class WriteBatch:
 
     def _done(
         self,
-        outcome: Applied | Failure,
-        command: Deferred[Applied],
+        outcome: Written | Failure,
+        command: Deferred[Written],
         writes: list[PendingWrite],
     ) -> None:
         if self._is_in_flight:
@@ -166,7 +165,7 @@ class WriteBatch:
             self._finish()
 
     def _applied(
-        self, writes: list[PendingWrite], applied: Applied
+        self, writes: list[PendingWrite], applied: Written
     ) -> list[PendingWrite]:
         """
         Deliver each write's result from the applied command.
@@ -180,7 +179,7 @@ class WriteBatch:
         if not isinstance(results, list) or len(results) != len(writes):
             return self._failed(writes, Failure(undecodable_result()))
         skipped = []
-        latest, outcome = None, Applied(index, None)
+        latest, outcome = None, Written(index, None)
         for write, result in zip(writes, results, strict=True):
             # Most results equal the previous one and need not be decoded again.
             if result != latest:

@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 
     from hraftd.common.timeouts import TimeoutQueue
     from hraftd.gateway.pending import Pending
+    from hraftd.gateway.writes.outcomes import Written
     from hraftd.gateway.writes.version_gate import VersionGate
-    from hraftd.interfaces import Applied
     from hraftd.kv.commands import Write
     from hraftd.server.raft_server import RaftServer
 
@@ -86,7 +86,7 @@ class WriteBatcher:
     deadline: TimeoutQueue
     #: Proposes an encoded command; with ``FORWARD``, forwards it if necessary. The
     #: outcome has the index that clients see.
-    send: Callable[[bytes, OnFollower, int | None], Deferred[Applied]]
+    send: Callable[[bytes, OnFollower, int | None], Deferred[Written]]
     #: Converts an error into the refusal that a client sees.
     refusal: Callable[[Exception, OnFollower], Exception]
     #: See the ``batch_`` fields of :class:`~hraftd.common.tuning.Tuning`.
@@ -120,7 +120,7 @@ class WriteBatcher:
         since: int | None,
         size: int,
         on_follower: OnFollower,
-    ) -> Pending[Applied] | None:
+    ) -> Pending[Written] | None:
         """
         Add a write to a batch that will be sent soon.
 

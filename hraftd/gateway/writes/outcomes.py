@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from hraftd.encoding.entries import CodecError
-from hraftd.interfaces import Applied
 from hraftd.kv.results import IdempotencyKeyReused, RecordedResult, TooLarge, result_of
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal, unknown
 
 
-def outcome_of(index: int, plain: object) -> Applied:
+class Written(msgspec.Struct, frozen=True):
+    """Like :class:`~hraftd.interfaces.Applied`, but with the index that clients see."""
+
+    index: int
+    result: object
+
+
+def outcome_of(index: int, plain: object) -> Written:
     """
     Convert a write's raw result into a :mod:`hraftd.kv.results` outcome.
 
@@ -38,7 +46,7 @@ def outcome_of(index: int, plain: object) -> Applied:
             ErrorCode.RESULT_TOO_LARGE,
             f"the values read by the transaction exceed {result.limit} bytes",
         )
-    return Applied(index, result)
+    return Written(index, result)
 
 
 def undecodable_result() -> Refusal:
