@@ -23,6 +23,7 @@ from zlib import crc32
 import msgspec
 
 from hraftd.common.environment import TEST_STORE
+from hraftd.common.paths import is_dir
 from hraftd.security.private_files import replacing
 
 if TYPE_CHECKING:
@@ -168,7 +169,7 @@ class CacheFiles:
         with suppress(FileNotFoundError):
             _check_regular(path)
         for directory in reversed(path.parents):
-            if not directory.is_dir():
+            if not is_dir(directory):
                 if directory.name == self._no_home:
                     raise ValueError(f"there is no home directory for {directory.name}")
                 _make_directory(directory)
