@@ -148,7 +148,7 @@ class Outbox(ServerState):
         weight = self.log.weights.between(self.handed_out, self.commit_index)
         return weight > MAX_COMMITTED or self.to_restore is not None
 
-    def hand_out_committed(self, applied: int | None) -> tuple[Entry, ...]:
+    def hand_out_committed(self, applied: int | None = None) -> tuple[Entry, ...]:
         """
         Return the next batch of committed entries for the driver to apply.
 

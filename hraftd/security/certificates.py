@@ -102,7 +102,7 @@ def _builder(subject: x509.Name, begins: datetime) -> x509.CertificateBuilder:
 
 
 def _self_signed(
-    name: x509.Name, key: ec.EllipticCurvePrivateKey, days: int = _AUTHORITY_DAYS
+    name: x509.Name, key: ec.EllipticCurvePrivateKey, days: float
 ) -> x509.CertificateBuilder:
     """Begin a certificate that its own key will sign."""
     now = datetime.now(UTC)
@@ -122,7 +122,7 @@ def new_authority() -> tuple[bytes, bytes]:
         [x509.NameAttribute(NameOID.COMMON_NAME, f"hraftd {secrets.token_hex(4)}")]
     )
     certificate = (
-        _self_signed(name, key)
+        _self_signed(name, key, _AUTHORITY_DAYS)
         # Python 3.13 refuses an authority whose constraints are not critical.
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage(of_authority=True), critical=True)
@@ -256,7 +256,7 @@ def new_client_certificate(user: str) -> tuple[bytes, bytes]:
     )
     # Like a password, it is meant to work until it is removed.
     certificate = (
-        _self_signed(name, key)
+        _self_signed(name, key, _AUTHORITY_DAYS)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage(of_authority=False), critical=True)
         .add_extension(

@@ -555,8 +555,8 @@ WHOLE_MUTANTS = (
     _bug(
         "an etcd watch resumes across a change that was forgotten",
         "kv.etcd.resuming",
-        "    except Forgotten:\n        return after",
-        "    except Forgotten:\n        return store.history.complete_after(applied)",
+        "or not is_complete:\n            return after",
+        "or not is_complete:\n            return self._until",
     ),
     _bug(
         "an etcd watch is cancelled because a snapshot was loaded",

@@ -126,6 +126,9 @@ def unknown_in(expression: str) -> list[str]:
     """Return the metrics and labels in an expression that do not exist."""
     labels: dict[str, set[str]] = {"up": set()}
     for family in families().values():
+        if family.type == "gauge":
+            # It has no sample while its value is unknown.
+            labels[family.name] = set()
         for one in family.samples:
             labels.setdefault(one.name, set()).update(one.labels)
     unknown = []
