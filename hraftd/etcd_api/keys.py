@@ -126,21 +126,27 @@ class KeyService:
         check_part(part)
         name = name_of(part.key)
         check_key(name, limits)
-        if isinstance(part, Put) and len(part.value) > limits.max_value_bytes:
-            raise wire.etcd_refusal(400, "etcdserver: request is too large")
-        if not isinstance(part, Put) and part.range_end:
-            check_key(name_of(part.range_end)[:-1], limits)
-            end = None if part.range_end == b"\0" else name_of(part.range_end)
+        if isinstance(part, Put):
+            if len(part.value) > limits.max_value_bytes:
+                raise wire.etcd_refusal(400, "etcdserver: request is too large")
+            range_end, is_write, reads = b"", True, part.prev_kv
+        elif isinstance(part, DeleteRange):
+            range_end, is_write, reads = part.range_end, True, part.prev_kv
+        else:
+            range_end, is_write, reads = part.range_end, False, True
+        if range_end:
+            check_key(name_of(range_end)[:-1], limits)
+            end = None if range_end == b"\0" else name_of(range_end)
             # The audit log names only the first few, so deletes go first.
-            position = 0 if isinstance(part, DeleteRange) else len(named.ranges)
+            position = 0 if is_write else len(named.ranges)
             named.ranges.insert(position, (name, end))
         else:
             named.keys.append(name)
-        is_write = isinstance(part, (Put, DeleteRange))
-        keys = part.key, b"" if isinstance(part, Put) else part.range_end
-        require(request.as_user, *keys, is_write=is_write)
-        if isinstance(part, (Put, DeleteRange)) and part.prev_kv:
-            require(request.as_user, *keys, is_write=False)
+        if (user := request.as_user) is not None:
+            if is_write:
+                require(user, part.key, range_end, is_write=True)
+            if reads:
+                require(user, part.key, range_end, is_write=False)
         return is_write
 
     async def _compact(self, request: AnyRequest, fields: wire.Compaction) -> Answer:

@@ -38,7 +38,10 @@ def parts_of(
         raise EtcdError(400, NESTED_TOO_DEEPLY)
     yield from request.compare
     for operation in request.success + request.failure:
-        if isinstance(inner := operation.request, Txn):
+        # Most are puts, and a bulk load would notice the cost of the property.
+        if operation.request_put is not None:
+            yield operation.request_put
+        elif isinstance(inner := operation.request, Txn):
             yield from parts_of(inner, depth + 1)
         else:
             yield inner
@@ -74,12 +77,12 @@ def _writes_of(operations: Sequence[Operation], step: int) -> Steps[_Writes]:
 
     :raises EtcdError: if any two of these writes conflict.
     """
-    each: list[_Writes] = []
+    keys: list[bytes] = []
+    each: list[_Writes] = [(keys, [])]
     for number, operation in enumerate(operations, 1):
-        request = operation.request
-        if isinstance(request, Put):
-            each.append(([request.key], []))
-        elif isinstance(request, DeleteRange):
+        if operation.request_put is not None:
+            keys.append(operation.request_put.key)
+        elif isinstance(request := operation.request, DeleteRange):
             each.append(([], [request]))
         elif isinstance(request, Txn):
             # Only one branch runs, so the two may write the same keys.
