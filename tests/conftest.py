@@ -1,10 +1,15 @@
 """
 Test selection and command-line options.
 
-``pytest`` alone runs the quick tests, which are those marked neither ``medium`` nor
-``slow``. ``pytest -m medium`` and ``pytest -m slow`` run the others. All of these run
-tests in parallel. ``pytest tests/storage`` runs all tests in that folder, and ``pytest
-tests`` runs everything.
+There are three tiers, which each file or test declares with a mark:
+
+- *quick* tests have no mark. ``pytest`` alone runs them;
+- tests for *every change* are ``medium`` or ``slow``, and ``-m`` selects either;
+- tests for a *release* are ``release``, unless they are marked as ``every_change`` too.
+  They count as slow, and ``-m exhaustive`` selects them.
+
+All of these run in parallel. ``pytest tests/storage`` runs all tests in that folder,
+and ``pytest tests`` runs everything.
 """
 
 from __future__ import annotations
@@ -49,38 +54,12 @@ settings.register_profile(
 )
 settings.load_profile("hraftd")
 
-#: Folders and files whose tests start many processes, or try many similar cases.
-_SLOW = {
-    *("advice", "crashes", "faults", "fuzz", "integration", "mutants", "page"),
-    *("client/test_imports.py", "client/test_processes.py", "cli/test_dev.py"),
-    *("project/test_docs_as_html.py", "project/test_packaging.py"),
-    # The linearizability checker seldom changes, and needs many test cases.
-    "project/test_linearizability.py",
-}
-
-#: In a slow folder, but always run: three real nodes whose leader is killed.
-_ALWAYS = {"integration/test_walkthrough.py"}
-
-#: The slow tests in these folders and files run only with ``.ci/run --all``. So
-#: do those that run a release older than the previous one.
-_EXHAUSTIVE = {
-    *("benchmarks", "faults", "integration", "mutants", "page", "simulator"),
-    *("specification", "course", "lab", "cli/test_dev.py"),
-    *("project/test_linearizability.py", "replicated/test_examples.py"),
-    "web/test_fast_path_equivalence.py",
-}
-
-#: In one of those folders, but run for every change: crashes, upgrades and rollbacks.
-_EVERY_CHANGE = {
-    *("integration/test_crashes.py", "integration/test_rollback.py"),
-    *("integration/test_upgrade.py", "integration/test_etcd_upgrade.py"),
-}
-
 #: The marker expressions that select the quick tests, and only slow tests.
 _QUICK = "not slow and not medium"
 _ONLY_SLOW = "slow", "slow and not exhaustive", "exhaustive"
 
-_MARK_OF_WHOLE_FILE = re.compile(r"^pytestmark = pytest\.mark\.(medium|slow)$", re.M)
+_MARKS_OF_WHOLE_FILE = re.compile(r"^pytestmark = .*?\n\n", re.M | re.S)
+_TIER = re.compile(r"pytest\.mark\.(medium|slow|release|every_change)\b")
 
 #: Files that take a minute or so, and so start first. One that started last would keep
 #: one worker busy while the others are idle.
@@ -188,15 +167,11 @@ def _place(path: Path) -> str:
     return path.relative_to(Path(__file__).parent).as_posix()
 
 
-def _is_slow(file: str) -> bool:
-    return bool(_SLOW & {file.partition("/")[0], file}) and file not in _ALWAYS
-
-
 def _is_exhaustive(item: pytest.Item) -> bool:
     """Return whether a slow test runs only before a release."""
-    file = _place(item.path)
-    if _EXHAUSTIVE & {file.partition("/")[0], file} and file not in _EVERY_CHANGE:
-        return True
+    if item.get_closest_marker("release"):
+        return not item.get_closest_marker("every_change")
+    # So does one that runs a release older than the previous one.
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
     return parameters.get("released", PREVIOUS) != PREVIOUS
 
@@ -209,17 +184,19 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     """
     if collection_path.suffix != ".py" or _names_tests(config):
         return None
-    is_slow, asked_for = _is_slow(_place(collection_path)), config.option.markexpr
-    source = collection_path.read_text("utf-8")
+    source, asked_for = collection_path.read_text("utf-8"), config.option.markexpr
+    of_file = {*_TIER.findall("".join(_MARKS_OF_WHOLE_FILE.findall(source)))}
+    of_any, slow = {*_TIER.findall(source)}, {"slow", "release"}
     if asked_for == _QUICK:
-        return is_slow or bool(_MARK_OF_WHOLE_FILE.search(source)) or None
+        return bool(of_file) or None
     if asked_for == "not slow":
-        return is_slow or None
+        return bool(of_file & slow) or None
     if asked_for == "medium":
-        return is_slow or "mark.medium" not in source or None
-    if asked_for in _ONLY_SLOW and not is_slow:
-        # Individual tests in these files may be marked as slow.
-        return "mark.slow" not in source or None
+        return bool(of_file & slow) or "medium" not in of_any or None
+    if asked_for == "slow and not exhaustive":
+        return not of_any & {"slow", "every_change"} or None
+    if asked_for in _ONLY_SLOW:
+        return not of_any & slow or None
     return None
 
 
@@ -227,9 +204,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_collection_modifyitems(
     config: pytest.Config, items: list[pytest.Item]
 ) -> None:
-    """Mark the tests of slow files, and begin with those that take longest."""
+    """Derive the marks that select a tier, and begin with the longest tests."""
     for item in items:
-        if _is_slow(_place(item.path)):
+        if item.get_closest_marker("release"):
             item.add_marker("slow")
         if not item.get_closest_marker("slow"):
             continue
@@ -272,6 +249,18 @@ def pytest_timeout_set_timer(settings: Settings) -> Generator[None, object, obje
 
     signal.signal(signal.SIGALRM, expire)
     return result
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item,
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Fail a main feature's test if it is skipped although CI installed its tools."""
+    report = yield
+    is_required = "HRAFTD_HAS_PROGRAMS" in os.environ
+    if report.skipped and is_required and item.get_closest_marker("every_change"):
+        report.outcome, report.longrepr = "failed", f"skipped: {report.longrepr}"
+    return report
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -13,6 +13,8 @@ from hraftd.cli.node.options import Exit
 if TYPE_CHECKING:
     from tests.advice.hosts import Host, Hosts
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(("option", "port"), [("--raddr", 12000), ("--haddr", 11000)])
 def test_specify_a_reachable_address(hosts: Hosts, option: str, port: int) -> None:

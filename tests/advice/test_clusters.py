@@ -16,6 +16,8 @@ from hraftd.raft.configuration import Server
 if TYPE_CHECKING:
     from tests.advice.hosts import Host, Hosts
 
+pytestmark = pytest.mark.slow
+
 SECOND = "move their data directories aside, and start them with --join"
 
 

@@ -5,8 +5,12 @@ from __future__ import annotations
 from itertools import permutations
 from typing import TYPE_CHECKING
 
+import pytest
+
 if TYPE_CHECKING:
     from tests.advice.hosts import Hosts
+
+pytestmark = pytest.mark.slow
 
 
 def test_raise_the_election_timeout(hosts: Hosts) -> None:

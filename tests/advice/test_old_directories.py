@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from tests.advice.hosts import Host, Hosts
 
-pytestmark = pytest.mark.medium
+pytestmark = [pytest.mark.slow, pytest.mark.medium]
 
 OLD = "runs from an old data directory, which lacks entries that c has acknowledged"
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from hraftd.raft.messages import AppendEntriesResponse
     from tests.advice.hosts import Host, Hosts
 
-pytestmark = pytest.mark.medium
+pytestmark = [pytest.mark.slow, pytest.mark.medium]
 
 ADVICE = "differs from the majority's, so it refuses requests"
 DISPUTE = "no majority of the voters agrees"

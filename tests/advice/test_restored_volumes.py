@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from hraftd.raft.configuration import Server
     from tests.advice.hosts import Host, Hosts
 
-pytestmark = pytest.mark.medium
+pytestmark = [pytest.mark.slow, pytest.mark.medium]
 
 
 @pytest.fixture

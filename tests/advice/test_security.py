@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
     from tests.advice.hosts import Host, Hosts
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def secure(hosts: Hosts) -> Path:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from tests.advice.hosts import Host, Hosts
 
-pytestmark = pytest.mark.medium
+pytestmark = [pytest.mark.slow, pytest.mark.medium]
 
 MB = 1 << 20
 VALUE = "x" * (MB // 2)

@@ -21,6 +21,8 @@ from tests.tools.disks import FILE, MARK, WAL, change
 if TYPE_CHECKING:
     from tests.advice.hosts import Host, Hosts
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_check_the_disk_and_restart_the_node(hosts: Hosts, size: int) -> None:

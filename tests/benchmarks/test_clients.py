@@ -14,7 +14,7 @@ from benchmarks.systems import SYSTEMS
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.mark.parametrize(

@@ -63,7 +63,7 @@ def puts_so_far(port: int) -> int:
     return sum(int(pair["version"]) for pair in stored(port))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_grpc
 @needs_etcd
 def test_updates_and_events_on_a_secure_cluster_match_its_writes(
@@ -87,7 +87,7 @@ def test_updates_and_events_on_a_secure_cluster_match_its_writes(
         assert 0 <= puts_so_far(port) - before - result.good <= CLIENTS
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_grpc
 @needs_etcd
 def test_only_requests_that_take_effect_count_as_successful(tmp_path: Path) -> None:
@@ -126,7 +126,7 @@ def test_only_requests_that_take_effect_count_as_successful(tmp_path: Path) -> N
         assert load(port, Kind.LINEARIZABLE_READ).good == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_grpc
 def test_a_single_client_spreads_its_calls_evenly_over_the_nodes(
     tmp_path: Path,
@@ -145,7 +145,7 @@ def test_a_single_client_spreads_its_calls_evenly_over_the_nodes(
             assert puts_so_far(each) == pytest.approx(result.good / 2, abs=1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_grpc
 def test_grpc_load_fails_if_the_connection_is_refused() -> None:
     with closing(socket.socket()) as deaf:

@@ -42,7 +42,7 @@ def test_longest_write_includes_its_failed_attempts(
     assert longest_write(write, lambda: finished.wait(DEADLINE)) == 3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "name",
     ["restart", "stall-delete", "stall-etcd-delete", "stall-revoke", "stall-restore"],
@@ -54,7 +54,7 @@ def test_scenario_yields_all_of_its_figures(tmp_path: Path, name: str) -> None:
     assert min(figures.values()) > 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["stall-delete", "stall-revoke", "stall-restore"])
 def test_stall_fails_if_the_operation_has_no_effect(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
@@ -64,7 +64,7 @@ def test_stall_fails_if_the_operation_has_no_effect(
         evolve(MEASUREMENTS[name], keys=KEYS).run(Hraftd(), Trial(1, tmp_path))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_keys_of_a_prefix_delete_have_ttls_only_if_asked(tmp_path: Path) -> None:
     with Setting(nodes=1, keys=1).cluster(Hraftd(), Trial(1, tmp_path)) as cluster:
         port = cluster.until_led().http

@@ -51,7 +51,7 @@ def test_library_table_compares_the_per_round_speedup_with_its_target() -> None:
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_libraries_are_measured_in_alternating_order_without_errors(
     tmp_path: Path,
 ) -> None:
@@ -66,7 +66,7 @@ def test_libraries_are_measured_in_alternating_order_without_errors(
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_counter_verification_detects_a_lost_or_duplicated_call(tmp_path: Path) -> None:
     with CounterCluster(tmp_path) as cluster:
         cluster.start(3)

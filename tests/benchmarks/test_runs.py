@@ -174,7 +174,7 @@ def is_alive(pid: int) -> bool:
     return text.rpartition(")")[2].split()[0] != "Z"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_interrupted_run_stops_all_its_servers(tmp_path: Path, number: int) -> None:
     """Their data is removed too, unless the run is killed with SIGKILL."""
@@ -255,7 +255,7 @@ def test_cpu_time_and_memory_are_measured_for_the_right_process(tmp_path: Path) 
     assert not child.is_running
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(shutil.which("wrk") is None, reason=INSTALL)
 def test_minimal_benchmark_run_produces_a_report_that_can_be_regenerated(
     tmp_path: Path,

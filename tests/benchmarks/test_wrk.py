@@ -212,7 +212,7 @@ def test_response_without_the_expected_content_counts_as_failed(
     assert recorder.requests[0].startswith(b"GET /?prefix=key00000012 HTTP/1.1")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_wrk
 def test_since_is_the_index_of_the_latest_response(recorder: Recorder) -> None:
     request = Request("DELETE", f"/{KEY}", headers=(f"Hraftd-Since: {SINCE}",))
@@ -222,7 +222,7 @@ def test_since_is_the_index_of_the_latest_response(recorder: Recorder) -> None:
     assert sent[:7] == [b"7"] * 3 + [b"42"] * 4
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_wrk
 def test_idempotency_keys_are_unique_across_runs(recorder: Recorder) -> None:
     request = Request("DELETE", f"/{KEY}", headers=(f"Idempotency-Key: {TOKEN}",))
@@ -233,7 +233,7 @@ def test_idempotency_keys_are_unique_across_runs(recorder: Recorder) -> None:
     assert len(tokens) == len(recorder.requests) > 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_wrk
 def test_tls_warm_up_requests_are_excluded_from_the_measurement() -> None:
     """With TLS, the requests of an extra first second are counted separately."""

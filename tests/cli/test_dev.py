@@ -32,6 +32,8 @@ from .real import DEADLINE, ROOT, Process, command, free_base, run, run_line, un
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+pytestmark = pytest.mark.release
+
 needs_signals = pytest.mark.skipif(sys.platform == "win32", reason="needs signals")
 
 #: The last line that is printed once the cluster is ready.
@@ -80,6 +82,7 @@ def cluster() -> Iterator[tuple[Process, str]]:
         dev.end()
 
 
+@pytest.mark.every_change
 def test_commands_suggested_at_startup_work(cluster: tuple[Process, str]) -> None:
     dev, _ = cluster
     typed = re.findall(r"^    ((?:curl|.*\bhraftd\S*) (?!--id).+)$", dev.text, re.M)

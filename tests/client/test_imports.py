@@ -13,6 +13,8 @@ from hraftd import client
 from hraftd.client import aio, blocking
 from tests.client.test_blocking import run
 
+pytestmark = pytest.mark.slow
+
 _HTTP_CLIENT = {"hyperlink", "treq", "twisted.web.client", "twisted.web.http"}
 _REACTOR = {"OpenSSL", "cryptography", "twisted.internet.posixbase"}
 _GRPC = {"google.protobuf", "hpack"}

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.slow
+
 
 def becomes(condition: Callable[[], object]) -> Deferred[None]:
     """Let the reactor run until the condition holds."""

@@ -46,7 +46,7 @@ def test_new_file_says_what_to_do_first(tmp_path):
     assert "exists" in course("new", file)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("habit", "expected"),
     [
@@ -72,13 +72,13 @@ def test_habit_works_or_is_explained(tmp_path, habit, expected):
     assert expected in course("mark", file, *options, typed="p self.role\nq\n")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_file_in_utf_16_is_explained(tmp_path):
     (file := tmp_path / "raft.py").write_text(SOLUTION.read_text(), "utf-16")
     assert "save it as UTF-8" in course("mark", file)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_last_step_leads_to_the_cluster_unless_the_class_was_renamed(tmp_path):
     (file := tmp_path / "raft.py").write_text(source := SOLUTION.read_text())
     output = course("mark", file, "--seeds", "1", status=0)
@@ -116,7 +116,7 @@ def ask_nodes(port, numbers, method, path, body=None, status=200):
     "file",
     [
         pytest.param(SOLUTION, marks=pytest.mark.medium),
-        pytest.param(OTHER, marks=pytest.mark.slow),
+        pytest.param(OTHER, marks=pytest.mark.release),
     ],
     ids=["model", "other"],
 )
@@ -154,7 +154,7 @@ def test_solution_keeps_its_keys_when_nodes_are_killed(file, tmp_path):
             print(node.log)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_fourth_node_joins_from_a_snapshot_and_replaces_a_founder(tmp_path):
     def ask(*arguments, **options):
         return ask_nodes(port, *arguments, **options)
@@ -208,7 +208,7 @@ _SNAPSHOT = Snapshot(5, 1, b"{}", FOUNDERS)
 _WITHOUT_STEP_8 = with_edits([]).replace("def on_add_server", "def unused")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("source", "state", "expected"),
     [

@@ -17,7 +17,7 @@ from tests.course.steps import solution_of
 from tests.course.styles import STYLES
 from tests.course.test_commands import COURSE, course
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 MODEL = solution_of(6)
 

@@ -20,7 +20,7 @@ from tests.course.later_mistakes import (
 from tests.course.mistakes import SOLUTION, with_mistake
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("step", STEPS)
 def test_full_solution_passes(marker_of, step):
     marker = marker_of(with_edits([]), step)
@@ -33,7 +33,7 @@ def test_full_solution_passes_its_first_calms(marker_of, step):
     assert marker_of(with_edits([]), step).mark(21) is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", VARIANTS)
 def test_correct_variant_passes(marker_of, name):
     step, *edits = VARIANTS[name]
@@ -41,7 +41,7 @@ def test_correct_variant_passes(marker_of, name):
     assert run is None, tell(run)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", MISTAKES)
 def test_mistake_is_told_with_its_rule(marker_of, name):
     step, words, *edits = MISTAKES[name]
@@ -54,7 +54,7 @@ def test_mistake_is_told_with_its_rule(marker_of, name):
         assert advice.startswith(f"Look at {method}"), tell(run)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("words", REMARKS)
 def test_safe_mistake_gets_its_remark(marker_of, words):
     step, *edits = REMARKS[words]
@@ -71,7 +71,7 @@ def test_page_shows_snapshots_and_configurations(marker_of):
     assert re.search(r"(?s)<h1>a saves a snapshot.*<th>Members.*<td>{a,b,c,d}", page)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_long_story_points_out_its_key_events(marker_of):
     step, _, *edits = MISTAKES["votes only for members"]
     story = tell(marker_of(with_edits(edits), step).mark())
@@ -80,7 +80,7 @@ def test_long_story_points_out_its_key_events(marker_of):
     assert f"{numbers[-1]}  a is cut off" in story
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "name", ["Snapshot", "InstallSnapshot", "InstallSnapshotResponse", "Configuration"]
 )

@@ -21,7 +21,7 @@ from tests.project.pages import text_of
 STEPS = range(1, READ_STEP + 1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("step", STEPS)
 def test_solution_of_a_step_passes_it_and_fails_the_next(marker_of, step):
     marker = marker_of(solution_of(step), step)
@@ -30,13 +30,13 @@ def test_solution_of_a_step_passes_it_and_fails_the_next(marker_of, step):
         assert marker_of(solution_of(step), step + 1).mark()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("step", STEPS)
 def test_solution_in_another_style_passes(marker_of, step):
     assert marker_of(OTHER.read_text("utf-8"), step).mark(60) is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", MISTAKES)
 def test_mistake_is_told_in_a_short_story(marker_of, name):
     step, rules, method, *_ = MISTAKES[name]
@@ -146,7 +146,7 @@ def test_each_server_has_a_module_that_python_can_look_up(marker_of):
     assert marker_of(DATACLASS + source, 1).mark(1) is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("timeout", "style"), [((5, 10), ""), ((15, 20), TICKS)], ids=["timers", "ticks"]
 )
@@ -156,7 +156,7 @@ def test_correct_solution_passes_with_any_timing(marker_of, heartbeat, timeout, 
     assert marker_of(source, 6).mark(3 * UNTIL_FIRST_CALM) is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_messages_that_multiply_are_a_mistake(marker_of):
     record = "self.count_replicas()"
     source = SOLUTION.read_text("utf-8")
@@ -198,7 +198,7 @@ def test_real_clock_is_named_as_a_cause_but_may_be_printed(marker_of, statement,
     assert "raft.py, line 1, imports" in words_of(marker_of(waits, 1).mark())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_server_that_polls_a_real_clock_does_not_pass(marker_of, monkeypatch):
     polls = TICKS.replace("self.ticks -= 1", "self.ticks -= time.process_time()")
     # This clock first advances during the calm, and never in the same way again.

@@ -9,7 +9,7 @@ from tests.course.later_mistakes import VARIANTS, with_edits
 from tests.course.steps import solution_of
 from tests.course.styles import STYLES
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("style", STYLES)]
+pytestmark = [pytest.mark.release, pytest.mark.parametrize("style", STYLES)]
 
 
 @pytest.fixture(autouse=True)

@@ -44,6 +44,8 @@ from tests.tools.seeds import SEED
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 #: How many of the meaningful bytes of each file an ordinary run changes.
 SHARE = 800
 

@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
     from tests.crashes.recording import Call
 
+pytestmark = pytest.mark.slow
+
 STATES = workload.states([workload.WHOLE])
 
 

@@ -21,6 +21,8 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.crashes import workload
 from tests.crashes.moments import Opener, by_directory, check, moments, record
 from tests.crashes.power_cuts import Disk, write_image
@@ -28,6 +30,8 @@ from tests.tools.seeds import SEED
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+pytestmark = pytest.mark.slow
 
 
 def test_disk_model_matches_the_real_file_system(shim: Path, memory: Path) -> None:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from tests.tools.nodes import Node
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.release,
     pytest.mark.skipif(WHY_NO_SYNC_DELAY is not None, reason=str(WHY_NO_SYNC_DELAY)),
 ]
 

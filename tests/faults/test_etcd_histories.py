@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from tests.tools.etcd_json import Message
     from tests.tools.nodes import Node
 
+pytestmark = pytest.mark.release
+
 
 def until_answered(node: Node, method: str, request: Message, to: list[Call]) -> Call:
     """Repeat a request until it has a response, and add all attempts to a history."""

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+pytestmark = pytest.mark.release
+
 HELLO = amp.AmpBox({b"_command": b"Hello", b"sender": b"a"}).serialize()
 THERE, BACK = ("a", "b"), ("b", "a")
 

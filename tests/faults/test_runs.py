@@ -1,4 +1,4 @@
-"""Runs short enough for every change: about fifteen seconds each."""
+"""Short runs with faults: about fifteen seconds each."""
 
 from __future__ import annotations
 
@@ -33,12 +33,21 @@ RUNS = {
 }
 
 
-pytestmark = pytest.mark.skipif(
-    sys.platform == "win32", reason="needs SIGSTOP, which Windows lacks"
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(
+        sys.platform == "win32", reason="needs SIGSTOP, which Windows lacks"
+    ),
+]
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.every_change) if name == "all" else name
+        for name in RUNS
+    ],
 )
-
-
-@pytest.mark.parametrize("name", RUNS)
 def test_history_is_linearizable_and_nodes_converge_after_faults(
     name: str, tmp_path: Path
 ) -> None:

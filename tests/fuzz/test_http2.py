@@ -12,6 +12,8 @@ from tests.tools.seeds import SEED
 from .http2 import check, seed_inputs
 from .mutation import mutated
 
+pytestmark = pytest.mark.slow
+
 
 def test_seed_inputs_and_their_mutations_pass_the_checks() -> None:
     rng = Random(SEED)

@@ -24,6 +24,8 @@ from .mutation import pieces
 from .requests import Requests, routes
 from .watching import quiet
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _no_captured_logs(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -27,6 +27,8 @@ from tests.tools.processes import DEADLINE, ROOT, command, environment, until
 if TYPE_CHECKING:
     from tests.tools.nodes import Processes
 
+pytestmark = pytest.mark.release
+
 
 @pytest.mark.usefixtures("as_tls_admin")
 def test_user_subcommand_changes_access_rights_on_a_running_node(

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 OPTIONS = ("--expect", "3", "--on-follower", "forward")
 WAITING = "the cluster is still forming, and waits for 3 voters (so far: a, b)"

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
-pytestmark = pytest.mark.usefixtures("as_tls_admin")
+pytestmark = [pytest.mark.release, pytest.mark.usefixtures("as_tls_admin")]
 
 #: The public name of the cluster. It does not resolve to any node here.
 PUBLIC = "kv.example.com"

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Processes
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 def connect(port: int, context: ssl.SSLContext) -> ssl.SSLSocket:

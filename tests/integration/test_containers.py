@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from .containers import Container
 
 pytestmark = [
+    pytest.mark.release,
     pytest.mark.skipif(not (ROOT / "conf").exists(), reason="needs the checkout"),
     pytest.mark.skipif(sys.platform != "linux", reason="needs Linux namespaces"),
 ]

@@ -8,12 +8,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.faults.counters import Counters
 from tests.tools.nodes import leader_among, write
 from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from tests.tools.nodes import Processes
+
+pytestmark = pytest.mark.slow
 
 
 def test_five_nodes_tolerate_two_failures_but_not_three(processes: Processes) -> None:

@@ -7,7 +7,10 @@ import pytest
 
 from tests.tools.processes import DEADLINE
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="there are no daemons")
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(sys.platform == "win32", reason="there are no daemons"),
+]
 
 PROGRAM = """
 import dataclasses, gc, os, signal, sys

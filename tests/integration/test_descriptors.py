@@ -14,6 +14,8 @@ from tests.tools.processes import command, until
 if TYPE_CHECKING:
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.release
+
 if sys.platform != "win32":
     import resource
 

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Processes
 
+pytestmark = pytest.mark.release
+
 
 @pytest.mark.parametrize("released", BEFORE_0_5, indirect=True)
 def test_new_follower_adds_codes_to_the_errors_of_an_old_leader(

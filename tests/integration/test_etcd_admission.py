@@ -15,6 +15,8 @@ from .etcd_users import Members, log_in, send
 from .test_etcd_command import READY, Cluster, ask, cluster, until_logged
 from .test_etcd_users import hraftd
 
+pytestmark = pytest.mark.release
+
 __all__ = ["cluster"]
 
 EXISTING = "--initial-cluster-state=existing"

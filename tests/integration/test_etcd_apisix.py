@@ -10,6 +10,8 @@ from threading import Event, Thread
 from traceback import format_exc
 from typing import TYPE_CHECKING, Self
 
+import pytest
+
 from tests.tools.etcd_json import decoded, encoded, prefix
 from tests.tools.nodes import ask_leader, leader_among
 from tests.tools.processes import PAUSE, until
@@ -22,6 +24,8 @@ if TYPE_CHECKING:
 
     from tests.tools.etcd_json import Message
     from tests.tools.nodes import Node, Processes
+
+pytestmark = pytest.mark.release
 
 ROUTES = prefix("/apisix/")
 

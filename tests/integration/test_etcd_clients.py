@@ -22,7 +22,10 @@ try:
 except ImportError:
     etcd3 = None
 
-pytestmark = pytest.mark.skipif(etcd3 is None, reason='pip install ".[slow]"')
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(etcd3 is None, reason='pip install ".[slow]"'),
+]
 
 
 def test_etcd3_py_can_use_keys_transactions_leases_and_watches(

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+pytestmark = pytest.mark.release
+
 COMMAND = [sys.executable, "-c", "from hraftd.cli.etcd.command import main; main()"]
 READY = "ready to serve client requests"
 RANGE = "/v3/kv/range", '{"key": "aw=="}'
@@ -131,6 +133,7 @@ def test_version_and_help_have_the_lines_that_scripts_look_for() -> None:
     )
 
 
+@pytest.mark.every_change
 def test_cluster_with_certificates(cluster: Cluster) -> None:
     probes = free_port()
     a = cluster.start("a", f"--listen-metrics-urls=http://localhost:{probes}")

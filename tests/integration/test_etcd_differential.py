@@ -30,10 +30,11 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Processes
 
-pytestmark = pytest.mark.skipif(
+needs_etcd = pytest.mark.skipif(
     shutil.which("etcd") is None,
     reason="install etcd (Debian: apt-get install etcd-server)",
 )
+pytestmark = [pytest.mark.release, needs_etcd]
 
 #: The size of a run. Each watch lasts for one round.
 ROUNDS = 10

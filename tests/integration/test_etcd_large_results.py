@@ -7,6 +7,8 @@ from contextlib import closing
 from random import Random
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.tools.processes import until
 from tests.tools.seeds import SEED
 
@@ -18,7 +20,7 @@ from .programs import eventually, needs
 if TYPE_CHECKING:
     from tests.tools.nodes import Processes
 
-pytestmark = [needs("etcd", "etcd"), needs("etcdctl", "etcd")]
+pytestmark = [pytest.mark.release, needs("etcd", "etcd"), needs("etcdctl", "etcd")]
 
 etcd_port = test_etcd_differential.etcd_port
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from tests.integration.test_etcd_command import (
     READY,
     Cluster,
@@ -11,6 +13,8 @@ from tests.integration.test_etcd_command import (
     until_logged,
 )
 from tests.tools.processes import until
+
+pytestmark = pytest.mark.release
 
 
 def test_log_goes_to_each_output(cluster: Cluster) -> None:  # noqa: F811

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
     from tests.tools.processes import Program
 
+pytestmark = pytest.mark.release
+
 __all__ = ["cluster"]
 
 

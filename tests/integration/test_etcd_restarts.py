@@ -6,6 +6,8 @@ import json
 from contextlib import closing, contextmanager, suppress
 from random import Random
 
+import pytest
+
 from tests.tools.nodes import Connection
 from tests.tools.ports import free_port
 from tests.tools.processes import Program, until
@@ -13,9 +15,9 @@ from tests.tools.seeds import SEED
 
 from .etcd_pair import Pair
 from .etcd_requests import Revision
-from .test_etcd_differential import pytestmark
+from .test_etcd_differential import needs_etcd
 
-__all__ = ["pytestmark"]
+pytestmark = [pytest.mark.release, needs_etcd]
 
 KEYS = [bytes([first, second]) for first in b"abcd" for second in b"123"]
 

@@ -25,7 +25,10 @@ if TYPE_CHECKING:
     from tests.tools.nodes import Node, Processes
 
 # The last release that reports its applied index as the revision.
-pytestmark = pytest.mark.parametrize("released", ["0.7.0"], indirect=True)
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.parametrize("released", ["0.7.0"], indirect=True),
+]
 
 LEASE = {"ID": 7, "TTL": 60}
 KEY = {"key": "held"}

@@ -17,9 +17,11 @@ from tests.tools.seeds import SEED
 
 from .etcd_requests import Revision
 from .programs import Etcdctl, background, needs
-from .test_etcd_differential import EVERYTHING, etcd_port, pair, pytestmark
+from .test_etcd_differential import EVERYTHING, etcd_port, needs_etcd, pair
 
-__all__ = ["etcd_port", "pair", "pytestmark"]
+pytestmark = [pytest.mark.release, needs_etcd]
+
+__all__ = ["etcd_port", "pair"]
 
 
 def begin(port, path, **fields):

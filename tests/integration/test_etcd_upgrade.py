@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from tests.tools.etcd_json import Message
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.slow
+
 #: The TTL of the renewed lease in seconds: longer than an election, shorter than the
 #: test.
 TTL = 5

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+pytestmark = pytest.mark.release
+
 __all__ = ["cluster"]
 
 #: The last release that lacks etcd's users.

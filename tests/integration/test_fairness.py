@@ -17,6 +17,8 @@ from tests.tools.processes import until
 if TYPE_CHECKING:
     from tests.tools.nodes import Processes
 
+pytestmark = pytest.mark.release
+
 CROWD = 300
 
 

@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.release
+
 __all__ = ["cluster"]
 
 #: A commit before the first release, with database format 3 and snapshot format 2.

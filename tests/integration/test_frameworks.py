@@ -32,7 +32,10 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="the workers fork")
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(sys.platform == "win32", reason="the workers fork"),
+]
 
 EXAMPLES = ROOT / "docs" / "examples"
 RECIPES = sections(text_of("docs/reference/recipes.rst"))

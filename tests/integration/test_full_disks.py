@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Answer, Node, Processes
 
+pytestmark = pytest.mark.release
+
 RESERVE = "hraftd.sqlite3-reserve"
 
 

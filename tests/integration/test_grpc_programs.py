@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from tests.tools.nodes import Node, Processes
     from tests.tools.processes import Program
 
-pytestmark = needs("etcdctl", "etcd")
+pytestmark = [pytest.mark.release, needs("etcdctl", "etcd")]
 
 
 def printed(program: Program, word: str) -> list[str]:
@@ -40,6 +40,7 @@ def printed(program: Program, word: str) -> list[str]:
     return " ".join(lines).split()
 
 
+@pytest.mark.every_change
 def test_etcdctl_uses_keys_and_transactions(trio: list[Node]) -> None:
     etcdctl = Etcdctl(trio)
     first = etcdctl.put("ctl/a", "1")
@@ -63,6 +64,7 @@ def test_etcdctl_shows_the_members_and_what_to_use_instead(trio: list[Node]) -> 
     assert "use hraftd user" in error
 
 
+@pytest.mark.every_change
 def test_etcdctl_watch_and_lease_outlive_the_leader(
     trio: list[Node], tmp_path: Path
 ) -> None:

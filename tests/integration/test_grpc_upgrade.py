@@ -20,7 +20,10 @@ try:
 except ImportError:
     grpc = None
 
-pytestmark = pytest.mark.skipif(grpc is None, reason='pip install ".[bench]"')
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(grpc is None, reason='pip install ".[bench]"'),
+]
 
 CHANNEL_OPTIONS = (
     ("grpc.enable_http_proxy", 0),

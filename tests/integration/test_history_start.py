@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.release
+
 
 def attempt(node: Node, key: str, since: int) -> int:
     """Return the status of a write, once a leader has decided on it."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import shutil
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.cli import real
 from tests.integration.faulty import start_with
 from tests.tools.nodes import ask_leader, leader_among, write
@@ -13,6 +15,8 @@ from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from tests.tools.nodes import Node, Processes
+
+pytestmark = pytest.mark.release
 
 #: Makes a node print a line for each peer connection that it refuses.
 PRINTS_REFUSALS = """

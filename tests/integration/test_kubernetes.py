@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from tests.tools.nodes import Node, Processes
 
 pytestmark = [
+    pytest.mark.release,
     needs("kube-apiserver", "kubernetes-server"),
     needs("kubectl", "kubernetes-client"),
     pytest.mark.usefixtures("as_tls_admin"),

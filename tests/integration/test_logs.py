@@ -25,9 +25,12 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
-pytestmark = pytest.mark.skipif(
-    sys.platform == "win32", reason="needs named pipes, terminals and signals"
-)
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(
+        sys.platform == "win32", reason="needs named pipes, terminals and signals"
+    ),
+]
 
 
 @pytest.fixture

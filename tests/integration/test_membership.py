@@ -11,6 +11,8 @@ from tests.tools.processes import until
 
 from .test_stopping import PATIENT
 
+pytestmark = pytest.mark.release
+
 
 def _members(node: Node) -> set[str]:
     return {member["id"] for member in node.status().get("members", ())}

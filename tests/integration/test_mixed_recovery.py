@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.release
+
 
 def recover_jointly(
     processes: Processes, directory: Path, released: Path, old: int

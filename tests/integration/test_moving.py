@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.release
+
 __all__ = ["released"]
 
 

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.release
+
 
 def idempotency_key_of(client: Client) -> int:
     with client.lock("lock", 15) as lock:

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node
 
+pytestmark = pytest.mark.release
+
 #: The number of requests of each kind, which drops to EXAMPLES_LATER after SECONDS, so
 #: that a busy machine does not spend minutes on this.
 EXAMPLES = 8

@@ -27,6 +27,7 @@ from .secure import ATTENTIVE, run, shown, status_of
 GOPATH = Path("/usr/share/gocode")
 
 pytestmark = [
+    pytest.mark.release,
     pytest.mark.usefixtures("as_tls_admin"),
     pytest.mark.skipif(
         not (shutil.which("go") and (GOPATH / "src/go.etcd.io/etcd/clientv3").is_dir()),

@@ -30,10 +30,13 @@ from tests.project.pages import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = pytest.mark.skipif(
-    None in (shutil.which("curl"), shutil.which("openssl")),
-    reason="needs curl and openssl",
-)
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(
+        None in (shutil.which("curl"), shutil.which("openssl")),
+        reason="needs curl and openssl",
+    ),
+]
 
 #: Patterns for the start of commands to skip, and where those are tested instead.
 ELSEWHERE = {
@@ -104,7 +107,15 @@ def parts() -> dict[str, str]:
     return {name: text for name, text in found.items() if typed(text)}
 
 
-@pytest.mark.parametrize("part", parts())
+@pytest.mark.parametrize(
+    "part",
+    [
+        pytest.param(part, marks=pytest.mark.every_change)
+        if part.startswith(("README", "docs/guide/first-cluster"))
+        else part
+        for part in parts()
+    ],
+)
 def test_documented_commands_run_and_print_the_documented_output(
     tmp_path: Path, part: str
 ) -> None:

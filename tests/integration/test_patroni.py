@@ -52,10 +52,13 @@ except ImportError:
 
 _BINARIES = sorted(Path("/usr/lib/postgresql").glob("*/bin"))
 
-pytestmark = pytest.mark.skipif(
-    psycopg2 is None or not _BINARIES,
-    reason='pip install ".[slow]", apt-get install postgresql',
-)
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(
+        psycopg2 is None or not _BINARIES,
+        reason='pip install ".[slow]", apt-get install postgresql',
+    ),
+]
 
 #: Seconds for which a primary may stay in charge without hearing from the store. This
 #: is Patroni's minimum.

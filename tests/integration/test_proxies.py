@@ -42,6 +42,7 @@ PUBLIC = Authority("public")
 CLIENT = ("127.0.0.2", 0)
 
 pytestmark = [
+    pytest.mark.release,
     pytest.mark.usefixtures("as_tls_admin"),
     pytest.mark.skipif(sys.platform == "darwin", reason="macOS lacks 127.0.0.2"),
 ]

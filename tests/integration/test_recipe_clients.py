@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+pytestmark = pytest.mark.release
+
 #: For each client, the code that calls ``main`` with it.
 STARTERS = {
     "blocking": """

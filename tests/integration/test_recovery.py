@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.release
+
 
 def members_file(directory: Path, nodes: Sequence[Node]) -> Path:
     """Write a members file that lists these nodes at their current addresses."""

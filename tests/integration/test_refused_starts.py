@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.release
+
 
 def test_data_directory_in_use_is_refused(
     processes: Processes, trio: list[Node]

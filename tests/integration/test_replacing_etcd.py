@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from tests.tools.processes import Program
 
-pytestmark = [needs("etcd", "etcd"), needs("etcdctl", "etcd")]
+pytestmark = [pytest.mark.release, needs("etcd", "etcd"), needs("etcdctl", "etcd")]
 
 SAVE, RESTORE, START, COMPARE, STATUS, MIRROR, LEASES, SAVE_AGAIN = blocks(
     text_of("docs/guide/replacing-etcd.rst"), "sh"
@@ -108,6 +108,7 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
         yield machines
 
 
+@pytest.mark.every_change
 def test_snapshots_take_revisions_and_leases_to_hraftd_and_back(
     machines: Machines,
 ) -> None:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 __all__ = ["as_tls_admin", "secure_directory"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.mark.usefixtures("as_tls_admin")

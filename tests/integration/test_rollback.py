@@ -50,6 +50,8 @@ if TYPE_CHECKING:
     from tests.tools.etcd_json import Message
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.slow
+
 #: A cluster that avoids the features of 0.6.0 still writes only what 0.5.0 can read,
 #: since members of that release may be part of it.
 EARLIER = "0.5.0", *ROLLBACK_TARGETS

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
-pytestmark = pytest.mark.usefixtures("as_tls_admin")
+pytestmark = [pytest.mark.release, pytest.mark.usefixtures("as_tls_admin")]
 
 ISSUING = Authority("issuing", by=Authority())
 

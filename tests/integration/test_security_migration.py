@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.release
+
 
 def restart_all(nodes: Sequence[Node], *options: str) -> None:
     """Restart one node after the other with these options, the leader last."""

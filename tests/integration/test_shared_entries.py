@@ -8,6 +8,8 @@ import pytest
 from tests.tools.etcd_json import decoded, encoded
 from tests.tools.nodes import leader_among, until_caught_up, until_compared
 
+pytestmark = pytest.mark.release
+
 
 def put_concurrently(nodes, count=90):
     """Put one key through all nodes, and return the revisions."""

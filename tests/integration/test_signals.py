@@ -26,9 +26,12 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Processes
 
-pytestmark = pytest.mark.skipif(
-    sys.platform == "win32", reason="Windows has hardly any signals"
-)
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(
+        sys.platform == "win32", reason="Windows has hardly any signals"
+    ),
+]
 
 
 def test_non_terminating_signals_leave_the_node_running(processes: Processes) -> None:

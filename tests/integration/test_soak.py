@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Processes
 
+pytestmark = pytest.mark.release
+
 OLD, NEW, DELETE = Write("k", "old"), Write("k", "new"), Write("k", None)
 
 needs_load = pytest.mark.skipif(

@@ -7,6 +7,8 @@ import time
 from threading import Thread
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.tools.nodes import leader_among, write
 from tests.tools.processes import DEADLINE, command, environment, until
 
@@ -14,6 +16,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from tests.tools.nodes import Node, Processes
+
+pytestmark = pytest.mark.release
 
 
 def first_answers(node: Node) -> dict[str, set[int]]:

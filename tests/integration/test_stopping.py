@@ -26,6 +26,8 @@ from .faulty import own_processes, start_with
 if TYPE_CHECKING:
     from tests.tools.nodes import Answer, Node, Processes
 
+pytestmark = pytest.mark.release
+
 posix = pytest.mark.skipif(
     sys.platform == "win32", reason="Windows has hardly any signals, and no daemons"
 )

@@ -23,7 +23,10 @@ from tests.tools.processes import ROOT, until
 
 UNIT = ROOT / "conf/hraftd@.service"
 
-pytestmark = pytest.mark.skipif(not UNIT.exists(), reason="needs the checkout")
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(not UNIT.exists(), reason="needs the checkout"),
+]
 
 #: Sets up the container's files, and keeps them until standard input is closed.
 _FILES = """

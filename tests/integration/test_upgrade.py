@@ -49,6 +49,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.slow
+
 #: This version applies a write of this many keys in steps; 0.1.0 applies it at once.
 MANY = 5000
 
@@ -233,7 +235,7 @@ def until_too_old(node: Node, wire_version: int, told: Sequence[Node]) -> None:
     until(lambda: all(re.search(reason, each.log) for each in told), reason)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.release
 def test_outdated_nodes_are_refused_once_the_log_contains_a_batch(
     processes: Processes, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
@@ -297,7 +299,7 @@ def test_released_nodes_can_join_and_return_once_the_log_contains_a_batch(
         assert node.ask("GET", "/key?prefix=count/").content["keys"] == counts
 
 
-@pytest.mark.exhaustive
+@pytest.mark.release
 @pytest.mark.parametrize("released", SINCE_WIRE_4, indirect=True)
 def test_upgrade_and_rollback_of_a_replicated_class_run_each_call_once(
     processes: Processes, released: Path, tmp_path: Path

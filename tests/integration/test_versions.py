@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Processes
 
+pytestmark = pytest.mark.release
+
 __all__ = ["released"]
 
 

@@ -16,6 +16,8 @@ from .watching import WatcherPool
 if TYPE_CHECKING:
     from tests.tools.nodes import Node, Processes
 
+pytestmark = pytest.mark.release
+
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
 def test_hundreds_of_watchers_are_notified_without_leaking_connections(

@@ -22,7 +22,7 @@ from tests.tools.other_processes import is_running, kill
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 class Laboratory:

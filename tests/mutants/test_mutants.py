@@ -12,8 +12,11 @@ from tests.mutants.catalogue import MUTANTS, Mutant
 from tests.mutants.found import read_found
 from tests.mutants.planting import check_passes_without_bug, check_up_to_date, hunt
 
+pytestmark = pytest.mark.release
+
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.every_change
 def test_mutated_text_occurs_exactly_once_in_the_source(mutant: Mutant) -> None:
     check_up_to_date(mutant)
     assert mutant.right != mutant.wrong

@@ -12,6 +12,8 @@ from tests.mutants.sampled.mutations import (
     find_mutations,
 )
 
+pytestmark = pytest.mark.release
+
 SOURCE = '''
 def f(a, b):
     """Neither this nor the assertion is mutated."""

@@ -95,7 +95,7 @@ def browser() -> Iterator[Any]:
         import axe_playwright_python  # noqa: F401
         from playwright.sync_api import sync_playwright
     except ImportError:
-        pytest.skip("to test the page in a browser: pip install hraftd[slow]")
+        pytest.skip("to test the page in a browser: pip install hraftd[dev]")
     path = os.environ.get("CHROMIUM") or shutil.which("chromium")
     if path is None:
         pytest.skip("to test the page in a browser: apt-get install chromium")

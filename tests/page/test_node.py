@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
     from tests.tools.nodes import Node
 
+pytestmark = pytest.mark.release
+
 MARKUP = "<img src=x onerror=alert(1)>"
 
 
@@ -68,6 +70,7 @@ def test_keys_and_values_that_look_like_markup_are_escaped(
     assert pair["value"] == text
 
 
+@pytest.mark.every_change
 def test_keys_can_be_edited_by_keyboard_and_conflicts_are_detected(
     new_page: Callable[..., Any], node: Node
 ) -> None:

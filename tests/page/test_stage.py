@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+pytestmark = pytest.mark.release
+
 
 def record(file: Path, servers: int, text: str, **question: Any) -> str:
     """Write a history in which servers are killed, and return its URL."""

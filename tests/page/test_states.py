@@ -15,6 +15,8 @@ from .conftest import check_appearance
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+pytestmark = pytest.mark.release
+
 #: No server exists at this origin; the test supplies the responses.
 ORIGIN = "http://made-up.test"
 

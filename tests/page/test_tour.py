@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 #: How many times the whole tour is played. Ten rounds take a quarter of an hour.
 ROUNDS = int(os.environ.get("ROUNDS", "1"))

@@ -25,10 +25,13 @@ import pytest
 ROOT = Path(__file__).parents[2]
 
 # Not importorskip, as trial imports this module too.
-pytestmark = pytest.mark.skipif(
-    not all(map(find_spec, ("sphinx", "furo"))),
-    reason='to build the docs, pip install ".[docs]"',
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        not all(map(find_spec, ("sphinx", "furo"))),
+        reason='to build the docs, pip install ".[docs]"',
+    ),
+]
 
 
 def build(

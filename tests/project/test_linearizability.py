@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
     from tests.tools.linearizability import Action, Outcome
 
+pytestmark = pytest.mark.release
+
 KEY = "k"
 
 

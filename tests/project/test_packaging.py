@@ -20,9 +20,10 @@ from tests.project.test_layers import section
 
 ROOT = Path(__file__).parents[2]
 
-pytestmark = pytest.mark.skipif(
-    not (ROOT / "setup.py").exists(), reason="needs the checkout"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not (ROOT / "setup.py").exists(), reason="needs the checkout"),
+]
 
 
 @pytest.fixture(scope="module")

@@ -319,7 +319,7 @@ def test_node_serves_released_data_and_recognises_retried_requests(
         assert node.status()["cluster"] == seen["cluster"]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["snapshot", "recovered"])
 def test_recovering_released_data_keeps_it_and_raises_its_indexes(

@@ -17,7 +17,7 @@ from tests.tools.processes import DEADLINE, ROOT, until
 
 __all__ = ["processes"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 EXAMPLES = ROOT / "docs" / "examples"
 

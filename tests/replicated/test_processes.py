@@ -204,7 +204,7 @@ def restart(killed):
 
 @pytest.mark.parametrize(
     "is_secure",
-    [False, pytest.param(True, marks=pytest.mark.exhaustive)],
+    [False, pytest.param(True, marks=pytest.mark.release)],
     ids=["plain", "tls"],
 )
 def test_calls_run_exactly_once_despite_crashes(processes, request, is_secure):
@@ -308,7 +308,7 @@ def test_node_from_an_earlier_release_cannot_join_the_cluster(processes, release
     assert_stranger_is_refused(processes, refusal, prefix=prefix)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.release
 def test_replicating_a_million_records_does_not_trigger_an_election(processes):
     total, batch, step = 1_000_000, 10_000, 9_999
     settings = {"timeout": DEADLINE, "election_timeout": "1s", "snapshot_trailing": 1}

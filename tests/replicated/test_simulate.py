@@ -71,7 +71,7 @@ def test_simulation_detects_each_kind_of_application_bug(calls, reason):
         simulate(Bank, program, check=lambda bank: bank.accounts["a"] >= 0, seeds=[0])
 
 
-@pytest.mark.exhaustive
+@pytest.mark.release
 @pytest.mark.slow
 def test_printed_seed_reproduces_a_failure_caused_by_an_unsafe_retry():
     async def program(member):
@@ -92,7 +92,7 @@ def test_printed_seed_reproduces_a_failure_caused_by_an_unsafe_retry():
     assert str(first.value) == str(second.value)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.release
 @pytest.mark.slow
 def test_simulation_example_in_the_docs_passes():
     jobs, simulation, *_ = blocks(text_of("docs/classes/embedding.rst"), "python")

@@ -13,7 +13,7 @@ from hraftd.simulator.whole.schedule import WholeSchedule
 from hraftd.simulator.whole.users.conformance import rounds, tasks
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.release,
     pytest.mark.skipif(os.name == "nt", reason="--whole needs POSIX"),
     pytest.mark.usefixtures("_keep_the_log"),
 ]

@@ -36,7 +36,7 @@ def transcript(seed: int, path: Path, hash_seed: str) -> str:
     return path.read_text()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_history_does_not_depend_on_the_python_hash_seed(tmp_path: Path) -> None:
     """No ordering depends on set iteration or on memory addresses."""
     one = transcript(12, tmp_path / "one", "1")

@@ -94,7 +94,7 @@ def test_printed_command_reproduces_the_failure(
 
 
 @pytest.mark.skipif(os.name == "nt", reason="Wine loses messages between processes")
-@pytest.mark.slow
+@pytest.mark.release
 def test_output_does_not_depend_on_the_number_of_workers(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "hraftd.simulator"]
     found = []

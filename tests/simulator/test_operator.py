@@ -14,7 +14,7 @@ from hraftd.simulator.whole.schedule import WholeSchedule
 
 pytestmark = [
     pytest.mark.skipif(os.name == "nt", reason="--whole needs POSIX"),
-    pytest.mark.slow,
+    pytest.mark.release,
 ]
 
 

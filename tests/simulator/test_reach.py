@@ -36,7 +36,7 @@ def test_missed_ranges_span_lines_without_statements() -> None:
     assert file.missed_ranges() == "1-3 8"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(os.name == "nt", reason="--whole needs POSIX")
 def test_one_short_schedule_misses_the_target(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch

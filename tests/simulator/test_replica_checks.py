@@ -36,7 +36,7 @@ def test_digests_that_differ_fail_the_schedule(monkeypatch: pytest.MonkeyPatch) 
         calm_schedule().run()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_copy_that_outvotes_a_correct_replica_fails_the_schedule(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

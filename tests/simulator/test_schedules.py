@@ -72,7 +72,7 @@ SUCCESS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("only", "what"),
     [
@@ -221,7 +221,7 @@ def test_schedule_fails_if_a_custom_check_raises() -> None:
     _run_until_one_fails("not like this", [1], seconds=1.0, check=reject)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_excessive_clock_drift_causes_a_stale_lease_read() -> None:
     """With no more drift than leaders assume, no read is stale."""
     only = ("isolate leader", "transfer")

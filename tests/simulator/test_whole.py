@@ -132,7 +132,7 @@ def test_windows_gets_a_clear_message(
 
 
 @not_on_windows
-@pytest.mark.slow
+@pytest.mark.release
 def test_trace_is_the_same_in_any_process_and_after_any_other_schedule(
     tmp_path: Path,
 ) -> None:
@@ -164,7 +164,7 @@ def test_trace_is_the_same_in_any_process_and_after_any_other_schedule(
 
 
 @not_on_windows
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", [*KINDS, *ACTIONS])
 def test_each_fault_and_action_happens_and_is_survived(kind: str) -> None:
     counted = kind if kind in KINDS else f"{kind}: done"
@@ -178,7 +178,7 @@ def test_each_fault_and_action_happens_and_is_survived(kind: str) -> None:
 
 
 @not_on_windows
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("theme", "prefix"),
     [
@@ -201,7 +201,7 @@ def test_theme_reaches_its_rare_situations(theme, prefix) -> None:
 
 
 @not_on_windows
-@pytest.mark.slow
+@pytest.mark.release
 def test_every_event_that_can_trigger_a_fault_is_announced(monkeypatch) -> None:
     missing, announce = set(Moment), Cluster.announce
 

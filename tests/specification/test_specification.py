@@ -72,7 +72,7 @@ PLANTED = (
 
 
 @needs_tlc
-@pytest.mark.slow
+@pytest.mark.release
 def test_random_simulator_traces_conform_to_the_specification() -> None:
     """Whatever the servers of ten schedules do, the specification allows it."""
     traces = [record(seed) for seed in range(SEED, SEED + 10)]
@@ -81,7 +81,7 @@ def test_random_simulator_traces_conform_to_the_specification() -> None:
 
 
 @needs_tlc
-@pytest.mark.slow
+@pytest.mark.release
 def test_invalid_trace_step_is_rejected_with_an_explanation() -> None:
     """The explanation names the wrong response, and what was allowed instead."""
     trace = record(1, seconds=2.0)
@@ -101,7 +101,7 @@ def test_invalid_trace_step_is_rejected_with_an_explanation() -> None:
 
 
 @needs_tlc
-@pytest.mark.slow
+@pytest.mark.release
 def test_specification_rejects_traces_with_injected_bugs() -> None:
     """Three bugs with short schedules, from the table in the documentation."""
     names = {mutant.name: mutant for mutant in MUTANTS}
@@ -113,7 +113,7 @@ def test_specification_rejects_traces_with_injected_bugs() -> None:
 
 
 @needs_tlc
-@pytest.mark.slow
+@pytest.mark.release
 def test_model_checker_accepts_the_specification_and_rejects_a_broken_variant() -> None:
     """In the broken rules, a server votes for any candidate that asks."""
     small = MODELS[0]
@@ -133,7 +133,7 @@ def test_every_part_of_the_floor_rule_has_a_model_that_lacks_it() -> None:
 
 
 @needs_tlc
-@pytest.mark.slow
+@pytest.mark.release
 def test_floors_keep_an_old_directory_from_voting() -> None:
     states, violated = search(FLOORS, seconds=280)
     assert states > 1000
@@ -145,7 +145,7 @@ QUICKLY_REFUTED = {f"no-{part}" for part in PARTS if part != "wait"} | {"floors-
 
 
 @needs_tlc
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "model",
     [one for one in VIOLATING_MODELS if one.name in QUICKLY_REFUTED],

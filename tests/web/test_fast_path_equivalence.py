@@ -443,7 +443,7 @@ def test_fast_path_matches_twisted_web_for_each_sample_request() -> None:
     ],
     ids=["leader", "leader linearizable", "follower", "forwarding", "redirecting"],
 )
-@pytest.mark.slow
+@pytest.mark.release
 def test_fast_path_matches_twisted_web_on_real_leaders_and_followers(
     asked: str, options: dict[str, object]
 ) -> None:
@@ -462,7 +462,7 @@ def test_fast_path_matches_twisted_web_on_real_leaders_and_followers(
 RIGHTS = {"app": "write:foo read:a write:%", "anyone": "read:foo"}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_fast_path_matches_twisted_web_for_authenticated_requests() -> None:
     header = b"\r\nAuthorization: Bearer app_password\r\n"
     for request in ALONE:
@@ -474,7 +474,7 @@ def test_fast_path_matches_twisted_web_for_authenticated_requests() -> None:
         compare(*pair, [step, step, Step(get(b"foo"), 2)])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("is_secure", [False, True])
 @pytest.mark.parametrize("host", [b"Host: x", b"Host: rebound.example"])
 def test_fast_path_matches_twisted_web_for_browsers_and_proxies(

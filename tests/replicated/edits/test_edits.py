@@ -45,7 +45,7 @@ RARE = {
             range(30, 275),
             COMMON | RARE,
             id="large",
-            marks=[pytest.mark.slow, pytest.mark.exhaustive],
+            marks=[pytest.mark.slow, pytest.mark.release],
         ),
     ],
 )
