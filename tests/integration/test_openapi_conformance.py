@@ -29,15 +29,16 @@ if IS_INSTALLED := bool(find_spec("schemathesis")):
     import schemathesis
     from schemathesis.checks import load_all_checks
     from schemathesis.specs.openapi import checks
-else:
-    pytestmark = pytest.mark.skip(reason="pip install '.[dev]'")
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from tests.tools.nodes import Node
 
-pytestmark = pytest.mark.release
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(not IS_INSTALLED, reason="pip install '.[dev]'"),
+]
 
 #: The number of requests of each kind, which drops to EXAMPLES_LATER after SECONDS, so
 #: that a busy machine does not spend minutes on this.
