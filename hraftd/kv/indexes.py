@@ -112,6 +112,17 @@ def continue_index(known: int, now: float, bump: int = 0) -> int:
     return max(by_clock if by_clock > known else known + MAY_BE_LOST, known + bump)
 
 
+def timed_bump(known: int, now: float, bump: int) -> int:
+    """
+    Enlarge a bump, so that a later use of the same data and bump ends higher.
+
+    The addition grows at half of the clock's speed. That still outruns a cluster, and
+    lets the clock take over once it has passed the data by twice the bump.
+    """
+    addition = max(_count(known, now) - known, 0) // 2
+    return max(bump, min(bump + addition, MAX_BUMPED_INDEX - known))
+
+
 def index_warnings(known: int, now: float, bump: int = 0) -> list[str]:
     """Return what the operator must know about the result of :func:`continue_index`."""
     index, unbumped = continue_index(known, now, bump), continue_index(known, now)

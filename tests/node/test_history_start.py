@@ -420,14 +420,51 @@ def test_members_with_different_clocks_agree_on_a_bumped_revision(
         nodes.until_published()
         nodes.wait(1)
     by_clock = (NOW + 5 - START_OF_2026) * INDEXES_PER_SECOND
+    expected = max(by_clock, 5 + bump + (by_clock - 5) // 2)
     for name in nodes.names:
         read = nodes.succeed("POST /v3/kv/range", {"key": WATCHED}, name=name).content
         assert read["kvs"][0]["mod_revision"] == "5"
-        assert 0 <= int(read["header"]["revision"]) - max(by_clock, 5 + bump) < 1000
+        assert 0 <= int(read["header"]["revision"]) - expected < 1000
     log_text = "\n".join(map(formatEvent, events))
     assert ("ahead of the clock" in log_text) == (bump > by_clock)
     assert "earlier restore" not in log_text
     nodes.kill(nodes.names)
+
+
+@pytest.mark.parametrize("age", [0, 0.9, 1.9, 3])
+def test_same_bump_of_the_same_snapshot_repeats_no_revision(
+    tmp_path: Path, age: float
+) -> None:
+    """:param age: how far the clock has passed the snapshot's revision, in bumps."""
+    nodes = Nodes(tmp_path, "a")
+    saved = (NOW - START_OF_2026) * INDEXES_PER_SECOND - int(age * USUAL_BUMP)
+    story = Story(nodes, Random(SEED))
+    story.highest = saved + USUAL_BUMP
+    with capturedLogs() as events:
+        for _ in range(3):
+            nodes.import_snapshot(saved, b"", USUAL_BUMP)
+            nodes.boot()
+            story.work()
+            story.check_late_attempts()
+            nodes.kill("a")
+            nodes.clock_error += 600
+    assert "--bump-index" not in "\n".join(map(formatEvent, events))
+
+
+def test_members_that_wait_after_a_bump_say_how_to_go_on(tmp_path: Path) -> None:
+    nodes = Nodes(tmp_path, "abc")
+    nodes.import_snapshot(5, b"value", USUAL_BUMP)
+    nodes.start("bc")
+    nodes.wait(5)
+    reason = nodes.request("POST /v3/kv/put", {"key": WATCHED}, name="b").content
+    assert "b was restored with --bump-revision, and waits for a" in reason["error"]
+    assert "an --initial-cluster that omits a" in reason["error"]
+    nodes.kill("bc")
+    nodes.names = "bc"
+    nodes.import_snapshot(5, b"value", USUAL_BUMP)
+    nodes.boot()
+    assert nodes.succeed("POST /v3/kv/range", {"key": WATCHED}).content["kvs"]
+    nodes.kill("bc")
 
 
 def test_bump_beyond_what_clients_can_read_is_refused(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ import therefore ends with a recovery, whose source is the member with the lowes
 
 from __future__ import annotations
 
+import re
 import shutil
 import uuid
 from contextlib import closing
@@ -26,12 +27,12 @@ from hraftd.common.paths import is_dir
 from hraftd.etcd_api.snapshots.restoring import RestoredState, Unsuitable
 from hraftd.etcd_api.snapshots.schema import Damaged
 from hraftd.etcd_api.snapshots.wal import restored_members
-from hraftd.kv.indexes import MAX_BUMPED_INDEX
-from hraftd.node.etcd.undone_restore import IMPORT_TERM
+from hraftd.kv.indexes import MAX_BUMPED_INDEX, timed_bump
 from hraftd.node.recovery import continue_term, source_of, stopped_node, write_chunks
 from hraftd.node.resources.quota_monitor import default_quota
 from hraftd.raft.configuration import Configuration, Server, check_server_id
 from hraftd.raft.messages import HardState, Snapshot
+from hraftd.server.identity.cluster_ids import IMPORT_TERM
 from hraftd.storage.database import Database
 
 if TYPE_CHECKING:
@@ -45,6 +46,9 @@ _log = Logger()
 
 #: Besides the data and a second copy for its next snapshot, a node needs this much.
 _SPARE_DISK_BYTES = 16 << 20
+
+#: How the warnings of a recovery spell ``--bump-revision``.
+_BUMP_INDEX = re.compile(r"--bump-index( N)?(?: \(bump_index in the API\))?")
 
 _RESTORE_AGAIN = (
     "correct this node's flags, or restore the snapshot again with the --name, "
@@ -136,10 +140,15 @@ class EtcdImport:
             "--bump-revision makes this import a recovery, which waits for {source}",
             source=source,
         )
-        bump = self._state.bump if self._id == source else 0
         with stopped_node(directory, self._system.tuning) as node:
+            bump = 0
+            if self._id == source:
+                bump = timed_bump(node.client_index, now, self._state.bump)
             for warning in node.index_warnings(members, now, bump):
-                _log.warn("importing a snapshot: {warning}", warning=warning)
+                _log.warn(
+                    "importing a snapshot: {warning}",
+                    warning=_BUMP_INDEX.sub(r"--bump-revision\1", warning),
+                )
             node.replace_members(members, now, self._system.rng, bump)
 
 

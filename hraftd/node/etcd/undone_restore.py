@@ -12,16 +12,13 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
-from hraftd.server.identity.cluster_ids import ClusterId
+from hraftd.server.identity.cluster_ids import IMPORT_TERM, ClusterId
 
 if TYPE_CHECKING:
     from hraftd.kv.store import KeyValueStore
     from hraftd.server.raft_server import RaftServer
 
 _log = Logger()
-
-#: The term of an imported snapshot. No leader has this term, so no other snapshot does.
-IMPORT_TERM = 1
 
 
 def watch_for_undone_restore(server: RaftServer, store: KeyValueStore) -> None:

@@ -31,12 +31,22 @@ from hraftd.raft.messages import Position
 if TYPE_CHECKING:
     from hraftd.common.spelling import Spelling
 
-__all__ = ["START_OVER", "ClusterId", "Position", "missed_recovery", "rejoin_advice"]
+__all__ = [
+    "IMPORT_TERM",
+    "START_OVER",
+    "ClusterId",
+    "Position",
+    "missed_recovery",
+    "rejoin_advice",
+]
 
 _RECOVERED = re.compile(
     r"([^.]+)\.([0-9]{1,19})\.([0-9]{1,19})(?:\.([0-9]{1,19})\.([0-9a-f]+))?"
 )
 _IMPORTED = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-5[0-9a-f-]{21}")
+
+#: The term of an imported snapshot. No leader has this term, so no other snapshot does.
+IMPORT_TERM = 1
 
 #: The way out of any mix of recoveries. It depends neither on the nodes' clocks, nor on
 #: their releases, nor on whose log ends last.
@@ -76,6 +86,12 @@ class ClusterId(NamedTuple):
     def is_imported(self) -> bool:
         """Whether the cluster was imported from etcd, and has not been recovered."""
         return self.position is None and bool(_IMPORTED.fullmatch(self.original))
+
+    @property
+    def is_bumped_import(self) -> bool:
+        """Whether the recovery took an import that had never had a leader."""
+        is_unused = self.position is not None and self.position.term == IMPORT_TERM
+        return is_unused and bool(_IMPORTED.fullmatch(self.original))
 
     def __str__(self) -> str:
         parts: list[object] = [self.original, *(self.position or ())]
