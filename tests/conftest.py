@@ -257,7 +257,7 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Fail a main feature's test if it is skipped although CI installed its tools."""
     report = yield
-    is_required = "HRAFTD_HAS_PROGRAMS" in os.environ
+    is_required = "CI_HAS_PROGRAMS" in os.environ
     if report.skipped and is_required and item.get_closest_marker("every_change"):
         report.outcome, report.longrepr = "failed", f"skipped: {report.longrepr}"
     return report
