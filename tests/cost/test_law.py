@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cost import client, entries, keys, ranges, watches
+from tests.cost import client, entries, keys, ranges, users, watches
 from tests.cost.meter import Meter
 
 pytestmark = pytest.mark.medium
@@ -34,6 +34,7 @@ OPERATIONS = [
     (watches.notify_beside_resuming_watches, 20, CONSTANT),
     (client.hand_over_a_lock_ahead_of_waiters, 100, CONSTANT),
     (client.find_a_lock_free_behind_waiters, 40, CONSTANT),
+    (users.log_in_and_write_beside_users, 10, CONSTANT),
     (keys.put_and_get_beside_keys, 500, CONSTANT),
     (keys.hash_all_keys, 500, LINEAR),
     (keys.renew_and_revoke_beside_leases, 15, CONSTANT),
