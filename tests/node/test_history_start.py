@@ -23,6 +23,9 @@ from attrs import evolve
 from twisted.internet.protocol import ClientFactory, Protocol
 from twisted.logger import capturedLogs, formatEvent
 
+from hraftd.errors import Overloaded
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Delete, Idempotent
 from hraftd.kv.etcd import extras
 from hraftd.node.listening import CannotStart
 from hraftd.node.recovery import stopped_node
@@ -171,6 +174,16 @@ class Saved(NamedTuple):
     value: bytes
 
 
+def older_snapshots() -> Any:
+    """Return a context in which snapshots omit the history's start."""
+    items_of = extras.items_of
+
+    def older_items(state: Any) -> list[tuple[str, bytes]]:
+        return [it for it in items_of(state) if b"history start" not in it[1]]
+
+    return patch.object(extras, "items_of", older_items)
+
+
 class Story:
     """The clients and the operator of one cluster."""
 
@@ -292,13 +305,8 @@ class Story:
 
     def roll_back(self) -> None:
         """Restart from snapshots that omit the history's start, as 1.1.0 does."""
-        items_of = extras.items_of
-
-        def older_items(state: Any) -> list[tuple[str, bytes]]:
-            return [it for it in items_of(state) if b"history start" not in it[1]]
-
         self.put_together(1)
-        with patch.object(extras, "items_of", older_items):
+        with older_snapshots():
             self.restart()
 
     # The judge.
@@ -483,4 +491,42 @@ def test_index_of_a_restored_key_is_not_too_old(tmp_path: Path) -> None:
     [early], [valid] = story.new_attempts(index - 1), story.new_attempts(index)
     assert story.send(early).status == 409
     story.run(valid)
+    story.nodes.kill("a")
+
+
+def test_leader_with_a_higher_estimate_takes_what_a_follower_has_checked(
+    tmp_path: Path,
+) -> None:
+    story = begin_story(tmp_path, "ab", SEED, has_class=False)
+    nodes = story.nodes
+    story.save()
+    story.restore()
+    with older_snapshots():
+        nodes.succeed("POST /snapshot", name="b")
+        story.work()
+        [attempt] = story.new_attempts(story.highest)
+        story.work()
+        nodes.succeed("POST /snapshot", name="a")
+    nodes.kill("ab")
+    nodes.boot()
+    nodes.succeed("POST /leader?forward", {"id": "a"})
+    nodes.wait(1)
+    higher, lower = (
+        nodes.succeed("GET /status", name=name).content["history_start"]
+        for name in "ab"
+    )
+    assert lower <= attempt.since < higher
+    assert story.send(attempt, "b").status == 200
+    nodes.kill("ab")
+
+
+def test_leader_refuses_a_write_that_was_forwarded_before_a_restore(
+    tmp_path: Path,
+) -> None:
+    story = begin_story(tmp_path, "a", SEED, has_class=False)
+    story.save()
+    story.restore()
+    command = encode_command(Idempotent("forwarded", Delete("mode")))
+    with pytest.raises(Overloaded, match="was delayed"):
+        story.nodes.nodes["a"].gateway.attempts.admit(command, story.highest)
     story.nodes.kill("a")

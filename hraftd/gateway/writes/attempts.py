@@ -179,11 +179,20 @@ class Attempts:
                     # The sender then submits the writes one by one.
                     raise Overloaded("the batch contains a retry; try again")
                 return self._replay(command, keys[0], since)
-            if not self._remembers(since):
+            if self._was_delayed(since):
                 raise Overloaded(DELAYED)
         self._recent.update(dict.fromkeys(keys, log_index))
         self._keyed_entries.append((log_index, keys))
         return None
+
+    def _was_delayed(self, since: int) -> bool:
+        """Return whether keys were forgotten after the sender had checked an index."""
+        # The sender passes on a recent index unchanged, and may have a lower estimate
+        # of the history's start. On an idle cluster, no retry would then succeed. The
+        # margin hides no restore, because that makes the index jump much further.
+        store = self._store
+        is_undone = since + store.tuning.recent_entries <= self.history_start
+        return is_undone or since < store.idempotency_table.forgotten_index
 
     def _are_new(self, keys: list[str], since: int) -> bool:
         """Return whether the recent entries alone show that no key has been used."""
