@@ -135,6 +135,20 @@ def test_roll_call_keeps_the_entries_of_live_waiters(kinds, monkeypatch):
     assert [item.key for item in queue] == live[1:]
 
 
+def test_waiter_that_returns_after_a_pause_regains_the_first_place(monkeypatch):
+    world, granted = RealWorld(), []
+    holder = take(world, world.client.lock("job", 60))
+    queue_up(world, "S", granted, monkeypatch)
+    paused = f"job/waiting/{0:016x}-0"
+    world.result_of(world.client.set(paused, "has missed a roll call"))
+    world.pass_time(0.1)
+    leave(world, holder)
+    world.pass_time(0.5)
+    assert granted == []
+    world.result_of(world.client.delete(paused))
+    world.until(lambda: granted == [0], 0.1)
+
+
 @pytest.mark.medium
 def test_waiters_of_one_client_share_their_renewals(monkeypatch):
     world, granted, waiters = RealWorld(), [], 20

@@ -260,6 +260,10 @@ class QueueEntry:
                         break
                     if change.key == ahead and change.value == _ROLL_CALL:
                         self._group.renew()
+                    if not earlier and self._queue_prefix < change.key < self.key:
+                        # A waiter that was taken for dead may have regained its place.
+                        self._is_first = False
+                        break
             await self._predecessors()
         except Closed:
             return
