@@ -47,13 +47,19 @@ class State(msgspec.Struct, frozen=True):
     keys: dict[str, str]
     #: The addresses of the client that wrote it. 1.1.0 omits and ignores them.
     addresses: frozenset[str] | None = None
+    #: A checksum of that client's credentials, too short to confirm a password.
+    credentials: int | None = None
 
 
 class CacheFiles:
     """The files under one path, as one mirror sees them. All methods block."""
 
     def __init__(
-        self, path: str | os.PathLike[str], prefix: str, addresses: Iterable[str]
+        self,
+        path: str | os.PathLike[str],
+        prefix: str,
+        addresses: Iterable[str],
+        authorization: bytes | None = None,
     ) -> None:
         if not os.path.basename(path):
             raise ValueError(f"cache must be the path of a file, not {path!r}")
@@ -66,6 +72,7 @@ class CacheFiles:
         self._no_home = expanded.parts[0] if str(expanded).startswith("~") else None
         self.prefix = prefix
         self._addresses = frozenset(addresses)
+        self._credentials = crc32(authorization or b"") % 2**16
         #: The keys of the latest successful save.
         self._saved_keys: dict[str, str] | None = None
         #: The file of that save, its version then, and whether this mirror wrote it.
@@ -93,9 +100,10 @@ class CacheFiles:
         return own
 
     def remove(self) -> None:
-        """Delete the files that the mirror could start from."""
-        for path in self.usable({}):
-            path.unlink(missing_ok=True)
+        """Delete the mirror's files, except those written with other credentials."""
+        for path, state in self.usable({}).items():
+            if state.credentials == self._credentials:
+                path.unlink(missing_ok=True)
 
     def save(self, keys: dict[str, str], cluster: str | None, index: int) -> None:
         """
@@ -103,7 +111,8 @@ class CacheFiles:
 
         :raises OSError, ValueError: if the file cannot be written.
         """
-        state = State(self.prefix, cluster, index, keys, self._addresses)
+        writer = self._addresses, self._credentials
+        state = State(self.prefix, cluster, index, keys, *writer)
         is_intact = self._version == _version(self._file)
         if is_intact and keys is self._saved_keys:
             return

@@ -122,6 +122,7 @@ def test_file_without_addresses_serves_until_its_own_cluster_claims_it(path):
     state = {"prefix": "k", "cluster": "production", "index": 1, "keys": {"k": "1.1.0"}}
     body = json.dumps(state).encode()
     path.write_bytes(b"hraftd mirror cache 1 %08x\n" % crc32(body) + body)
+    CacheFiles(path, "k", [B]).remove()
     save(path, "staging", B, cluster="staging")
     assert start_in_outage(path) == {"k": "1.1.0"}
     assert start_in_outage(path, addresses=(B,)) == {"k": "staging"}
@@ -311,6 +312,37 @@ def test_cache_does_not_hide_a_refusal(path, addresses, refusal, is_revoked):
         world.result_of(world.client.mirror("k", cache=path).start())
     assert path.exists() != is_revoked
     assert start_in_outage(path, addresses=(C,)) == {"k": "staging"}
+
+
+def test_silent_nodes_do_not_hide_a_refusal(path):
+    world = World(A, B, C)
+    world[A].otherwise = world[B].otherwise = SILENT
+    world[C].otherwise = FORBIDDEN
+    with pytest.raises(Refused):
+        world.result_of(world.client.mirror("k", cache=path).start(), 2.1)
+    assert not path.exists()
+
+
+def test_node_with_outdated_users_does_not_beat_a_slower_one(path):
+    world = World(A, B, C)
+    world[A].otherwise, world[B].otherwise = SILENT, WRONG_PASSWORD
+    del world.network.sites[C]
+    starting = world.client.mirror("k", cache=path).start()
+    world.pass_time(0.5)
+    world.network.sites[C], world[C].otherwise = world[C], serve_one_key
+    assert world.result_of(starting, 0.5) == {"k": "1"}
+
+
+@pytest.mark.parametrize("user", ["app:new", "app:old", "guest:new", None])
+def test_only_a_refusal_of_its_writer_deletes_a_cache(path, user):
+    world = World(A, user="app:new", tls=False)
+    world[A].script.extend([HEAD, page("old")])
+    world.result_of(world.client.mirror("k", cache=path).start())
+    world = World(A, user=user, tls=False)
+    world[A].otherwise = WRONG_PASSWORD
+    with pytest.raises(Refused):
+        world.result_of(world.client.mirror("k", cache=path).start())
+    assert path.exists() == (user != "app:new")
 
 
 def test_running_mirror_deletes_its_cache_when_it_loses_its_right(path):

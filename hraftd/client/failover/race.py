@@ -20,14 +20,17 @@ if TYPE_CHECKING:
 #: Seconds for which only the preferred node is asked, and between attempts at a node.
 _PAUSE = 0.2
 
+#: Seconds for which slower nodes may overrule a refusal by another than the preferred
+#: one, which may have outdated users.
+_REFUSAL_DELAY = 1.0
+
 
 async def find_healthy_node(session: Session, prefix: str) -> None:
     """
     Wait until a node serves a linearizable read; the client then tries that one first.
 
-    The wait also ends if the read is refused. The caller's next request reports that.
-
     :param prefix: a prefix of keys that the client may read.
+    :raises Refused: if a node refuses the read, and no other serves it in time.
     """
     parameters = query(prefix=prefix or None, limit="1", level="linearizable")
     request = Request(RequestKind.READ, "GET", "/key", parameters)
@@ -39,7 +42,9 @@ async def find_healthy_node(session: Session, prefix: str) -> None:
             try:
                 return await session.send(Call(request, lambda _: None, None, address))
             except Refused:
-                return None
+                if address != first:
+                    await sleep(session.reactor, _REFUSAL_DELAY)
+                raise
             except Unavailable:
                 delay = _PAUSE
 

@@ -141,6 +141,10 @@ class Connections:
 
             self._pool = new_pool(reactor)
 
+    def authorization(self) -> bytes | None:
+        """Return the current value of the ``Authorization`` header, if there is one."""
+        return None if self._access is None else self._access().authorization
+
     def close(self) -> Deferred[None]:
         """
         Close the idle connections, when the client is no longer needed.
