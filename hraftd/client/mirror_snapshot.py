@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import ItemsView, Iterator, Mapping, ValuesView
+from collections.abc import Iterator, Mapping
 
 
 class Snapshot(Mapping[str, str]):
@@ -60,9 +60,3 @@ class Snapshot(Mapping[str, str]):
 
     def __len__(self) -> int:
         return self._length
-
-    def items(self) -> ItemsView[str, str]:
-        return self.as_dict().items()
-
-    def values(self) -> ValuesView[str]:
-        return self.as_dict().values()

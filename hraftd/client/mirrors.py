@@ -105,11 +105,11 @@ class Mirrored(Mapping[str, str]):
 
     def items(self) -> ItemsView[str, str]:
         """Return a snapshot of all keys and their values."""
-        return self._now().items()
+        return self._now().as_dict().items()
 
     def values(self) -> ValuesView[str]:
         """Return a snapshot of all values."""
-        return self._now().values()
+        return self._now().as_dict().values()
 
 
 class Mirror(Mirrored):

@@ -181,7 +181,7 @@ def test_shared_renewal_leaves_no_entry_behind_and_wakes_on_failure(is_refused):
 @pytest.mark.medium
 @pytest.mark.parametrize("spread", [1, 5, 10**9])
 def test_search_finds_the_entry_ahead_among_ties_and_other_keys(spread, monkeypatch):
-    monkeypatch.setattr(queue_reader, "_SEARCH_PAGE", 3)
+    monkeypatch.setattr(queue_reader, "_FIRST_PAGE", 3)
     world, rng = RealWorld(), Random(spread)
     keys = sorted(
         f"q/{rng.randrange(spread):016x}-{rng.randbytes(rng.choice((8, 9))).hex()}"

@@ -16,7 +16,7 @@ def test_snapshots_equal_a_dictionary_and_never_change():
         snapshot = previous.updated(changes)
         assert (snapshot is previous) == (expected == before)
         if rng.random() < 0.1:
-            history.append((snapshot.items(), expected.items()))
+            history.append((snapshot.as_dict().items(), expected.items()))
         history.append((snapshot, expected))
         assert len(snapshot) == len(expected)
         assert [*map(snapshot.get, keys)] == [*map(expected.get, keys)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from sys import maxsize
 from typing import TYPE_CHECKING
 
 from attrs import frozen
@@ -12,14 +13,11 @@ if TYPE_CHECKING:
     from hraftd.client.responses import Item
 
 #: An entry's name: the log index of its arrival, and a random suffix.
-_ENTRY_NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]+)")
+_ENTRY_NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]+")
 
-#: The most keys that a node lists in one response.
+#: The most keys in the first page, which usually suffices, and in each later one.
+_FIRST_PAGE = 32
 _MAX_PAGE = 1000
-
-#: How many entries each step of a search reads, and the most steps that it takes.
-_SEARCH_PAGE = 32
-_MAX_SEARCH_STEPS = 40
 
 #: A search first looks back by this many log indexes, and then by as many times more.
 _GALLOP = 16
@@ -32,51 +30,38 @@ class QueueReader:
     _client: KeyIterators
     _prefix: str
 
-    async def entries(self, count: int, after: str | None = None) -> list[Item]:
-        """Return the first ``count`` entries after a key, or all if there are fewer."""
-        found: list[Item] = []
-        limit = min(count, _MAX_PAGE)
-        while len(found) < count:
-            page = await self._client.list(
-                self._prefix, after=after, limit=limit, level="linearizable"
-            )
-            found += [item for item in page.items if self._parse(item.key)]
-            if not (page.more and page.items):
-                break
-            after, limit = page.items[-1].key, _MAX_PAGE
-        return found[:count]
-
     async def predecessor(self, key: str, after: str) -> str:
         """
         Return the last entry before ``key``, given an earlier entry ``after``.
 
-        Keys can only be listed forwards, so this looks back further and further, and
-        then bisects the names until a page reaches ``key``. If the queue drains
-        meanwhile, the result may have left it.
+        Keys can only be listed forwards, so this looks back further and further. If the
+        queue drains meanwhile, the result may have left it.
         """
-        low, high = self._position(after), self._position(key)
-        best, distance = after, _GALLOP << 64
-        for _ in range(_MAX_SEARCH_STEPS):
-            start = max(low, high - distance) if best == after else (low + high) // 2
+        index = int(key.removeprefix(self._prefix).partition("-")[0], 16)
+        start, distance = key, _GALLOP
+        while start > after:
+            start = max(after, f"{self._prefix}{max(index - distance, 0):016x}")
+            if earlier := await self.entries(after=start, before=key):
+                return earlier[-1].key
             distance *= _GALLOP
-            name = f"{start >> 64:016x}-{start % 2**64:016x}"
-            page = await self.entries(_SEARCH_PAGE, self._prefix + name)
-            earlier = [item.key for item in page if after < item.key < key]
-            if earlier:
-                low, best = start, earlier[-1]
-                if len(page) < _SEARCH_PAGE or page[-1].key >= key:
-                    break
-            elif start == low:
+        return after
+
+    async def entries(
+        self, count: int = maxsize, after: str | None = None, before: str | None = None
+    ) -> list[Item]:
+        """Return the first ``count`` entries between two keys, or all if fewer."""
+        found: list[Item] = []
+        limit = min(count, _FIRST_PAGE)
+        while len(found) < count:
+            page = await self._client.list(
+                self._prefix, after=after, limit=limit, level="linearizable"
+            )
+            for item in page.items:
+                if before is not None and item.key >= before:
+                    return found[:count]
+                if _ENTRY_NAME.fullmatch(item.key, len(self._prefix)):
+                    found.append(item)
+            if not (page.more and page.items):
                 break
-            else:
-                high = start
-        return best
-
-    def _parse(self, key: str) -> re.Match[str] | None:
-        return _ENTRY_NAME.fullmatch(key, len(self._prefix))
-
-    def _position(self, key: str) -> int:
-        """Return a 128-bit number that sorts like an entry's key."""
-        name = self._parse(key)
-        assert name is not None
-        return int(name[1] + name[2][:16].ljust(16, "0"), 16)
+            after, limit = page.items[-1].key, _MAX_PAGE
+        return found[:count]
