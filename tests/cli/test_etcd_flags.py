@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import shutil
 import ssl
 import subprocess
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
-from hraftd.cli.etcd import flags, tuning
+from hraftd.cli.etcd import command, flags, tuning
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.etcd.translation import EtcdOptions
@@ -163,8 +165,27 @@ def test_log_format_has_the_names_of_etcd() -> None:
     assert options_for("--log-format=json").log_format is as_json
     assert options_for("--log-format=console").log_format is as_text
     assert options_for("").log_format is as_text
-    with pytest.raises(FlagError, match="--log-format"):
-        options_for("--log-format=xml")
+    assert warnings_for("--log-format=console")[1] == ""
+
+
+def test_unknown_log_format_is_ignored_as_in_earlier_releases() -> None:
+    assert options_for("--log-format=xml").log_format is as_text
+    assert "--log-format is ignored" in warnings_for("--log-format=xml")[1]
+
+
+@pytest.mark.parametrize("log_format", ["json", "console"])
+def test_refused_flags_are_reported_in_the_format_of_the_log(
+    log_format: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(command, "stop_ignoring_ctrl_c", lambda: None)
+    monkeypatch.setitem(sys.modules, "OpenSSL", None)
+    monkeypatch.setattr("sys.argv", ["etcd", "--discovery=x"])
+    monkeypatch.setenv("ETCD_LOG_FORMAT", log_format)
+    with pytest.raises(SystemExit):
+        command.main()
+    [line] = capsys.readouterr().err.splitlines()
+    text = json.loads(line)["msg"] if log_format == "json" else line
+    assert text.startswith("hraftd-etcd: --discovery is not supported")
 
 
 def test_defaults_are_those_of_etcd() -> None:

@@ -227,6 +227,12 @@ class TestSettings:
         options.parseOptions(["--log-level", level.name])
         assert options.log_level is level
 
+    @pytest.mark.parametrize("line", ["--log debug", "--log=debug", "--l=debug"])
+    def test_abbreviations_of_log_level_keep_their_meaning(self, line: str) -> None:
+        options = Options()
+        options.parseOptions(line.split())
+        assert options.log_level is LogLevel.debug
+
     def test_inmem_option_ignores_the_data_directory(self) -> None:
         assert settings_of("--inmem").data_dir is None
         assert settings_of("--inmem", "./there").data_dir is None

@@ -23,6 +23,7 @@ def main() -> None:
     sys.modules.setdefault("OpenSSL", None)  # type: ignore[arg-type]
     # etcd stops on SIGINT however it was started, and scripts rely on that.
     stop_ignoring_ctrl_c()
+    given: dict[str, str] = {}
     with exit_quietly(), die_on_ctrl_c():
         try:
             given = parse_command_line(sys.argv[1:])
@@ -31,10 +32,26 @@ def main() -> None:
             elif given.get("version") == "true":
                 sys.stdout.write(_version())
             else:
-                _run(complete(given, os.environ))
+                given = complete(given, os.environ)
+                _run(given)
         except FlagError as error:
-            sys.stderr.write(f"hraftd-etcd: {printable(redact_setting(str(error)))}\n")
+            text = f"hraftd-etcd: {printable(redact_setting(str(error)))}"
+            if given.get("log-format") == "json":
+                _log_as_json(text)
+            else:
+                sys.stderr.write(f"{text}\n")
             sys.exit(USAGE)
+
+
+def _log_as_json(error: str) -> None:
+    """Report a refusal to a log collector, which may drop any other kind of line."""
+    from twisted.logger import Logger
+
+    from hraftd.node.logs.log_lines import LogLines, as_json, output_named
+    from hraftd.node.logs.log_writer import LogWriter
+
+    writer = LogWriter(output_named("stderr", as_json))
+    Logger(observer=LogLines([writer], "info")).critical("{error}", error=error)
 
 
 def _help() -> str:

@@ -67,6 +67,15 @@ def _origins(flags: Mapping[str, str]) -> str:
     return ",".join(origin for origin in origins if origin != "*")
 
 
+def _log_format(flags: Mapping[str, str]) -> str:
+    """Return the log's format. Up to 1.1.0, a node started with any value."""
+    given = flags.get("log-format", "console")
+    if given not in ("json", "console", "text"):
+        note = f"--log-format is ignored: expected json or console, not {given!r}"
+        _log.warn("{note}", note=note)
+    return "json" if given == "json" else "text"
+
+
 def log_targets_of(flags: Mapping[str, str]) -> list[str]:
     """Return each destination of the log once."""
     names = map(str.strip, flags.get("log-outputs", "").split(","))
@@ -86,7 +95,6 @@ def limits_of(flags: Mapping[str, str], usual: Limits) -> Limits:
 def options_of(flags: Mapping[str, str]) -> list[str]:
     """Return the options that do not concern addresses."""
     level = "debug" if flags.get("debug") == "true" else flags.get("log-level")
-    style = flags.get("log-format")
     shortest, longest = round(LEASE_TICKS * TICK * 1000), MAX_ELECTION_SECONDS * 1000
     timeout = _clamped(flags, "election-timeout", shortest, longest)
     # A quota that was chosen for etcd's disk often exceeds the memory many times over.
@@ -101,6 +109,6 @@ def options_of(flags: Mapping[str, str]) -> list[str]:
         "quota": _clamped(flags, "quota-backend-bytes", LEAST_QUOTA_BYTES, most_data),
         "allow-origin": _origins(flags),
         "log-level": "critical" if level in ("panic", "fatal") else level,
-        "log-format": "text" if style == "console" else style,
+        "log-format": _log_format(flags),
     }
     return [f"--{name}={value}" for name, value in options.items() if value]
