@@ -290,6 +290,13 @@ def new_self_signed(hosts: Iterable[str], years: int) -> tuple[bytes, bytes]:
     return certificate.public_bytes(Encoding.PEM), _pem_of(key)
 
 
+def hosts_missing_from(pem: bytes, hosts: Iterable[str]) -> list[str]:
+    """Return the hosts that a readable certificate does not name."""
+    first = x509.load_pem_x509_certificate(pem)
+    names = _extension(first, x509.SubjectAlternativeName) or ()
+    return [host for host in hosts if _general_name(host) not in names]
+
+
 def is_in_date(der: bytes) -> bool:
     """Return whether a certificate can be read, and is within its validity period."""
     try:

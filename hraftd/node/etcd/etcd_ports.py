@@ -192,7 +192,7 @@ def _try_as_server(inbound: ssl.SSLContext, outbound: ssl.SSLContext) -> None:
 
 def _prepare_self_signed(files: CertificateFiles, flag: str) -> None:
     try:
-        ensure_certificate(files)
+        missing = ensure_certificate(files)
     except (OSError, SecurityError) as error:
         raise CannotStart(f"{flag}: cannot create a certificate: {error}") from error
     _log.warn(
@@ -200,6 +200,13 @@ def _prepare_self_signed(files: CertificateFiles, flag: str) -> None:
         flag=flag,
         path=files.certificate,
     )
+    # Peers do not check the host.
+    if missing and flag == "--auto-tls":
+        _log.warn(
+            "{path} is not valid for {hosts}; for a new one, delete it and restart",
+            path=files.certificate,
+            hosts=", ".join(missing),
+        )
 
 
 def _load(

@@ -87,6 +87,16 @@ def test_unusable_pair_is_replaced(fault: str) -> None:
     assert second.not_valid_after_utc > datetime.now(UTC)
 
 
+def test_new_host_keeps_the_certificate_until_the_advice_is_followed() -> None:
+    first = certificate_after_start()
+    moved = CLIENTS.replace("//a:", "//moved:")
+    assert "is not valid for moved; for a new one, delete" in warnings_at_start(moved)
+    assert certificate_after_start(moved) == first
+    CERTIFICATE.unlink()
+    assert "created the certificate" in warnings_at_start(moved)
+    assert "not valid" not in warnings_at_start(moved)
+
+
 def test_unwritable_directory_is_reported() -> None:
     Path("default.etcd").mkdir()
     Path("default.etcd/fixtures").touch()
