@@ -58,7 +58,7 @@ async def hash_keys(requests: EtcdRequests, revision: int) -> tuple[int, int]:
     :raises EtcdError: if the revision is compacted, or in the future.
     """
     everything = Range(b"\0", b"\0", revision=revision)
-    response, latest = await requests.read_own_keys(everything, _Sums())
+    response, latest = await requests.scan_own_keys(everything, _Sums())
     sums = map(int.from_bytes, response.get("kvs", ()))
     # An empty store has a hash too, because responses omit a 0.
     return sum(sums, _hash_of(b"")) % _MODULUS, latest

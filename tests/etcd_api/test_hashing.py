@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 
 from hraftd.common.tuning import Tuning
 from tests.cost.etcd_node import EtcdNode as CostNode
-from tests.etcd_api import kv
+from tests.etcd_api import b64, kv
 from tests.etcd_api.auth import EtcdNode
 from tests.etcd_api.grpc import Client, message
 from tests.tools.grpc_codes import Code
@@ -67,6 +67,17 @@ def test_member_hashes_its_own_keys_even_if_it_is_cut_off_and_outvoted(
     monkeypatch.setattr(type(odd), "is_outvoted", property(lambda it: it is odd))
     cluster.ask("a", "POST", "/v3/kv/put", json.dumps(kv("k")).encode())
     assert hash_at("a") == hash_at("b") != hash_at("c") == before
+
+
+def test_long_read_does_not_wait_for_a_hash() -> None:
+    node, finished = CostNode(Tuning(etcd_step_keys=2)), []
+    node.put(f"k{number:03}" for number in range(200))
+    page = {"key": b64("k"), "range_end": b64("l"), "limit": 10}
+    for method, fields in (HASH, {}), ("kv/range", page):
+        call = node.browser.start("POST", f"/v3/{method}", json.dumps(fields).encode())
+        call.addCallback(lambda it, name: finished.append((name, it.code)), method)
+    node.browser.finish_steps()
+    assert finished == [("kv/range", 200), (HASH, 200)]
 
 
 def test_revision_must_be_kept() -> None:
