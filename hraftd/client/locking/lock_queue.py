@@ -151,7 +151,7 @@ class QueueEntry:
         return Set(self.key, self._holder, self._renewal_interval * 3)
 
     def delegate_renewal(self) -> Set:
-        """Return the write that renews the entry, and rely on the caller to make it."""
+        """See :class:`hraftd.client.locking.waiter_group.Member`."""
         self._renewed_at = self._seconds()
         return self._renewal()
 
@@ -280,12 +280,12 @@ class QueueEntry:
         self.wake()
 
     def promote(self) -> None:
-        """Begin to follow the queue, as the foremost waiter of the group."""
+        """See :class:`hraftd.client.locking.waiter_group.Member`."""
         if not self._promoted.called:
             self._promoted.callback(None)
 
     def wake(self) -> None:
-        """Make an attempt for the lock, which also renews the entry."""
+        """See :class:`hraftd.client.locking.waiter_group.Member`."""
         if not self._woken.called:
             self._woken.callback(False)
 

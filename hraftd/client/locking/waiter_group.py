@@ -9,7 +9,7 @@ follows the queue, and any of them renews the entries of all.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 from weakref import WeakValueDictionary
 
 from attrs import define, field
@@ -20,7 +20,7 @@ from hraftd.client.transactions import Delete
 
 if TYPE_CHECKING:
     from hraftd.client.keys import KeyIterators
-    from hraftd.client.locking.lock_queue import QueueEntry
+    from hraftd.client.transactions import Set
 
 #: The most entries in one transaction.
 _BATCH = 1000
@@ -29,12 +29,25 @@ _BATCH = 1000
 _groups: WeakValueDictionary[tuple[int, str], WaiterGroup] = WeakValueDictionary()
 
 
+class Member(Protocol):
+    """A waiter in a group."""
+
+    def delegate_renewal(self) -> Set:
+        """Return the write that renews the entry, and rely on the caller to make it."""
+
+    def wake(self) -> None:
+        """Make an attempt for the lock, which also renews the entry."""
+
+    def promote(self) -> None:
+        """Begin to follow the queue, as the foremost member."""
+
+
 @define(eq=False)
 class WaiterGroup:
     """The waiters of one client in one queue."""
 
     _client: KeyIterators
-    _members: dict[str, QueueEntry] = field(factory=dict)
+    _members: dict[str, Member] = field(factory=dict)
     #: The keys of their entries, sorted.
     _keys: list[str] = field(factory=list)
 
@@ -43,7 +56,7 @@ class WaiterGroup:
         """Return a client's group for a queue. It lasts while anything refers to it."""
         return _groups.setdefault((id(client), prefix), WaiterGroup(client))
 
-    def add(self, key: str, member: QueueEntry) -> None:
+    def add(self, key: str, member: Member) -> None:
         self._members[key] = member
         insort(self._keys, key)
 
