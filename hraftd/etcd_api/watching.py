@@ -87,7 +87,7 @@ class EtcdWatcher(Watcher):
         self._created_at = backend.revision
         self._start = fields.start_revision
         #: While the history does not reach back to it: the search for its next change,
-        #: what that has found, and the rebuilt changes of one revision.
+        #: what that has found, and the rebuilt changes of whole revisions.
         self._search: Steps[bool] | None = None
         self._missed: MissedChanges | None = None
         self._rebuilt: list[tuple[Change, bool]] = []
@@ -149,9 +149,21 @@ class EtcdWatcher(Watcher):
                 self._missed = yield from self._backend.walks.find(span, after, applied)
             self.after = self._missed.unchanged_until(after)
             if self.after == after:
-                changes = self._missed.rebuild(after + 1)
-                self._rebuilt = [(it, it is changes[-1]) for it in changes]
+                self._rebuild(self._missed)
         return self.after > after or bool(self._rebuilt)
+
+    def _rebuild(self, missed: MissedChanges) -> None:
+        """Rebuild the next revision, and as many more as are sent in one turn."""
+        tuning, size = self._watchers.tuning, 0
+        for changes in missed.rebuild_from(self.after + 1):
+            self._rebuilt += [(it, it is changes[-1]) for it in changes]
+            size += sum(
+                len(name) + len(record or b"") for _, name, record, _ in changes
+            )
+            has_enough = len(self._rebuilt) >= tuning.watch_turn_changes
+            # Any previous value may turn out to be unknown, which ends the watch there.
+            if has_enough or size >= tuning.watch_turn_bytes or self._undo is not None:
+                break
 
     def send_next(self) -> bool:
         if not self._rebuilt:
@@ -162,8 +174,8 @@ class EtcdWatcher(Watcher):
         if not (self._output.reserved or self._reserve(size)):
             return False
         chunks = self.encode_changes(self._rebuilt)
+        (self.after, _, _, _), _ = self._rebuilt[-1]
         self._rebuilt = []
-        self.after += 1
         self._output.release()
         for chunk in chunks:
             self.write(chunk)

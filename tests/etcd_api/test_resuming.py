@@ -10,6 +10,7 @@ import pytest
 
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
+from hraftd.etcd_api.watching import EtcdWatcher
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set, Timestamped
 from hraftd.kv.etcd.commands import EtcdCommand
@@ -63,6 +64,24 @@ class ResumingTests(WithNode):
         self.response_to("kv/deleterange", key=b64("a"))
         stream = self.watch(key=b64("a"), range_end=b64("b"), start_revision=start)
         assert self.seen(stream) == ["PUT", "DELETE"]
+
+    def test_missed_revisions_are_sent_many_at_a_time(self) -> None:
+        revisions = []
+        for number in range(200):
+            revisions.append(self.put(f"a{number}"))
+            if number % 3:
+                self.put("other")
+        self.reload()
+        steps, send_next = [], EtcdWatcher.send_next
+        self.patch(
+            EtcdWatcher, "send_next", lambda it: steps.append(0) or send_next(it)
+        )
+        stream = self.watch(key=b64("a"), range_end=b64("b"), start_revision=2)
+        revisions.append(self.put("a"))
+        self.seen(stream)
+        assert len(steps) < len(revisions) / 10
+        events = [it for each in results(stream) for it in each.get("events", ())]
+        assert [int(it["kv"]["mod_revision"]) for it in events] == revisions
 
     def test_watch_from_before_the_first_key_survives_a_restart(self) -> None:
         """The first user causes a snapshot, and Go's client resumes at revision 1."""
@@ -238,6 +257,11 @@ def test_no_change_is_skipped_whatever_has_been_forgotten(seed: int) -> None:
             with contextlib.suppress(Forgotten):
                 rebuilt = [each[:3] for each in missed.rebuild(other + 1)]
                 assert rebuilt == [each for each in due if each[0] == other + 1]
+            rebuilt = []
+            with contextlib.suppress(Forgotten):
+                for revision in missed.rebuild_from(other + 1):
+                    rebuilt += [each[:3] for each in revision]
+            assert rebuilt == due[: len(rebuilt)]
 
 
 @pytest.mark.medium

@@ -108,6 +108,16 @@ class MissedChanges:
             changes.append((revision, name, record, False))
         return changes
 
+    def rebuild_from(self, revision: int) -> Iterator[list[Change]]:
+        """
+        Yield the changes of a revision, and of each later one that the walk covers.
+
+        :raises Forgotten: at the first revision that may be incomplete or follow a gap.
+        """
+        while revision <= self._until:
+            yield self.rebuild(revision)
+            revision = self.unchanged_until(revision) + 1
+
     def _follow_chains(self) -> Steps[None]:
         step = self._store.tuning.etcd_step_keys
         for count, _ in enumerate(self._visit_links(), 1):
