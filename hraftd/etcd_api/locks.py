@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from functools import partial
-from typing import TYPE_CHECKING, NoReturn, cast
+from typing import TYPE_CHECKING, NamedTuple, NoReturn, cast
 
 import msgspec
 from twisted.internet.task import deferLater
 
 from hraftd.etcd_api import wire
+from hraftd.etcd_api.execution import TIMED_OUT
 from hraftd.etcd_api.queues import Queue
 from hraftd.etcd_api.rights import require, require_leases
-from hraftd.kv.etcd.layout import KeyValue, omit_defaults
+from hraftd.kv.etcd.layout import KeyValue, name_of, omit_defaults
 from hraftd.kv.etcd.requests import (
     Compare,
     DeleteRange,
@@ -84,6 +84,14 @@ class Proclaim(Resign):
     value: bytes = b""
 
 
+class _Release(NamedTuple):
+    """The outcome of the last attempt to delete a key."""
+
+    succeeded: bool
+    was_repeated: bool
+    revision: int
+
+
 class LockService:
     """Serves ``/v3/lock/...`` and ``/v3/election/...`` on one node."""
 
@@ -124,17 +132,33 @@ class LockService:
         return _json(key=place.key), revision
 
     async def _unlock(self, request: AnyRequest, fields: Unlock) -> Answer:
-        await self._backend.until_fresh()
-        limit = self._backend.revision + 1
-        is_current = Compare(fields.key, b"", "CREATE", "LESS", create_revision=limit)
-        return await self._release(request, is_current)
+        backend, key = self._backend, fields.key
+        # If this node has the key, it is seldom an older one, so try without a barrier.
+        if backend.store.record(name_of(key)):
+            release = await self._release(request, _created_by(key, backend.revision))
+            if release.succeeded:
+                return _json(), release.revision
+            if release.was_repeated:
+                # The key may be a new lock, taken after an earlier attempt deleted it.
+                raise wire.etcd_refusal(504, TIMED_OUT)
+        await backend.until_fresh()
+        release = await self._release(request, _created_by(key, backend.revision))
+        return _json(), release.revision
 
-    async def _release(self, request: AnyRequest, is_current: Compare) -> Answer:
+    async def _release(self, request: AnyRequest, is_current: Compare) -> _Release:
         """Delete a key. The condition keeps a late attempt from deleting a new one."""
         delete = Operation(request_delete_range=DeleteRange(is_current.key))
-        attempt = partial(self._keys.execute, request, Txn([is_current], [delete]))
-        _, revision = await self._backend.requests.repeat(attempt)
-        return _json(), revision
+        attempts = 0
+
+        async def attempt() -> Answer:
+            nonlocal attempts
+            attempts += 1
+            return await self._keys.execute(request, Txn([is_current], [delete]))
+
+        text, revision = await self._backend.requests.repeat(attempt)
+        return _Release(
+            "succeeded" in msgspec.json.decode(text), attempts > 1, revision
+        )
 
     async def _campaign(self, request: AnyRequest, fields: Campaign) -> Answer:
         queue = Queue(self._backend, request, fields.name)
@@ -153,7 +177,8 @@ class LockService:
         return _json(), revision
 
     async def _resign(self, request: AnyRequest, fields: Resign) -> Answer:
-        return await self._release(request, _leader_of(fields).condition)
+        release = await self._release(request, _leader_of(fields).condition)
+        return _json(), release.revision
 
     async def _leader(self, request: AnyRequest, fields: Named) -> Answer:
         leader, revision = await Queue(self._backend, request, fields.name).head()
@@ -198,6 +223,11 @@ class LockService:
             if not stream.startedWriting:
                 raise
             return _json(error=etcd_error_content(refusal)).encode() + b"\n"
+
+
+def _created_by(key: bytes, revision: int) -> Compare:
+    """Return the condition that a key is absent, or no newer than a revision."""
+    return Compare(key, b"", "CREATE", "LESS", create_revision=revision + 1)
 
 
 def _leader_of(fields: Resign) -> LeaderKey:

@@ -88,7 +88,7 @@ class Queue:
 
     async def head(self) -> tuple[Response, int]:
         """Return the holder's key-value pair, which may be empty, and the revision."""
-        [found], revision = await self._read(self._first())
+        [found], revision = await self._read([self._first()], ReadLevel.LINEARIZABLE)
         return found, revision
 
     async def acquire(
@@ -146,15 +146,19 @@ class Queue:
         """Wait until all older keys have gone, and return the current revision."""
         # Each waiter watches only its predecessor, so a release wakes just one of them.
         before = self._first("DESCEND", keys_only=True, max_create_revision=created - 1)
+        ranges, level = [Range(key, keys_only=True), before], ReadLevel.LINEARIZABLE
         while True:
             try:
-                found, revision = await self._read(Range(key, keys_only=True), before)
-                own, ahead = found
+                (own, ahead), revision = await self._read(ranges, level)
                 if own.get("create_revision") != str(created):
                     raise wire.etcd_refusal(500, "mutex: session is expired")
                 if not ahead:
                     return revision
-                await self.next_change(ahead, revision)
+                # This node now has the call's own write, so all its later states were
+                # current during the call, and even a faulty clock cannot make a read
+                # of them non-linearizable. The read only has to rule out a long lag.
+                is_woken = await self.next_change(ahead, revision) is not None
+                level = ReadLevel.LEASE if is_woken else ReadLevel.LINEARIZABLE
             except Refusal as refusal:
                 if refusal.code is ErrorCode.OVERLOADED:
                     raise
@@ -194,10 +198,12 @@ class Queue:
         for keys, is_write in self._needs:
             require(self._request.as_user, keys.key, keys.range_end, is_write=is_write)
 
-    async def _read(self, *ranges: Range) -> tuple[list[Response], int]:
+    async def _read(
+        self, ranges: list[Range], level: ReadLevel
+    ) -> tuple[list[Response], int]:
         self._check_rights()
         txn = Txn([], [*map(Operation, ranges)])
-        outcome = await self._backend.requests.read(txn, None, ReadLevel.LINEARIZABLE)
+        outcome = await self._backend.requests.read(txn, None, level)
         self._check_rights()
         text, revision = wire.answer_of(self._request, outcome)
         return _found_by(text), revision

@@ -9,6 +9,9 @@ import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.gateway.pending import Pending
+from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.requests import Put
+from hraftd.raft.messages import AppendEntries
 from hraftd.server.requests.refusals import unknown
 from hraftd.server.timers import TICK
 from tests.etcd_api import WithNode, b64, kv
@@ -105,6 +108,24 @@ class UnknownOutcomeTests(WithNode):
                 assert self.queue()
 
     @pytest.mark.medium
+    def test_repeated_unlock_spares_a_lock_that_was_taken_after_its_first_attempt(self):
+        self.response_to("lease/grant", ID=1, TTL=600)
+        key = self.response_to("lock/lock", name=NAME, lease=1)["key"]
+        gateway, write = self.node.gateway, self.node.gateway.write_etcd
+
+        async def attempt(*command):
+            patch.restore()
+            await write(*command)
+            await write(EtcdCommand.of(Put(b"q/1", lease=1)), *command[1:])
+            raise unknown("the leader did not respond")
+
+        patch = self.patch(gateway, "write_etcd", lambda *it: Pending.run(attempt(*it)))
+        unlock = self.begin("lock/unlock", key=key)
+        self.browser.network.settle(*[0.05] * 30)
+        assert self.successResultOf(unlock).code == 504
+        assert self.queue()
+
+    @pytest.mark.medium
     def test_other_writes_are_never_repeated(self):
         for _ in self.each_case():
             leader = self.response_to("election/campaign", name=NAME, lease=1)
@@ -127,9 +148,9 @@ class ClusterTests(SynchronousTestCase):
             self.call("lease/grant", ID=lease, TTL=600)
         self.held = self.call("lock/lock", name=NAME, lease=1)
 
-    def start(self, method, **fields):
+    def start(self, method, at="b", **fields):
         return self.cluster.start(
-            "b", "POST", f"/v3/{method}", json.dumps(fields).encode()
+            at, "POST", f"/v3/{method}", json.dumps(fields).encode()
         )
 
     def call(self, method, **fields):
@@ -169,3 +190,42 @@ class ClusterTests(SynchronousTestCase):
         self.group.heal()
         self.call("lock/unlock", key=self.held["key"])
         assert self.cluster.wait(waiting).json["key"] == b64("q/3")
+
+    @pytest.mark.medium
+    def test_unlock_at_a_follower_that_knows_only_an_older_lock_releases_the_new(self):
+        self.group.holds = lambda it: (
+            it.response is None and it.receiver == "b" and is_replication(it)
+        )
+        self.call("lock/unlock", at="a", key=self.held["key"])
+        self.call("lock/lock", at="a", name=NAME, lease=1)
+        unlock = self.start("lock/unlock", key=self.held["key"])
+        self.wait(0.1)
+        self.group.holds = lambda _: False
+        self.group.deliver()
+        assert self.cluster.wait(unlock).code == 200
+        assert "kvs" not in self.call("kv/range", **QUEUE)
+
+    @pytest.mark.medium
+    def test_waiter_at_a_follower_asks_the_leader_before_it_reports_the_lock(self):
+        waiting = self.start("lock/lock", name=NAME, lease=2)
+        self.wait(0.2)
+        self.group.holds = lambda it: not is_replication(it)
+        self.call("lock/unlock", at="a", key=self.held["key"])
+        assert self.group.stores["b"].get("etcd/key/q/1") is None
+        self.call("lease/revoke", at="a", ID=2)
+        self.group.holds = lambda _: False
+        self.group.deliver()
+        assert self.cluster.wait(waiting).json["error"] == "mutex: session is expired"
+
+    @pytest.mark.medium
+    def test_handover_at_the_leader_needs_no_round_of_heartbeats(self):
+        waiting = self.start("lock/lock", at="a", name=NAME, lease=2)
+        self.wait(0.2)
+        self.group.holds = lambda it: is_replication(it) and not it.request.entries
+        self.start("lock/unlock", at="a", key=self.held["key"])
+        self.wait(0.1)
+        assert self.successResultOf(waiting).json["key"] == b64("q/2")
+
+
+def is_replication(message):
+    return isinstance(message.request, AppendEntries)
