@@ -50,3 +50,10 @@ def test_revisions():
             (each.create_revision, each.mod_revision)
             for each in one_by_one(signed=signed)
         ]
+
+
+def test_revisions_of_records_that_are_all_alike():
+    """No unusual record is among them, which would rule out the bulk method."""
+    for record, each in zip(RECORDS, one_by_one(), strict=True):
+        expected = [each.create_revision] * 3, [each.mod_revision] * 3
+        assert revisions_in([record] * 3, signed=True) == expected
