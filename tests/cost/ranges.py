@@ -34,6 +34,17 @@ def list_at_an_old_revision_beside_changes(size, meter):
             assert page["count"] == size - start
 
 
+def page_at_a_recent_revision_after_an_older_list(size, meter):
+    node = EtcdNode()
+    page = prefix("key") | {"limit": 5}
+    old = node.put(["key"])
+    recent = node.put(f"key{number}" for number in range(size))
+    node.put(["key"])
+    node.call("kv/range", **page, revision=old)
+    with meter:
+        assert node.call("kv/range", **page, revision=recent)["count"] == size + 1
+
+
 def _queue(size):
     """Return a node on which the lease 1 holds the lock ``q``, before many waiters."""
     node = EtcdNode()

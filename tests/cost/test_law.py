@@ -40,6 +40,7 @@ OPERATIONS = [
     (keys.renew_and_revoke_beside_leases, 15, CONSTANT),
     (ranges.keys_at_an_old_revision_beside_changes, 300, CONSTANT),
     (ranges.list_at_an_old_revision_beside_changes, 20, LINEAR),
+    (ranges.page_at_a_recent_revision_after_an_older_list, 300, CONSTANT),
     (ranges.join_a_queue_as_go_does, 1000, LINEAR),
     (ranges.take_a_lock_before_a_queue, 1000, LINEAR),
 ]
