@@ -31,6 +31,7 @@ from hraftd.kv.codec import count_pairs, decode_command, needs_stamp, read_envel
 from hraftd.kv.codec.sets import read_long_set
 from hraftd.kv.commands import (
     BackupChunk,
+    Batch,
     Delete,
     DeletePrefix,
     Idempotent,
@@ -295,6 +296,9 @@ class _Evaluation:
                 is_conditional = bool(part.grant or (part.txn and part.txn.compare))
             case RenewLeases():
                 return Growth(0, Purpose.LOCK)
+            case Batch():
+                # One client's delete must not make room for another's insert.
+                return _total(_added(self._of_part(it)) for it in _parts_of(part))
             case EtcdBatch(commands):
                 return self._of_etcd_batch(commands)
             case BackupChunk(chunk=chunk) if chunk == CANCEL:
@@ -316,8 +320,7 @@ class _Evaluation:
         """Count only what the commands add, since one that frees may be skipped."""
         self.batch_offset, growths = len(commands) - 1, []
         for command in commands:
-            growth = self._of_part(command)
-            growths.append(growth._replace(size=max(growth.size, 0)))
+            growths.append(_added(self._of_part(command)))
             self._index += 1
         return _total(growths)
 
@@ -449,6 +452,10 @@ def _parts_of(part: Part) -> Iterable[Part]:
 def _may_store(part: Part) -> bool:
     is_measured = DECLARATIONS[type(part)].when_full is WhenFull.MEASURE
     return is_measured or any(map(_may_store, _parts_of(part)))
+
+
+def _added(growth: Growth) -> Growth:
+    return growth._replace(size=max(growth.size, 0))
 
 
 def _total(parts: Iterable[Growth]) -> Growth:
