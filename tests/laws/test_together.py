@@ -1,0 +1,200 @@
+"""
+Together equals alone: batching, sharing and forwarding change no caller's answer.
+
+A group is three requests that compete for a key. The judge is the leader, which gets
+them one at a time, in every order. Then all orders of all groups arrive at once, each
+with a key of its own, and every group must end as one of its orders did alone.
+"""
+
+import json
+from itertools import permutations
+from random import Random
+
+import pytest
+
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
+from tests.laws.nodes import etcd, running
+from tests.tools.seeds import SEED
+
+pytestmark = pytest.mark.medium
+
+#: Limits that a few writes reach, and sizes of values on both sides of them.
+SMALL = Tuning(batch_keys=6, batch_bytes=600, batch_result_bytes=150, open_batches=2)
+SIZES = 1, 1, 1, 140, 160, 300, 610
+
+GROUPS, ORDERS = 5, list(permutations(range(3)))
+LEASE, NO_LEASE, QUOTA = 7, 8, 1_000_000
+
+
+def native_requests(key, value):
+    put, delete = f"PUT /key/{key}?forward", f"DELETE /key/{key}?forward"
+    swap = {"then": [{"get": key}, {"set": key, "value": value}]}
+    is_first = {"if": [{"key": key, "value": "first"}], "else": [{"get": key}]}
+    body, once = value.encode(), {"Idempotency-Key": key}
+    return {
+        "set": (put, body, {}),
+        "set with a TTL": (f"{put}&ttl=600", body, {}),
+        "create": (put, body, {"If-None-Match": "*"}),
+        "replace": (put, body, {"If-Match": "*"}),
+        "delete": (delete, b"", {}),
+        "swap": ("POST /txn?forward", swap, {}),
+        "compare": ("POST /txn?forward", swap | is_first, {}),
+        "peek": ("POST /txn?forward", {"then": [{"get": key}]}, {}),
+        "read": (f"GET /key/{key}?level=linearizable", b"", {}),
+        "retry": (put, b"retried", once),
+        "reuse": (put, body, once),
+        "unreached": (put, body, {"Idempotency-Key": "u", "Hraftd-Since": 10**9}),
+        "do not forward": (f"{put}=false", body, {}),
+    }
+
+
+def etcd_requests(key, value):
+    put = {"key": key, "value": value}
+    branches = {
+        "success": [{"request_put": put}],
+        "failure": [{"request_range": {"key": key}}],
+    }
+    is_first = {"key": key, "target": "VALUE", "value": "first"}
+    is_absent = {"key": key, "target": "CREATE", "create_revision": 0}
+    return {
+        "set": etcd("kv/put", **put),
+        "swap": etcd("kv/put", **put, prev_kv=True),
+        "attach": etcd("kv/put", **put, lease=LEASE),
+        "attach to nothing": etcd("kv/put", **put, lease=NO_LEASE),
+        "touch": etcd("kv/put", key=key, ignore_value=True),
+        "create": etcd("kv/txn", compare=[is_absent], **branches),
+        "compare": etcd("kv/txn", compare=[is_first], **branches),
+        "delete": etcd("kv/deleterange", key=key, prev_kv=True),
+        "read": etcd("kv/range", key=key),
+        "renew": etcd("lease/keepalive", ID=LEASE),
+        "renew nothing": etcd("lease/keepalive", ID=NO_LEASE),
+    }
+
+
+def generate(rng, requests, sizes):
+    """Return a group: the kind, the value and the node of each request."""
+    kinds = rng.choices(list(requests("", "")), k=3)
+    return [
+        (kind, letter * rng.choice(sizes), rng.choice("ab"))
+        for kind, letter in zip(kinds, "xyz", strict=True)
+    ]
+
+
+def outcome(replies):
+    """
+    Return what a group's callers were told, with its key's versions ranked.
+
+    Other indexes are left out, since they also count the writes to other keys.
+    """
+    versions = set()
+
+    def clean(part, name=""):
+        if name in ("index", "revision", "mod_revision", "create_revision") and part:
+            versions.add(int(part))
+            return f"<{int(part)}>"
+        if isinstance(part, list):
+            return [clean(each) for each in part]
+        if not isinstance(part, dict):
+            return part
+        omitted = {"header", "key", "set", "get", "delete", "remembered_seconds"}
+        if part.keys() & {"ran", "deleted", "remembered_seconds"}:
+            omitted.add("index")
+        if "code" in part:
+            omitted |= {"error", "message"}
+        kept = sorted(part.keys() - omitted)
+        return [(field, clean(part[field], field)) for field in kept]
+
+    told = []
+    for (line, key), reply in replies:
+        content = json.loads(reply.body.replace(key.encode(), b"KEY"))
+        if line.endswith("kv/put") and reply.status == 200:
+            content["revision"] = content["header"]["revision"]
+        told.append((reply.status, clean(content)))
+    text = repr(told)
+    for rank, version in enumerate(sorted(versions)):
+        text = text.replace(f"<{version}>", f"version {rank}")
+    return text
+
+
+class Trial:
+    """One order of a group, on a key of its own."""
+
+    def __init__(self, cluster, requests, group, key):
+        self.cluster, self.requests, self.key = cluster, requests, key
+        self.group, self.exchanges = group, {}
+
+    def send(self, kind, value="", node="a"):
+        request = self.requests(self.key, value)[kind]
+        return request[0], self.cluster.begin(*request, name=node)
+
+    def begin(self, position, *, is_alone):
+        kind, value, node = self.group[position]
+        if is_alone and kind != "do not forward":
+            node = "a"
+        self.exchanges[position] = self.send(kind, value, node)
+        return self.exchanges[position][1]
+
+    def outcome(self):
+        """Return the three answers, and the key's final state."""
+        sent = [self.exchanges[position] for position in range(3)]
+        finish = self.cluster.finish
+        return outcome(
+            ((line, self.key), finish(exchange))
+            for line, exchange in [*sent, self.send("read")]
+        )
+
+
+def lower_the_quota(cluster):
+    """Put the data so far over the quota that no delete of a trial makes room."""
+    for number in range(3):
+        cluster.succeed(f"PUT /key/ballast{number}?forward", b"b" * (QUOTA // 2))
+    cluster.flags["quota-backend-bytes"] = str(QUOTA)
+    cluster.restart()
+    refusal = cluster.request("PUT /key/more?forward", b"m").content
+    assert refusal["code"] == "quota_exceeded"
+
+
+@pytest.mark.parametrize("requests", [native_requests, etcd_requests])
+@pytest.mark.parametrize("setting", ["usual", "small limits", "distant", "full"])
+def test_concurrent_requests_get_the_answers_of_some_serial_order(
+    tmp_path, requests, setting
+):
+    rng = Random(f"{SEED} {setting}")
+    tuning = SMALL if setting == "small limits" else DEFAULT_TUNING
+    with running(tmp_path, "ab", tuning) as cluster:
+        cluster.succeed(*etcd("lease/grant", ID=LEASE, TTL=600))
+        # Overwrites share a margin beyond the quota, which the trials must not use up.
+        sizes = [1] if setting == "full" else SIZES
+        groups = [generate(rng, requests, sizes) for _ in range(GROUPS)]
+        alone, together = (
+            {
+                (number, order): Trial(cluster, requests, group, f"{way}{number}-{i}")
+                for number, group in enumerate(groups)
+                for i, order in enumerate(ORDERS)
+            }
+            for way in ("alone", "joint")
+        )
+        for (number, _), trial in [*alone.items(), *together.items()]:
+            if number % 3:
+                cluster.finish(trial.send("set", "first")[1])
+        if setting == "full":
+            lower_the_quota(cluster)
+
+        possible = [set() for _ in groups]
+        for (number, order), trial in alone.items():
+            for position in order:
+                cluster.finish(trial.begin(position, is_alone=True))
+            possible[number].add(trial.outcome())
+
+        if setting == "distant":
+            cluster.network.latency = 0.01
+            cluster.wait(3)
+        arrivals = rng.sample(list(together.items()), len(together))
+        exchanges = [
+            trial.begin(position, is_alone=False)
+            for (_, order), trial in arrivals
+            for position in order
+        ]
+        cluster.until(lambda: all(each.is_over for each in exchanges))
+        for (number, _), trial in together.items():
+            assert trial.outcome() in possible[number], groups[number]
