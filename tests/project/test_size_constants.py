@@ -39,6 +39,7 @@ NOT_TUNED = {
         kv.indexes.MAY_BE_LOST
         kv.indexes._TOO_LONG_FOR_LUA
         kv.state.SAME_DEADLINE
+        server.identity.cluster_ids.IMPORT_TERM
         server.monitoring.replica_checks._MODULUS
         server.monitoring.round_trips.BATCHES_PER_ROUND_TRIP
         server.monitoring.round_trips._POLLS_PER_PERIOD
