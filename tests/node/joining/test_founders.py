@@ -92,7 +92,8 @@ class Cluster:
         self._run(options.settings, reactor, system)
 
     def _run(self, settings: Settings, reactor: Any, system: System) -> None:
-        name = settings.me.id
+        # A node's name in the cluster may differ from that of its machine.
+        name = reactor.program.process.name
         node = self.nodes[name] = Node(settings, reactor, pytest.fail, system)
         node.on_removed = lambda: self.exited.append(name)
         with reactor.program.running():
