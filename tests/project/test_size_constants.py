@@ -49,6 +49,7 @@ NOT_TUNED = {
         kv.codec.headers.STAMP_BYTES
         kv.commands.DIGEST_BYTES
         kv.etcd.batches.MAX_PARTS
+        kv.etcd.layout._HEAD_BYTES
         kv.etcd.shortcuts.MAX_PARTS
         kv.growth.MAX_EXPANSION
         kv.growth._LINE_END
