@@ -1,10 +1,13 @@
 """The laws' cluster: whole nodes in virtual time, which are used through HTTP."""
 
 from contextlib import contextmanager
+from random import Random
 
 from attrs import evolve
 
+from hraftd.client import Client
 from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.simulator.whole.system.reactor import SimulatedReactor
 from tests.node.joining.test_founders import host_of
 from tests.node.test_history_start import Nodes
 from tests.tools.etcd_json import encoded
@@ -36,6 +39,14 @@ class Cluster(Nodes):
     @property
     def user(self):
         return self._user.program
+
+    def new_client(self, number):
+        """Return a client of ``a`` on a host of its own, and that host's reactor."""
+        reactor = SimulatedReactor(self.network, f"user{number}", f"10.0.2.{number}")
+        with reactor.program.running():
+            address = f"{host_of('a')}:2379"
+            rng = Random(self.rng.random())
+            return Client(address, reactor=reactor, rng=rng), reactor
 
     def is_listening(self, name):
         return (host_of(name), 2379) in self.network.listeners

@@ -79,6 +79,13 @@ class History:
         self.sent.append((f"PUT /key/{self.key()}?forward", value.encode(), headers))
         self.write(*self.sent[-1])
 
+    def write_once_after_another_node(self):
+        """Name an index that a follower has received, but has not applied yet."""
+        for node in "aba":
+            value = self.value()
+            headers = {"Idempotency-Key": value, "Hraftd-Since": self.indexes[-1]}
+            self.write("PUT /key/k/1?forward", value.encode(), headers, node=node)
+
     def retry(self):
         self.ask(*self.rng.choice(self.sent))
 
@@ -124,7 +131,8 @@ class History:
             *(self.write_and_read_locally, self.write_conditionally, self.read),
             *(self.write_once, self.retry, self.write_from_the_future),
             *(self.put, self.read_the_past, self.watch),
-        ] * 4
+            self.write_once_after_another_node,
+        ] * 3
         steps += [self.elect, self.elect, self.restart]
         for step in [*self.rng.sample(steps, len(steps)), self.put]:
             step()

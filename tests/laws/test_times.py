@@ -155,6 +155,31 @@ def restarted_node_reads(cluster, seconds, has_election):
     return {200: True, 503: False}[status]
 
 
+def slow_waiter_keeps_its_turn(cluster, seconds, has_election):
+    """Release a lock just before the second waiter looks at it, as it renews."""
+    name, locks, programs = f"job{cluster.world.now}", [], []
+    for number in range(3):
+        client, reactor = cluster.new_client(number + 1)
+        programs.append(reactor.program)
+        cluster.wait(0.1)
+        with reactor.program.running():
+            locks.append(client.lock(name, ttl=6))
+            locks[-1].acquire()
+    wait_until(cluster, cluster.world.now + 1.95)
+    link = host_of("a"), programs[1].host
+    cluster.network.delays[link] = seconds
+    with programs[0].running():
+        locks[0].release()
+    cluster.wait(0.02)
+    cluster.network.delays[link] = 0
+    wait_until(cluster, cluster.world.now + 0.7, has_election=has_election)
+    cluster.until(lambda: locks[1].is_held or locks[2].is_held)
+    for program in programs:
+        program.kill()
+    cluster.elect("a")
+    return locks[1].is_held
+
+
 #: Each scenario's nodes, and the seconds that are just in time and just too late. An
 #: expiry may be late, and half a second of an outage counts against a lease, after the
 #: quarter in which the leader has not noticed it. TCP takes a while to resend.
@@ -168,6 +193,7 @@ EDGES = {
     leaderless_node_keeps_waiting: ("ab", 15 - 0.7, 15 + 0.2),
     stopping_node_finishes_a_call: ("abc", 3 - 0.1, 3 + 0.1),
     restarted_node_reads: ("abc", 2 - 0.4, 2 + 0.1),
+    slow_waiter_keeps_its_turn: ("ab", 1 - 0.1, 1 + 0.3),
 }
 
 

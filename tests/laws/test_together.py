@@ -7,6 +7,7 @@ with a key of its own, and every group must end as one of its orders did alone.
 """
 
 import json
+from functools import partial
 from itertools import permutations
 from random import Random
 
@@ -26,10 +27,10 @@ GROUPS, ORDERS = 5, list(permutations(range(3)))
 LEASE, NO_LEASE, QUOTA = 7, 8, 1_000_000
 
 
-def native_requests(key, value):
+def native_requests(first, key, value):
     put, delete = f"PUT /key/{key}?forward", f"DELETE /key/{key}?forward"
     swap = {"then": [{"get": key}, {"set": key, "value": value}]}
-    is_first = {"if": [{"key": key, "value": "first"}], "else": [{"get": key}]}
+    is_first = {"if": [{"key": key, "value": first}], "else": [{"get": key}]}
     body, once = value.encode(), {"Idempotency-Key": key}
     return {
         "set": (put, body, {}),
@@ -48,13 +49,13 @@ def native_requests(key, value):
     }
 
 
-def etcd_requests(key, value):
+def etcd_requests(first, key, value):
     put = {"key": key, "value": value}
     branches = {
         "success": [{"request_put": put}],
         "failure": [{"request_range": {"key": key}}],
     }
-    is_first = {"key": key, "target": "VALUE", "value": "first"}
+    is_first = {"key": key, "target": "VALUE", "value": first}
     is_absent = {"key": key, "target": "CREATE", "create_revision": 0}
     return {
         "set": etcd("kv/put", **put),
@@ -72,11 +73,13 @@ def etcd_requests(key, value):
 
 
 def generate(rng, requests, sizes):
-    """Return a group: the kind, the value and the node of each request."""
-    kinds = rng.choices(list(requests("", "")), k=3)
+    """Return groups that use every kind: the kind, value and node of each request."""
+    kinds = list(requests("", ""))
+    kinds += rng.choices(kinds, k=3 * GROUPS - len(kinds))
+    rng.shuffle(kinds)
     return [
-        (kind, letter * rng.choice(sizes), rng.choice("ab"))
-        for kind, letter in zip(kinds, "xyz", strict=True)
+        [(kinds.pop(), it * rng.choice(sizes), rng.choice("ab")) for it in "xyz"]
+        for _ in range(GROUPS)
     ]
 
 
@@ -165,7 +168,10 @@ def test_concurrent_requests_get_the_answers_of_some_serial_order(
         cluster.succeed(*etcd("lease/grant", ID=LEASE, TTL=600))
         # Overwrites share a margin beyond the quota, which the trials must not use up.
         sizes = [1] if setting == "full" else SIZES
-        groups = [generate(rng, requests, sizes) for _ in range(GROUPS)]
+        # Two results with the longer value exceed the small limit.
+        first = "f" * (1 if setting == "full" else 100)
+        requests = partial(requests, first)
+        groups = generate(rng, requests, sizes)
         alone, together = (
             {
                 (number, order): Trial(cluster, requests, group, f"{way}{number}-{i}")
@@ -175,8 +181,8 @@ def test_concurrent_requests_get_the_answers_of_some_serial_order(
             for way in ("alone", "joint")
         )
         for (number, _), trial in [*alone.items(), *together.items()]:
-            if number % 3:
-                cluster.finish(trial.send("set", "first")[1])
+            if number:
+                cluster.finish(trial.send("set", first)[1])
         if setting == "full":
             lower_the_quota(cluster)
 
@@ -198,3 +204,16 @@ def test_concurrent_requests_get_the_answers_of_some_serial_order(
         cluster.until(lambda: all(each.is_over for each in exchanges))
         for (number, _), trial in together.items():
             assert trial.outcome() in possible[number], groups[number]
+
+
+def test_delete_makes_no_room_for_the_inserts_that_share_its_entry(tmp_path):
+    with running(tmp_path, "a") as cluster:
+        for number in range(10):
+            cluster.succeed(f"PUT /key/old{number}", b"o" * 1000)
+        lower_the_quota(cluster)
+        exchanges = [
+            cluster.begin(line)
+            for number in range(10)
+            for line in (f"DELETE /key/old{number}", f"PUT /key/new{number}")
+        ]
+        assert [cluster.finish(each).status for each in exchanges] == [200, 409] * 10

@@ -14,9 +14,8 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from hraftd.client import Client, HraftdError
+from hraftd.client import HraftdError
 from hraftd.gateway.etcd.roster import numeric_id
-from hraftd.simulator.whole.system.reactor import SimulatedReactor
 from tests.laws.nodes import Cluster, etcd, running
 from tests.node.joining.test_founders import host_of
 from tests.tools.seeds import SEED
@@ -31,10 +30,8 @@ def disks(tmp_path_factory):
     """Return data directories, of which only ``a`` and ``c`` have the last write."""
     directory = tmp_path_factory.mktemp("disks")
     with running(directory, "abc") as cluster:
-        cluster.kill("c")
+        cluster.wait(2)
         shutil.copytree(directory / "c", directory / "old copy")
-        cluster.start("c")
-        cluster.wait(3)
         cluster.succeed("PUT /key/earlier?forward", name="a")
         # The leader announces each voter's progress every ten seconds.
         cluster.wait(10.5)
@@ -129,13 +126,11 @@ class Contender:
     """A program on a host of its own, which takes the lock again and again."""
 
     def __init__(self, cluster, number, way):
-        self.cluster, self.host = cluster, f"10.0.2.{number}"
-        self.reactor = SimulatedReactor(cluster.network, f"user{number}", self.host)
+        client, self.reactor = cluster.new_client(number)
+        self.cluster, self.host = cluster, self.reactor.program.host
         #: The lock while the program works under it, and the tokens so far.
         self.lock, self.tokens = None, []
         with self.reactor.program.running():
-            address = f"{host_of('a')}:2379"
-            client = Client(address, reactor=self.reactor, rng=Random(number))
             self.running = Deferred.fromCoroutine(self._run(client, way))
 
     async def _run(self, client, way):
