@@ -43,6 +43,14 @@ class Counter(KeyValueStore):
         pass
 
 
+class Loaded(Counter):
+    """Its snapshot grows, and is only a little quicker to load than the log."""
+
+    def least_snapshot_size(self):
+        self._snapshot_bytes = self.total * (ENTRY_BYTES - 10)
+        return self._snapshot_bytes
+
+
 def three(make_store=Counter, **options):
     group = Group(make_store=make_store, **options)
     group.first("a")
@@ -86,6 +94,16 @@ def test_log_is_kept_while_it_is_quicker_than_a_large_snapshot():
     write(group, 35, 1000)
     group.settled(group.leader().take_snapshot())
     assert catch_up(group, "c") == 35_000
+
+
+def test_snapshots_of_a_growing_store_are_rare_until_the_load_ends():
+    group = three(Loaded)
+    for _ in range(200):
+        group.settled(group.leader().propose(b"1000"))
+        group.ticks(1)
+    assert group.leader().snapshots_taken <= 2
+    group.ticks(60)
+    assert catch_up(group, "c") == 0
 
 
 def test_raised_options_raise_the_limits_on_weight():

@@ -16,6 +16,7 @@ crash leaves either the old state or the new state.
 is also due when entries with many writes would take longer to replay than the snapshot
 to load. A snapshot that is due is postponed:
 
+- while such entries keep coming, until they outweigh even the new snapshot;
 - while the log has ``threshold_bytes``, but is smaller than the new snapshot would be,
   as when keys are being loaded. The snapshot would rewrite everything without saving
   any space. The log thus stays within the largest size that the state has had;
@@ -52,6 +53,7 @@ from hraftd.errors import SnapshotImpossible
 from hraftd.interfaces import InsufficientSpace, StorageError
 from hraftd.raft.log import size_of
 from hraftd.raft.messages import Piece, Snapshot
+from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.server.snapshots.preloading import Preload
 from hraftd.server.snapshots.space import SnapshotRoom, Waste
 from hraftd.server.waiters import Waiters
@@ -179,10 +181,13 @@ class Snapshots:
     _wasteful_since: float | None = None
     #: No automatic snapshot begins before this time.
     _retry_at: float = -inf
+    #: The log's last index at the latest poll, and whether it had grown by much.
+    _polled_index: int = field(init=False)
+    _is_busy: bool = False
 
     def __attrs_post_init__(self) -> None:
         self._last_applied = self._core.log.snapshot_index
-        self._last_loaded = self._core.log.last_index
+        self._last_loaded = self._polled_index = self._core.log.last_index
         self.space = SnapshotRoom(
             self._storage,
             self._state_machine,
@@ -235,6 +240,11 @@ class Snapshots:
         """Start a snapshot that is needed to free space, or that was postponed."""
         now = self._clock.seconds()
         self._waste.sample()
+        log = self._core.log
+        # A new leader may have truncated the log.
+        polled = min(self._polled_index, log.last_index)
+        growth = log.weights.between(polled, log.last_index)
+        self._polled_index, self._is_busy = log.last_index, growth > MAX_COMMITTED
         if not self._is_wasteful:
             self._wasteful_since = None
         elif self._wasteful_since is None:
@@ -311,12 +321,15 @@ class Snapshots:
 
     @property
     def _is_slow_to_replay(self) -> bool:
-        """Whether heavy entries take longer to apply than a new snapshot to load."""
+        """Whether heavy entries take longer to apply than a snapshot to load."""
         policy, snapshot = self._policy, self._core.log.snapshot
         if self._weight < self._weight_limit(policy.threshold_entries):
             return False
         size = 0 if snapshot is None else snapshot.size * policy.expansion_factor
-        return self._replay_size >= size and self._exceeds_next(self._replay_size)
+        if self._replay_size < size:
+            return False
+        # Snapshots of a store that is being loaded would be outdated at once.
+        return not self._is_busy or self._exceeds_next(self._replay_size)
 
     def _weight_limit(self, entries: int) -> int:
         """Return the limit on weight that accompanies a limit on entries."""
