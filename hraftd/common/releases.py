@@ -62,8 +62,6 @@ class Feature(Enum):
     #: It keeps each user's idempotency keys separate, and supports indexes that are
     #: ahead of the log (:mod:`hraftd.kv.staged_backup`).
     USER_IDEMPOTENCY = PeerVersion(wire=3)
-    #: It accepts a :class:`hraftd.interfaces.CommandList`.
-    COMMAND_LISTS = PeerVersion(flags=frozenset({"lists"}))
     #: It accepts :class:`hraftd.peers.hello.CheckFloor`.
     FLOORS = PeerVersion(flags=frozenset({"floors"}))
     #: It enforces :mod:`hraftd.gateway.etcd.roster`, and can take the place of an

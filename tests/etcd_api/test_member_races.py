@@ -21,7 +21,6 @@ from twisted.internet.defer import Deferred
 from hraftd.interfaces import (
     AddServer,
     ClientRequest,
-    CommandList,
     RemoveServer,
     TransferLeadership,
 )
@@ -277,9 +276,7 @@ def test_addition_decides_the_vote_of_a_server_that_the_leader_is_probing() -> N
 def test_addition_of_a_learner_fails_if_a_join_overtakes_its_write() -> None:
     races, addition = Races(Random(0)), Request(ADD, "d", is_learner=True)
     races.group.start("d")
-    late = held_call(
-        races, addition, lambda it: isinstance(it.request, ClientRequest | CommandList)
-    )
+    late = held_call(races, addition, lambda it: isinstance(it.request, ClientRequest))
     join = races.ask(Request(JOIN, "d"))
     late.deliver()
     races.wait_for(addition)
@@ -353,7 +350,7 @@ def test_addition_succeeds_if_the_server_joins_before_a_retry() -> None:
     races, addition = Races(Random(0)), Request(ADD, "d", is_learner=True)
 
     def is_response_to_write(message: Message) -> bool:
-        is_write = isinstance(message.request, ClientRequest | CommandList)
+        is_write = isinstance(message.request, ClientRequest)
         return is_write and message.response is not None
 
     response = held_call(races, addition, is_response_to_write)

@@ -9,7 +9,7 @@ from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.kv.commands import ETCD_BATCH_VERSION
 from hraftd.kv.etcd.requests import DeleteRange, Put
 from hraftd.server.requests.error_codes import ErrorCode
-from tests.gateway.test_forwarded_lists import (
+from tests.gateway.test_forwarded_etcd_writes import (
     PUTS,
     create_or_read,
     indexes,

@@ -565,22 +565,6 @@ WHOLE_MUTANTS = (
         "pass",
         only="interrupted saves",
     ),
-    # Lists of forwarded writes.
-    _bug(
-        "a list's outcomes are returned in the wrong order",
-        "server.requests.proposals",
-        "for each in range(self._count)]",
-        "for each in reversed(range(self._count))]",
-        only="forwarded lists",
-    ),
-    _bug(
-        "a list is sent again when its outcome is unknown",
-        "gateway.etcd.write_lists",
-        'outcomes = [cast("Exception", outcomes.value)] * len(writes)',
-        "from hraftd.raft.errors import TransferInProgress; "
-        "outcomes = [TransferInProgress()] * len(writes)",
-        only="forwarded lists",
-    ),
     # The quota.
     _bug(
         "the quota ignores the entries in flight",

@@ -46,7 +46,7 @@ class SharedEntries:
         batcher, tuning, forwards = self._batcher, self._tuning, on_follower is _FORWARD
         batch, self._latest = self._latest, None
         parts = [command.put] if command.put else batched_parts(command)
-        if parts is None:
+        if parts is None or not tuning.etcd_batches:
             return None
         size = sum(map(len, command.writable)) if command.writable else 0
         for part in parts:

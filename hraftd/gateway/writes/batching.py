@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from hraftd.gateway.writes.outcomes import Written
     from hraftd.gateway.writes.version_gate import VersionGate
     from hraftd.kv.commands import Write
+    from hraftd.kv.etcd.commands import EtcdCommand
     from hraftd.server.raft_server import RaftServer
 
 
@@ -160,6 +161,25 @@ class WriteBatcher:
         if not is_plain:
             batch.is_plain = False
             batch.read.update(read)
+        self.count_write()
+        return pending
+
+    def add_alone(
+        self, command: EtcdCommand, on_follower: OnFollower
+    ) -> Pending[Written] | None:
+        """
+        Queue a command that needs an entry of its own, to be sent with the batches.
+
+        Entries that are sent together share a sync and a message to each follower.
+
+        :return: the pending write, or ``None`` if this node would refuse it.
+        """
+        forwards = on_follower is _FORWARD
+        if not self.serves(forwards):
+            return None
+        batch = self.open_batch(WriteBatch(self, forwards, is_plain=False))
+        pending = PendingWrite(command, None, None, on_follower, batch)
+        batch.writes.append(pending)
         self.count_write()
         return pending
 

@@ -62,9 +62,6 @@ class PeerAddressBook:
         self.honours_leases: Callable[[str], bool] = getattr(
             peers, "honours_leases", lambda _: False
         )
-        self.accepts_lists: Callable[[str], bool] = getattr(
-            peers, "accepts_lists", lambda _: False
-        )
         self._latest: tuple[str, Sequence[Server]] | None = None
         #: The temporary addresses, by member id.
         self.elsewhere: dict[str, _TemporaryAddress] = {}

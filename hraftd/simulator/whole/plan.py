@@ -250,7 +250,7 @@ def _outages(plan: Plan, rng: Random) -> Plan:
     return evolve(_crowded(plan, faults), impatience=0.7)
 
 
-def _forwarded_lists(plan: Plan, rng: Random) -> Plan:
+def _forwarded_batches(plan: Plan, rng: Random) -> Plan:
     """Strike leaders while followers forward several of etcd's writes at once."""
     return evolve(_failovers(plan, rng), tasks=("etcd crowds",), class_chance=0)
 
@@ -558,7 +558,7 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "shared entries": (_shared_entries, 1),
     "restored volumes": (_restored_volumes, 3),
     "failovers": (_failovers, 4),
-    "forwarded lists": (_forwarded_lists, 1),
+    "forwarded batches": (_forwarded_batches, 1),
     "lagging nodes": (_lagging_nodes, 2),
     "power cuts": (_power_cuts, 2),
     "interrupted saves": (_interrupted_saves, 1),

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from hraftd.interfaces import CommandList
 from hraftd.raft.messages import InstallSnapshot
 from hraftd.simulator.whole.situations import Situation
 from hraftd.storage.log_table import insert_entries
@@ -117,7 +116,6 @@ class Probes:
     def attach_to_node(self, node: Node, storage: object) -> None:
         """Add probes to a node that has just started."""
         before(node.server, "handle", self._handling)
-        before(node.server, "serve", self._serving)
         before(node.server, "read_barrier", lambda _: self._confirming_read(node))
         before(storage, "save", self._saving)
         too_old = Situation.ATTEMPT_TOO_OLD
@@ -126,10 +124,6 @@ class Probes:
     def _handling(self, request: object) -> None:
         if isinstance(request, InstallSnapshot) and self._is_in_long_command:
             self._count(Situation.SNAPSHOT_DURING_LONG_COMMAND)
-
-    def _serving(self, request: object) -> None:
-        is_list = isinstance(request, CommandList) and len(request.commands) > 1
-        self._count(Situation.FORWARDED_LIST, when=is_list)
 
     def _confirming_read(self, node: Node) -> None:
         term = node.server.consensus.current_term

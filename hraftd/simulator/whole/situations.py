@@ -75,7 +75,6 @@ class Situation(Enum):
 
     # Writes.
     RETRY_OF_APPLIED_WRITE = "a retry of a write that was already applied"
-    FORWARDED_LIST = "several writes that are forwarded in one list"
     SHARED_ENTRY = "several of etcd's writes in one entry"
     ATTEMPT_TOO_OLD = "an attempt whose idempotency key may have been forgotten"
 

@@ -1,0 +1,161 @@
+"""Forwarded etcd writes keep their own outcomes, also beside older members."""
+
+from __future__ import annotations
+
+from random import Random
+
+import msgspec
+import pytest
+from twisted.python.failure import Failure
+
+from hraftd.common.causes import Cause
+from hraftd.common.releases import PeerVersion
+from hraftd.errors import Overloaded
+from hraftd.gateway.client_requests import Gateway
+from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.writes.outcomes import Written
+from hraftd.gateway.writes.version_gate import VersionGate
+from hraftd.interfaces import ClientRequest, CommandList
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Timestamped
+from hraftd.kv.etcd.commands import EtcdCommand, Evaluated
+from hraftd.kv.etcd.requests import Compare, Operation, Put, Range, Txn
+from hraftd.raft.errors import NotLeader
+from tests.gateway.test_leader_changes import (
+    SOON,
+    cluster,
+    freeze,
+    gateway,
+    outcome,
+    wake,
+)
+from tests.tools.seeds import SEED
+
+KEYS = [b"first", b"second", b"third"]
+PUTS = [Put(key, b"v") for key in KEYS]
+
+
+def unshared(group, name):
+    """Return a gateway whose writes go alone, because the other members are too old."""
+    server, store = group.servers[name], group.stores[name]
+    gate = VersionGate(server, store, lambda _: PeerVersion(5, "1.0.0"))
+    return Gateway(
+        server, store, group.clock, on_follower=OnFollower.FORWARD, gate=gate
+    )
+
+
+def submit(at, requests):
+    return [at.write_etcd(EtcdCommand.of(it), OnFollower.FORWARD) for it in requests]
+
+
+def outcomes(group, writes):
+    group.until(lambda: all(write.is_done for write in writes), 1000)
+    found = [write.outcome for write in writes]
+    return [it.value if isinstance(it, Failure) else it for it in found]
+
+
+def receive_list(group, requests, leader="a"):
+    """Return the outcomes of a list, as an older follower would send it."""
+    commands = [encode_command(Timestamped(0, EtcdCommand.of(it))) for it in requests]
+    served = group.servers[leader].serve(CommandList(tuple(commands)))
+    return outcome(group, served, SOON)
+
+
+def indexes(group, keys=KEYS):
+    """Return the index at which ``b`` has stored each key."""
+    found = [group.stores["b"].stored(f"etcd/key/{key.decode()}") for key in keys]
+    return [it and it[0] for it in found]
+
+
+def create_or_read(key):
+    put, read = Operation(request_put=Put(key, b"v")), Operation(Range(key))
+    return Txn([Compare(key)], [put], [read])
+
+
+def test_writes_beside_an_older_member_go_alone_and_keep_their_order() -> None:
+    group = cluster()
+    last = group.servers["a"].status().last_log_index
+    applied = outcomes(group, submit(unshared(group, "b"), PUTS))
+    assert [it.index - last for it in applied] == [1, 2, 3]
+    assert indexes(group) == [it.index for it in applied]
+    assert len(group.sent_by("b", ClientRequest)) == len(PUTS)
+
+
+@pytest.mark.parametrize(("create", "requests"), [(unshared, len(PUTS)), (gateway, 1)])
+def test_writes_to_a_frozen_leader_are_unknown_and_not_resent(create, requests) -> None:
+    group = cluster()
+    freeze(group, "a")
+    writes = submit(create(group, "b"), PUTS)
+    assert all(it.is_unknown for it in outcomes(group, writes))
+    wake(group, "a")
+    group.ticks(SOON)
+    assert len(group.sent_by("b", ClientRequest)) == requests
+
+
+def test_each_write_in_a_received_list_has_its_own_entry_and_result() -> None:
+    group = cluster()
+    last = group.servers["a"].status().last_log_index
+    applied = receive_list(group, map(create_or_read, [b"lock", b"lock", b"other"]))
+    assert [it.index - last for it in applied] == [1, 2, 3]
+    results = [msgspec.convert(it.result, Evaluated) for it in applied]
+    assert [it.ran_else for it in results] == [False, True, False]
+
+
+@pytest.mark.parametrize(
+    "error", [Overloaded("full", Cause.QUOTA_EXCEEDED), NotLeader(None)]
+)
+def test_refusal_of_one_write_in_a_list_leaves_the_others_applied(error) -> None:
+    def check(command: bytes) -> None:
+        if b"second" in command:
+            raise error
+
+    group = cluster()
+    group.servers["a"].admission.check_command = check
+    first, second, third = receive_list(group, PUTS)
+    group.ticks(SOON)
+    assert second is error
+    assert indexes(group) == [first.index, None, third.index]
+
+
+def test_follower_refuses_each_write_in_a_list() -> None:
+    group = cluster()
+    refusals = receive_list(group, PUTS, leader="c")
+    assert [type(it) for it in refusals] == [NotLeader] * len(PUTS)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("create", [unshared, gateway], ids=["alone", "shared"])
+def test_outcomes_are_true_whenever_the_leader_changes(create) -> None:
+    rng, group, writes = Random(SEED), cluster(), {}
+    gateways = {name: create(group, name) for name in "abc"}
+    frozen = None
+    for turn in range(300):
+        keys = [b"%d/%d" % (turn, n) for n in range(rng.randint(1, 4))]
+        at = gateways[rng.choice([name for name in gateways if name != frozen])]
+        submitted = submit(at, [Put(key, b"v") for key in keys])
+        writes.update(zip(keys, submitted, strict=True))
+        if frozen and rng.random() < 0.02:
+            wake(group, frozen)
+            frozen = None
+        elif not frozen and rng.random() < 0.03:
+            freeze(group, frozen := rng.choice("abc"))
+        elif at.leads and rng.random() < 0.2:
+            at.changes.transfer(None).addErrback(lambda _: None)
+        group.ticks(rng.randrange(2))
+    if frozen:
+        wake(group, frozen)
+    found = outcomes(group, writes.values())
+    group.ticks(100)
+
+    seen = set()
+    for key, result in zip(writes, found, strict=True):
+        index, line = group.stores["b"].stored(f"etcd/key/{key.decode()}") or (0, b"")
+        # The second number in the line counts the writes of the key.
+        assert not index or line.split()[1] == b"1"
+        if isinstance(result, Written):
+            assert result.index == index
+        elif not result.is_unknown:
+            assert not index
+        seen.add(getattr(result, "status", 200))
+    # A refused write is retried at the next leader, so a 503 is rare.
+    assert seen >= {200, 504}
