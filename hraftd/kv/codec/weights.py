@@ -27,10 +27,14 @@ from hraftd.kv.etcd.batches import EtcdBatch
 from hraftd.kv.etcd.commands import EtcdCommand
 
 #: How many of each are applied in about the time of a put: keys in a ``Set``, writes in
-#: a ``Batch``, and operations in a transaction or leases in a renewal.
+#: a ``Batch``, and operations in a transaction.
 _KEYS_PER_UNIT = 32
 _WRITES_PER_UNIT = 8
 _OPERATIONS_PER_UNIT = 4
+
+#: Renewals count for a third of their work. They come in rounds over all leases, and a
+#: snapshot of those leases costs far more than replaying a few rounds.
+_LEASES_PER_UNIT = 32
 
 #: A shorter command has too few parts to matter, unless it is a batch of etcd's writes.
 _LIGHT_BYTES = 128
@@ -99,7 +103,7 @@ def _weight_of_fields(letter: bytes, fields: memoryview) -> int:
     if letter == _BATCH:
         return 1 + len(_decode_parts(fields).parts) // _WRITES_PER_UNIT
     if letter == _RENEWAL:
-        return 1 + len(_decode_parts(fields).parts) // _OPERATIONS_PER_UNIT
+        return 1 + len(_decode_parts(fields).parts) // _LEASES_PER_UNIT
     if letter in (TRANSACTION, TTL_TRANSACTION):
         # The number of operations follows the conditions, so it can be found only if
         # there are none. Otherwise their number stands in for it.
