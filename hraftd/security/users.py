@@ -24,6 +24,7 @@ import re
 import ssl
 from base64 import b64decode, b64encode
 from binascii import Error as Base64Error
+from contextlib import suppress
 from difflib import get_close_matches
 from hashlib import sha256
 from secrets import token_urlsafe
@@ -281,6 +282,15 @@ def basic_authorization(user: str) -> bytes:
     return b"Basic " + b64encode(user.encode("utf-8", "surrogateescape"))
 
 
+def basic_credentials(authorization: bytes) -> bytes | None:
+    """Return a header's ``NAME:PASSWORD``; ``None`` unless it is valid Basic."""
+    scheme, _, value = authorization.strip().partition(b" ")
+    if scheme.lower() == b"basic":
+        with suppress(Base64Error):
+            return b64decode(value.strip(), validate=True)
+    return None
+
+
 @frozen
 class Users:
     """All users of a cluster, looked up by password or by certificate."""
@@ -405,19 +415,12 @@ def _read(authorization: bytes) -> tuple[str, str]:
     if len(authorization) > _MAX_HEADER:
         return "", ""
     scheme, _, value = authorization.strip().partition(b" ")
-    value = value.strip()
-    name = b""
-    match scheme.lower():
-        case b"bearer":
-            password = value
-        case b"basic":
-            try:
-                pair = b64decode(value, validate=True)
-            except Base64Error:
-                return "", ""
-            # Other clients, such as curl, send the credentials as they were saved.
-            user = clean_credentials(pair.decode("utf-8", "surrogateescape"))
-            name, _, password = user.encode("utf-8", "surrogateescape").partition(b":")
-        case _:
-            return "", ""
+    if scheme.lower() == b"bearer":
+        name, password = b"", value.strip()
+    elif (pair := basic_credentials(authorization)) is not None:
+        # Other clients, such as curl, send the credentials as they were saved.
+        user = clean_credentials(pair.decode("utf-8", "surrogateescape"))
+        name, _, password = user.encode("utf-8", "surrogateescape").partition(b":")
+    else:
+        return "", ""
     return name.decode("utf-8", "replace"), sha256(password).hexdigest()

@@ -51,11 +51,11 @@ class LoginService:
         permissions, store = self._context.permissions, self._backend.store
         while permissions is not None and self._backend.has_users:
             # Even a wrong password creates the key, as "hraftd root-token" needs.
-            if self._lacks_token_key(permissions):
+            if self._lacks_token_key():
                 await self._changes.apply(self._add_token_key)
             token = await _log_in(permissions, request, fields)
             # The key may have been discarded again while the password was checked.
-            if self._lacks_token_key(permissions):
+            if self._lacks_token_key():
                 continue
             # No release has etcd's users but lacks their tokens.
             if store.accounts is None and await self._has_older_member():
@@ -63,9 +63,10 @@ class LoginService:
             return self._backend.respond({"token": token.decode("ascii")})
         raise wire.etcd_refusal(412, "etcdserver: authentication is not enabled")
 
-    def _lacks_token_key(self, permissions: Permissions) -> bool:
+    def _lacks_token_key(self) -> bool:
         accounts = self._backend.store.accounts
-        return permissions.users.is_replicated and not (accounts and accounts.token_key)
+        has_etcd_users = self._context.file_users is None
+        return has_etcd_users and not (accounts and accounts.token_key)
 
     def _add_token_key(self, accounts: Accounts) -> None:
         if accounts.is_enabled and not accounts.token_key:

@@ -45,7 +45,7 @@ class AuthService:
         context = self._context
         if context.permissions is None:
             return context.urls is not None
-        return context.permissions.users.is_replicated
+        return context.file_users is None
 
     async def _query(
         self, call: str, request: AnyRequest, fields: AuthFields

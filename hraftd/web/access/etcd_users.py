@@ -9,7 +9,6 @@ disabled, or the key is replaced. A backup omits the key.
 
 from __future__ import annotations
 
-from base64 import b64decode
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING
@@ -18,7 +17,7 @@ from hraftd.common.parsing import ReadLevel
 from hraftd.kv.accounts import ROOT, Accounts
 from hraftd.security.rights import ALL_RIGHTS
 from hraftd.security.tokens import token_for, token_in
-from hraftd.security.users import ANONYMOUS, User
+from hraftd.security.users import ANONYMOUS, User, basic_credentials
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
 from hraftd.web.access.authentication import (
@@ -213,10 +212,9 @@ class EtcdUsers:
 
 def _login_in(authorization: bytes | None) -> Login | None:
     """Parse an ``Authorization`` header; ``None`` unless it has a password."""
-    scheme, _, value = (authorization or b"").strip().partition(b" ")
-    if scheme.lower() == b"basic":
-        with suppress(ValueError):
-            name, _, password = b64decode(value).partition(b":")
+    if authorization and (pair := basic_credentials(authorization)) is not None:
+        name, _, password = pair.partition(b":")
+        with suppress(UnicodeDecodeError):
             return Login(name.decode(), password)
     return None
 

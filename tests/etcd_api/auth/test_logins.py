@@ -284,6 +284,17 @@ def test_wrong_password_ends_a_large_request_before_its_body(
     assert call.status[0] == Code.UNAUTHENTICATED
 
 
+def test_only_one_well_formed_basic_header_identifies_a_user(node: EtcdNode) -> None:
+    def status(value: str) -> int:
+        return node.ask("GET /status", "", f"Authorization: {value}", user=None).code
+
+    good = basic_authorization("app:app" + SUFFIX).decode()
+    assert status(good) == status(good.replace("Basic ", "basic  ")) == 200
+    not_utf_8 = basic_authorization("\udcff:x").decode()
+    for bad in f"{good}!", f"{good}, {good}", not_utf_8:
+        assert status(bad) == 401
+
+
 def test_former_password_is_not_remembered(node: EtcdNode) -> None:
     assert node.ask("GET /status", user="app:app" + SUFFIX).code == 200
     node.manage("user/changepw", name="app", password="new")
