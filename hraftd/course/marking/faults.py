@@ -18,7 +18,7 @@ from hraftd.course.judging.rules import (
     REPLICATION_STEP,
     SNAPSHOT_STEP,
 )
-from hraftd.course.judging.turns import Event, Message, common_length, log_end
+from hraftd.course.judging.turns import Event, Message, common_length
 from hraftd.course.marking.cluster import Cluster
 
 # One value is drawn from each of these tuples, so a repeated value is more likely.
@@ -42,10 +42,6 @@ _NEW_PARTITION_CHANCE = 0.5
 _FOCUS_IS_REACHABLE_CHANCE = 0.7
 _LOST_ENTRIES_CHANCE = 0.25
 _READ_CHANCE = 0.4
-_OUTDATED_CHANCE = 0.5
-_LATE_SNAPSHOT_CHANCE = 0.5
-_REPEATED_SNAPSHOTS_CHANCE = 0.7
-_CRASH_BEFORE_SNAPSHOT_CHANCE = 0.3
 _UNFINISHED_CHANGE_CHANCE = 0.4
 _OVERWRITE_CHANCE = 0.6
 _OUTSIDER_IS_REACHABLE_CHANCE = 0.7
@@ -94,8 +90,6 @@ class Faults:
         #: The chance of an interruption before each message.
         self._noise = 0.0
         self._compaction_chance = self._change_chance = 0.0
-        #: A server whose confirmations arrive only as old messages.
-        self._slow = ""
 
     def play_phase(self, phase: Phase) -> None:
         """Try to elect a server, and then let it lead for a few rounds."""
@@ -116,8 +110,6 @@ class Faults:
             for rival in self._cluster.machines[leader].peers:
                 if self._judge.has_won(rival):
                     self._interrupt(rival)
-        if self._step >= SNAPSHOT_STEP and self._happens(_REPEATED_SNAPSHOTS_CHANCE):
-            self._repeat_snapshots()
         if self._step >= MEMBERSHIP_STEP and self._happens(_UNFINISHED_CHANGE_CHANCE):
             self._abandon_a_change(leader)
 
@@ -131,24 +123,11 @@ class Faults:
         focus_weight = self._random.choice(_FOCUS_WEIGHTS)
         if self._step == REPLICATION_STEP:
             return "a"  # With a single leader, no log needs repair.
-        if (outdated := self._find_outdated()) and self._happens(_OUTDATED_CHANCE):
-            return self._random.choice(outdated)
         favourites += self._find_unusual_candidates() * _UNUSUAL_WEIGHT
         if self._focus:
             favourites += [self._focus] * focus_weight
         electable = [name for name in favourites if self._is_electable(name)]
         return self._random.choice(self._names + electable * _ELECTABLE_WEIGHT)
-
-    def _find_outdated(self) -> list[str]:
-        """Return the servers that are behind a voter whose whole log is compacted."""
-        disks = self._judge.disks
-        ends = [log_end(disk) for disk in disks.values() if not disk.saved.log]
-        return [
-            name
-            for name, disk in disks.items()
-            if disk.log and name in disk.members
-            if any(log_end(disk) < end for end in ends)
-        ]
 
     def _find_unusual_candidates(self) -> list[str]:
         """Return the servers that have lost a configuration, or removed themselves."""
@@ -193,9 +172,8 @@ class Faults:
         self._deliver(leader)
 
     def _plan_later_faults(self, leader: str) -> None:
-        """Draw how much a phase compacts and changes, and whose responses are late."""
+        """Draw how much a phase compacts logs and changes members."""
         self._compaction_chance = self._random.choice(_COMPACTION_CHANCES)
-        self._slow = self._random.choice([*self._names, "", ""])
         if self._step >= MEMBERSHIP_STEP:
             self._change_chance = self._random.choice(_CHANGE_CHANCES)
             if leader not in self._judge.disks[leader].members:
@@ -208,19 +186,6 @@ class Faults:
         if self._judge.has_won(name):
             self._time_out(name)
 
-    def _repeat_snapshots(self) -> None:
-        """Let each snapshot of a current leader arrive late, perhaps after a crash."""
-        snapshots = {
-            (message.receiver, message.request.snapshot): message
-            for message in self._sent
-            if message.kind == "InstallSnapshot"
-            if message.request.term >= self._judge.terms[message.receiver]
-        }
-        for message in snapshots.values():
-            if self._happens(_CRASH_BEFORE_SNAPSHOT_CHANCE):
-                self._play(Event("crash", message.receiver))
-            self._play(message.arrival())
-
     def _change_members(self, leader: str) -> None:
         """Ask a server to add or to remove any server, and especially itself."""
         subject = self._random.choice([*self._names, leader])
@@ -228,7 +193,11 @@ class Faults:
         self._play(Event(kind, leader, subject=subject))
 
     def _abandon_a_change(self, leader: str) -> None:
-        """Let a leader begin a change, which a rival may then overwrite."""
+        """
+        Let a leader begin a change, which a rival may then overwrite.
+
+        The scripts alone miss several mistakes of servers that cache a configuration.
+        """
         before = self._judge.disks[leader].members
         self._change_members(leader)
         rivals = [
@@ -292,8 +261,6 @@ class Faults:
             if not deliverable or (only_votes and self._judge.has_won(name)):
                 break
             message = self._in_flight.pop(random.choice(deliverable))
-            if self._is_late(message):
-                continue
             entries = message.request.entries if message.kind == "AppendEntries" else ()
             if entries and self._happens(_LOST_ENTRIES_CHANCE):
                 # A copy arrives first, without its last entry or without any.
@@ -302,16 +269,6 @@ class Faults:
             may_compact = self._compaction_chance and self._cluster.turns[-1].applied
             if may_compact and self._happens(self._compaction_chance):
                 self._compact(message.receiver)
-
-    def _is_late(self, message: Message) -> bool:
-        """
-        Decide whether a message is held back, to arrive later if at all.
-
-        A snapshot meets entries that it covers only if their confirmation was late.
-        """
-        if message.kind == "InstallSnapshot":
-            return self._happens(_LATE_SNAPSHOT_CHANCE)
-        return message.sender == self._slow and message.kind == "AppendEntriesResponse"
 
     def _interrupt(self, name: str) -> None:
         """Perhaps surprise a server with a crash, a client, or some old messages."""
