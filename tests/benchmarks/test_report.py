@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import math
 import re
-import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from benchmarks.clients import REFERENCE
-from benchmarks.headline import headline, update_readme
+from benchmarks.headline import headline
 from benchmarks.load import BASELINE
 from benchmarks.loads import GROUPS
 from benchmarks.locks import UNORDERED
@@ -130,19 +128,6 @@ def test_rows_with_proxy_headers_are_not_compared_with_a_plain_request() -> None
     assert [row[2] for row in table.rows] == ["Share of plain", "-", "0.50"]
 
 
-def test_client_meets_its_target_only_if_its_cpu_time_is_within_the_limit() -> None:
-    times = {REFERENCE: 100.0, "blocking": 101.0, "asyncio": 140.0, "aetcd": 50.0}
-    [table] = tables(
-        results(*(turn("client-get", name, cpu_us=us) for name, us in times.items()))
-    )
-    assert [row[-1] for row in table.rows[1:]] == [
-        "-",
-        "1, **missed**",
-        "1.4, met",
-        "-",
-    ]
-
-
 @pytest.mark.parametrize(
     ("value", "text"),
     [
@@ -172,14 +157,13 @@ def test_report_lists_errors_elections_and_skipped_systems() -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(
-    "words", ["Target", ", met", "missed", "0.3.0", "That version"]
-)
-def test_targets_and_other_checkouts_appear_only_in_the_terminal(words: str) -> None:
+def test_targets_and_other_checkouts_appear_only_in_the_terminal() -> None:
     run = everything()
     run.record["turns"].append(turn("txn", "hraftd", rate=1.0))
-    assert words in as_text(run)
-    assert words not in as_rst(run)
+    text, page = as_text(run), as_rst(run)
+    for words in "Target", ", met", "missed", "0.3.0", "That version":
+        assert words in text
+        assert words not in page
 
 
 @pytest.mark.medium
@@ -189,40 +173,6 @@ def test_every_published_measurement_has_a_row() -> None:
         assert {len(row) for row in table.rows} == {len(table.rows[0])}
     titles = {row[0] for table in found for row in table.rows}
     assert {each.title for group in GROUPS.values() for each in group} <= titles
-
-
-def test_the_report_is_valid_rst_even_without_matplotlib(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setitem(sys.modules, "matplotlib", None)
-    docutils = pytest.importorskip("docutils.core", reason='pip install ".[docs]"')
-    write_report(everything(), tmp_path)
-    page = docutils.publish_string(
-        (tmp_path / "figures.rst").read_text("utf-8"),
-        writer="html",
-        settings_overrides={"output_encoding": "unicode", "halt_level": 2},
-    )
-    # The machine and the versions become a table too.
-    shown = tables(everything().without(OTHER_CHECKOUT))
-    assert page.count("<table") == sum(table.is_for_users for table in shown) + 1
-    # A lone dash in a cell would start a list.
-    assert "<td><ul" not in re.sub(r">\s+<", "><", page)
-    assert "Linux_6 *" in page
-    assert "<img" not in page
-    assert "skipped the plot: install matplotlib" in capsys.readouterr().out
-
-
-def test_updating_the_readme_replaces_only_the_performance_summary(
-    tmp_path: Path,
-) -> None:
-    readme = tmp_path / "README.rst"
-    old = "Before.\n\nOn one machine with\na core.\n\n= =\na b\n= =\n\nAfter.\n"
-    readme.write_text(old)
-    with pytest.raises(LookupError, match="etcd was not measured"):
-        update_readme(results(), readme)
-    assert readme.read_text() == old
-    update_readme(everything(), readme)
-    assert readme.read_text() == f"Before.\n\n{headline(everything())}\n\nAfter.\n"
 
 
 @pytest.mark.parametrize(

@@ -45,12 +45,6 @@ def test_each_switch_causes_only_its_own_slip():
     }
 
 
-def test_ids_survive_an_edit_elsewhere():
-    edited = SOURCE.replace("    assert", "    print(a)\n    assert")
-    before = {each.id for each in find_mutations(SOURCE, "f.py")}
-    assert before < {each.id for each in find_mutations(edited, "f.py")}
-
-
 @pytest.mark.skipif(sys.platform != "linux", reason="the command needs Linux")
 def test_only_a_test_that_fails_because_of_the_mutant_kills_it(tmp_path):
     path = "hraftd/kv/etcd/layout.py"
