@@ -45,6 +45,19 @@ class Spelling:
         start = f"start it with {self.joining(addresses)}"
         return f"to rejoin, {self._before_rejoining}{start}"
 
+    def recovery_steps(self, source: str) -> list[str]:
+        """Return the steps of a recovery from one node, numbered as in the guide."""
+        joining = self.joining(f"and the address of {source}")
+        return [
+            "(1) stop all nodes, including non-voters",
+            f"(2) copy the data directory of {source}, and run `hraftd recover "
+            "DATA_DIR` there",
+            "(3) move the other nodes' data directories aside",
+            f"(4) start {source}",
+            f"(5) for each other node in turn, {self._before_rejoining}start it with "
+            f"{joining}, and wait until it has joined",
+        ]
+
 
 NATIVE = Spelling()
 

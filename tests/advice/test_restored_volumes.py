@@ -61,16 +61,22 @@ def stop(*hosts: Host) -> None:
 
 def follow_steps(hosts: Hosts, adviser: Host, recover: Callable[..., str]) -> None:
     advice = adviser.logs("(1) stop all nodes")
-    [name] = re.findall(r"`hraftd recover DATA_DIR` on (\w+)", advice)
+    [name] = re.findall(r"\(2\) copy the data directory of (\w+)", advice)
+    recover_cluster(hosts, name, recover)
+    assert_write_survives(hosts, *hosts.all)
+
+
+def recover_cluster(
+    hosts: Hosts, name: str, recover: Callable[..., str], *options: str
+) -> None:
     [source] = (it for it in hosts.all if it.id == name)
     stop(*hosts.all)
-    assert recover(source) == ""
+    assert recover(source, *options) == ""
     source.start()
     for host in hosts.all:
         if host is not source:
             host.empty().join = [source]
             host.start()
-    assert_write_survives(hosts, *hosts.all)
 
 
 def restore_all_but_the_last(hosts: Hosts, ids: str) -> list[Host]:
@@ -192,7 +198,7 @@ def test_survivor_keeps_its_data_from_a_leader_that_lacks_it(
 def test_replace_the_survivor_of_a_deliberate_rollback(hosts: Hosts) -> None:
     fork(hosts)
     a, b, c = hosts.all
-    advice = c.start().logs("To keep those instead, stop c, run `hraftd remove c`")
+    advice = c.start().logs("the restored data instead, stop c, run `hraftd remove c`")
     assert "first save them with `hraftd backup FILE` on a" in advice
     assert "gives up the writes that only c has" in advice
     let_pass(hosts, LEADER_TIMEOUT + 2)
@@ -201,6 +207,29 @@ def test_replace_the_survivor_of_a_deliberate_rollback(hosts: Hosts) -> None:
     assert "needs a leader" not in c.empty().start().logs("Remove the old member")
     hosts.change(a, "DELETE", "/nodes/c")
     hosts.until_healthy(a, b, c)
+
+
+def test_finish_a_deliberate_rollback_that_left_out_a_nonvoter(
+    hosts: Hosts, recover: Callable[..., str]
+) -> None:
+    voters = a, *_ = hosts.cluster()
+    nonvoter = hosts.new("n", a, options=["--nonvoter"]).start()
+    nonvoter.logs("joined cluster")
+    let_pass(hosts, 2)
+    copies = [*map(copy_of, voters)]
+    hosts.write(a, kept="unwanted")
+    let_pass(hosts, RAISE_SECONDS + 1)
+    stop(*voters)
+    for voter, copy in zip(voters, copies, strict=True):
+        voter.data_dir = copy
+        voter.start()
+    for node in hosts.all:
+        advice = node.logs("To keep the restored data instead, follow those steps")
+    [(name, option)] = re.findall(r"with (\w+) in place of n, and add (\S+)\.", advice)
+    recover_cluster(hosts, name, recover, option)
+    for node in hosts.all:
+        hosts.until(lambda node=node: node.status()["keys"], f"{node.id} has data")
+        assert node.ask("GET", "/key/kept?level=none") == {"kept": "1"}
 
 
 def test_survivor_serves_again_once_a_real_directory_is_back(hosts: Hosts) -> None:

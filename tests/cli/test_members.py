@@ -270,6 +270,20 @@ def test_status_without_a_leader_prints_the_table_and_exits_with_code_5() -> Non
     assert json.loads(ran.out)["leader"] is None
 
 
+@pytest.mark.parametrize(("behind", "newest"), [("node1", "node2"), ("node2", "node1")])
+def test_status_names_the_newest_node_only_without_a_leader(
+    behind: str, newest: str
+) -> None:
+    shell = Shell()
+    shell.group.cut(behind)
+    assert shell.run("set late 1").status == 0
+    assert "Newest" not in shell.run("status").out
+    shell.lose(0)
+    shell.group.ticks(200)
+    ran = shell.run("status --endpoint localhost:11002")
+    assert f"\nNewest data: {newest}, of the members that respond\n" in ran.out
+
+
 def test_status_names_the_leader_even_if_its_http_port_is_unreachable() -> None:
     shell = Shell()
     away = shell.network.sites.pop("localhost:11000")

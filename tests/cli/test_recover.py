@@ -203,6 +203,7 @@ def test_yes_option_skips_the_prompt_but_still_warns(
     assert error == ""
     done, next_steps = said.splitlines()[-2:]
     assert done == "node0 has been recovered."
+    assert f"--join {MEMBERS.servers[0].http} " in next_steps
     assert "--initial-cluster-state existing" in next_steps
 
 

@@ -10,6 +10,7 @@ import os
 import re
 from argparse import SUPPRESS, ArgumentParser, RawDescriptionHelpFormatter
 from itertools import takewhile
+from textwrap import fill
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from hraftd.cli.arguments.config_options import add_export_options, add_import_options
@@ -31,6 +32,7 @@ from hraftd.cli.exit_codes import USAGE, CommandError
 from hraftd.common.environment import client_variables, client_warnings
 from hraftd.common.parsing import READ_LEVELS
 from hraftd.common.redaction import redact_setting
+from hraftd.common.spelling import ETCD, NATIVE
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -382,7 +384,11 @@ def user_options(parser: ArgumentParser) -> None:
 
 
 def recover_options(parser: ArgumentParser) -> None:
-    parser.epilog = _NO_CLUSTER_EPILOG
+    steps = NATIVE.recovery_steps("SOURCE")
+    steps.append(f"for hraftd-etcd, replace --join with {ETCD.joining()}")
+    lines = [fill(f"  {step}", 78, subsequent_indent=" " * 6) for step in steps]
+    heading = "steps, where SOURCE has the newest data according to hraftd status:"
+    parser.epilog = "\n".join((heading, *lines, "", _NO_CLUSTER_EPILOG))
     _argument(parser, "DATA_DIR", "the data directory of the node", path)
     about = (
         "a JSON list of the new members (default: only this node, at its "

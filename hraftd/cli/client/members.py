@@ -69,6 +69,8 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
         screen.json(document)
     else:
         _show(screen, seen, leader, term, named, rows)
+        if named is None and (name := _newest_member(members, seen["cluster"])):
+            screen.line(f"Newest data: {name}, of the members that respond")
         for warning in warnings:
             screen.line(warning)
     if named is None:
@@ -81,6 +83,22 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
         more = f" (and {len(faults) - 1} more)" if len(faults) > 1 else ""
         raise CommandError(FAILED, f"the check failed: {faults[0]}{more}")
     return DONE
+
+
+def _newest_member(
+    members: Iterable[Mapping[str, Any]], cluster_id: str | None
+) -> str | None:
+    """Return the member from which to recover, unless none shows this cluster's log."""
+    # Imported here because only a cluster without a leader needs it.
+    from hraftd.server.identity.lineage import LogSummary, newest
+
+    logs = {
+        member["id"]: log
+        for member in members
+        if (own := member["status"]) and own["cluster"] == cluster_id
+        if member["suffrage"] and (log := LogSummary.from_status(own))
+    }
+    return newest(logs) if logs else None
 
 
 def _leaderless_advice(members: Sequence[Mapping[str, Any]]) -> str:

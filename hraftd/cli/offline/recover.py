@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.cli.offline.member_probe import probe
 from hraftd.cli.output import count_keys
-from hraftd.common.spelling import EITHER
+from hraftd.common.spelling import ETCD
 from hraftd.interfaces import StorageError
 from hraftd.node.recovery import CannotRecover, read_members, source_of, stopped_node
 from hraftd.node.recovery_source import check_newest, check_no_restored_leader
@@ -108,8 +108,9 @@ def recover(options: Namespace, screen: Screen) -> int:
     )
     if not others:
         screen.line(
-            "Start it, and then start the other nodes with empty data directories and "
-            f"with {EITHER.joining()}."
+            "Move the other nodes' data directories aside. Then start this node, and "
+            f"each other node in turn with --join {members[0].http or 'ADDRESS'} (for "
+            f"hraftd-etcd, with {ETCD.joining()})."
         )
         if node.store.accounts is not None and node.store.accounts.is_enabled:
             screen.line(

@@ -3,6 +3,8 @@ What to tell the operator when nodes run from restored data directories.
 
 The cluster stays down on purpose, so the advice has to lead to the newest data. It
 never deletes a directory, and mentions a step that needs a leader only if there is one.
+A node cannot tell an accident from a deliberate rollback, so the advice also says how
+to keep the restored data.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from hraftd.server.identity.floors import describe_lone_copy, describe_old_direc
 from hraftd.server.identity.lineage import are_apart, newest
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from hraftd.node.joining.survey import NodeStatus
     from hraftd.server.raft_server import RaftServer
@@ -68,10 +70,10 @@ class RestoreAdvice:
         if serving := self._with_leader & others.keys():
             return (
                 f"{advice}, so first save them with `hraftd backup FILE` on "
-                f"{min(serving)}. To keep those instead, {rejoin}. That gives up the "
-                f"writes that only {me} has"
+                f"{min(serving)}. To keep the restored data instead, {rejoin}. That "
+                f"gives up the writes that only {me} has"
             )
-        return f"{advice}. To keep those instead, recover {newest(others)}"
+        return f"{advice}. {self._keeping_copies(others)}"
 
     def about_old_directories(self) -> str | None:
         """Return the advice if voters lack entries that they have acknowledged."""
@@ -100,6 +102,8 @@ class RestoreAdvice:
             )
         else:
             advice += self._steps()
+            if self._source not in old and (copies := old & logs.keys()):
+                advice += f". {self._keeping_copies(copies)}"
         if self._source in old and not self._with_leader:
             # If any node was spared, the file is what keeps the copies from leading.
             everyone = ", ".join(sorted([*logs, *self._silent]))
@@ -123,9 +127,17 @@ class RestoreAdvice:
                 f"First start {', '.join(self._silent)} if you can, and check the "
                 "status there: a node that does not respond may have newer data. "
             )
+        steps = "; ".join(self._server.spelling.recovery_steps(source))
         return (
             f"{first}Of the nodes that respond, {source} has the newest data. To "
-            "continue from it: (1) stop all nodes; (2) run `hraftd recover DATA_DIR` "
-            f"on {source}; (3) start {source}; (4) for each other node in turn, move "
-            f"its data directory aside and, {self._server.spelling.rejoining()}"
+            f"continue from it: {steps}"
+        )
+
+    def _keeping_copies(self, copies: Iterable[str]) -> str:
+        """Say how to finish a deliberate rollback, given the restored nodes."""
+        copy = newest({name: self._logs[name] for name in copies})
+        return (
+            f"To keep the restored data instead, follow those steps with {copy} in "
+            f"place of {self._source}, and add --despite-newer. That gives up the "
+            f"writes that {copy} lacks"
         )

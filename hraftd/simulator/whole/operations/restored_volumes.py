@@ -35,8 +35,9 @@ _KEY = "volumes"
 _SAVING, _ELECTION, _DIAGNOSIS, _RAISING = 1.5, 3.0, 7.0, 11.0
 
 _RECOVER = re.compile(
-    r"\(1\) stop all nodes; \(2\) run `hraftd recover DATA_DIR` on (\w+); \(3\) start "
-    r"\1; \(4\) for each other node in turn, move its data directory aside"
+    r"\(1\) stop all nodes, including non-voters; \(2\) copy the data directory of "
+    r"(\w+), and run `hraftd recover DATA_DIR` there; \(3\) move the other nodes' data "
+    r"directories aside; \(4\) start \1; \(5\) for each other node in turn"
 )
 _REPLACE = re.compile(r"To give up the writes that only (\w+) has, stop \1, run `")
 
