@@ -18,6 +18,7 @@ from __future__ import annotations
 import re
 import secrets
 from datetime import UTC, datetime, timedelta
+from hashlib import sha256
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
@@ -156,6 +157,21 @@ def _authority(
         if certificate.public_key() == key.public_key():
             return certificate
     raise SecurityError("ca.key does not match any certificate in ca.pem")
+
+
+def digest_of_trusted(ca_pem: bytes) -> str:
+    """Return a short digest of the authorities in ``ca.pem``, whatever their order."""
+    return _digest(_load(ca_pem, "ca.pem"))
+
+
+def digest_of_issuer(ca_pem: bytes, ca_key: bytes) -> str:
+    """Return a short digest of the authority to which ``ca.key`` belongs."""
+    return _digest([_authority(ca_pem, _load_key(ca_key, "ca.key"))])
+
+
+def _digest(certificates: Iterable[x509.Certificate]) -> str:
+    fingerprints = sorted({each.fingerprint(SHA256()) for each in certificates})
+    return sha256(b"".join(fingerprints)).hexdigest()[:8]
 
 
 def _load(pem: bytes, name: str) -> list[x509.Certificate]:

@@ -88,6 +88,10 @@ class Certificates:
     of_node: Certificate
     #: ``None`` if the HTTP port has no certificate of its own.
     of_http: Certificate | None
+    #: Digests of the authorities in ``ca.pem``, and of the one that ``ca.key`` belongs
+    #: to, by which nodes are compared. A node with ``node.pem`` lacks the second.
+    trusted_cas: str
+    issuing_ca: str | None
     #: Why ``http.pem`` or some lines of ``names`` are ignored; otherwise empty.
     trouble: str = ""
     #: The client certificates that :attr:`http` accepts, in DER.
@@ -118,6 +122,8 @@ def _certificates(contents: Contents, names: Sequence[str]) -> Certificates:
     # Imported here because the library is slow to import and only secure nodes need it.
     from hraftd.security.certificates import (
         certificate_of_node,
+        digest_of_issuer,
+        digest_of_trusted,
         is_certificate_name,
         new_certificate,
         read_certificate,
@@ -154,6 +160,8 @@ def _certificates(contents: Contents, names: Sequence[str]) -> Certificates:
         contexts.for_outbound_peers(of_node.pem, ca_pem),
         of_node,
         of_http,
+        digest_of_trusted(ca_pem),
+        None if node_pem else digest_of_issuer(ca_pem, contents["ca.key"]),
         "; ".join(problems),
     )
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from hraftd.cli.client.members import _member_warnings
 from hraftd.security import certificates
 from hraftd.security.directory import make_directory
 from tests.security.authority import Authority
@@ -89,6 +90,61 @@ def test_replace_an_authority_that_expires_soon(
     for node in nodes:
         hosts.write(node.start(), step="restart")
     until_no_weakness(hosts, *nodes)
+
+
+def status_warnings(*nodes: Host) -> list[str]:
+    return _member_warnings(
+        [{"id": node.id, "status": node.status(), "error": None} for node in nodes]
+    )
+
+
+def test_copy_the_file_to_a_node_that_missed_a_step_in_replacing_the_authority(
+    hosts: Hosts, secure: Path
+) -> None:
+    copy = shutil.copytree(secure, hosts.directory / "copy")
+    [a] = hosts.cluster("a", options=("--secure", str(secure)))
+    b = hosts.new("b", a, options=("--secure", str(copy))).start()
+    hosts.until_members(a, b)
+    assert status_warnings(a, b) == []
+    new = hosts.directory / "new"
+    make_directory(new)
+    old_pem, new_pem = (each.joinpath("ca.pem").read_bytes() for each in (secure, new))
+    new_key = (new / "ca.key").read_bytes()
+
+    def load(node: Host, file: Path, content: bytes) -> None:
+        node.log.clear()
+        write(file, content)
+        node.logs("loaded new certificates")
+        hosts.log_in(secure)
+
+    # Neither the order of the authorities nor the line endings matter.
+    for name, for_a, for_b in (
+        ("ca.pem", old_pem + new_pem, (new_pem + old_pem).replace(b"\n", b"\r\n")),
+        ("ca.key", new_key, new_key),
+        ("ca.pem", new_pem, new_pem),
+    ):
+        load(a, secure / name, for_a)
+        [warning] = status_warnings(a, b)
+        assert warning.endswith(f"copy the latest {name} to every node")
+        load(b, copy / name, for_b)
+        assert status_warnings(a, b) == []
+    hosts.until_healthy(a, b)
+
+
+def test_nodes_may_have_certificates_from_two_authorities_of_your_own(
+    hosts: Hosts, secure: Path
+) -> None:
+    one, other = Authority("one"), Authority("other")
+    (secure / "ca.key").unlink()
+    write(secure / "ca.pem", one.pem + other.pem)
+    write(secure / "node.pem", one.issue())
+    copy = shutil.copytree(secure, hosts.directory / "copy")
+    write(copy / "node.pem", other.issue())
+    hosts.log_in(secure)
+    [a] = hosts.cluster("a", options=("--secure", str(secure)))
+    b = hosts.new("b", a, options=("--secure", str(copy))).start()
+    hosts.until_members(a, b)
+    assert status_warnings(a, b) == []
 
 
 def test_create_a_new_directory_once_the_authority_has_expired(

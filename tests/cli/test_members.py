@@ -224,6 +224,15 @@ def test_status_reports_a_leftover_admin_password(counts: tuple, warnings: int) 
     assert found == warnings * ["b and a, c have different admin passwords"]
 
 
+@pytest.mark.parametrize("field", ["trusted_cas", "issuing_ca"])
+def test_status_does_not_compare_the_authorities_of_an_older_node(field: str) -> None:
+    members = [
+        {"id": name, "status": status, "error": None}
+        for name, status in (("a", {field: "aa"}), ("old", {"version": "1.1.0"}))
+    ]
+    assert _member_warnings(members) == []
+
+
 def test_status_waits_only_two_seconds_for_a_hanging_member() -> None:
     shell = Shell()
     shell.network.sites["localhost:11001"] = Factory.forProtocol(Protocol)

@@ -95,6 +95,8 @@ class StatusTests(ScriptedServerTestCase):
             "tokens": 0,
             "users": None,
             "admin_passwords": None,
+            "trusted_cas": None,
+            "issuing_ca": None,
             "etcd_auth": None,
             "weaknesses": [],
             "other_clusters": [],

@@ -21,6 +21,21 @@ _SILENT_MS = 500
 
 _FEW_VOTERS = "the cluster has only"
 
+#: The fields of a status on which all members must agree, and the warning otherwise.
+_DIFFERENCES = {
+    "users": "have different users; copy the users file to every node",
+    "admin_passwords": (
+        "have different admin passwords; copy admin.password to every node"
+    ),
+    "trusted_cas": (
+        "trust different certificate authorities; copy the latest ca.pem to every node"
+    ),
+    "issuing_ca": (
+        "have certificates from different authorities; copy the latest ca.key to "
+        "every node"
+    ),
+}
+
 
 async def status(client: Client, options: Namespace, screen: Screen) -> int:
     """
@@ -312,16 +327,13 @@ def _member_warnings(members: Sequence[Mapping[str, Any]]) -> list[str]:
     """
     lines = []
     for member in members:
-        # Older nodes report neither weaknesses nor users.
+        # Older nodes report neither weaknesses nor credentials.
         own = member["status"] or {}
         reported = filter(None, (member["error"], *own.get("weaknesses", ())))
         lines += [f"{member['id']}: {problem}" for problem in reported]
-    if names := _differing(members, "users"):
-        lines.append(f"{names} have different users; copy the users file to every node")
-    if names := _differing(members, "admin_passwords"):
-        lines.append(
-            f"{names} have different admin passwords; copy admin.password to every node"
-        )
+    for field, difference in _DIFFERENCES.items():
+        if names := _differing(members, field):
+            lines.append(f"{names} {difference}")
     return lines
 
 
