@@ -51,7 +51,8 @@ _WITHHOLDING = (
     "this node leads although it is outvoted, and withholds its snapshot from {}. "
     "Before you replace it, start the voters that are down, so that one can take over. "
     "If they are lost, stop all nodes, and run `hraftd recover` on this one, which "
-    "keeps its wrong data, or on another, which loses the latest writes"
+    "keeps its wrong data, or on another, which loses the latest writes. For the "
+    "steps, see: hraftd recover --help"
 )
 
 

@@ -46,6 +46,7 @@ Before you continue:
   Choose the node that hraftd status names as the newest, or else the one whose last
   entry (see above) has the highest term, and among equal terms the highest index.
   But a restored copy that has run since can end last, and still lack writes.
+  To go back to an old copy on purpose, choose that copy instead.
   Recover that node, and let the others join it with empty data directories. Or list it
   first in a members file, and recover each of the others with that same file.
 - To join, start hraftd with --join and the address of a member. Start hraftd-etcd with

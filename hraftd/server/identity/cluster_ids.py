@@ -53,7 +53,7 @@ IMPORT_TERM = 1
 START_OVER = (
     "start over: stop all nodes, recover the node whose data you want to keep with a "
     "file that lists only that node, start it, and then let the others join it with "
-    "empty data directories"
+    "empty data directories. For the steps, see: hraftd recover --help"
 )
 
 
