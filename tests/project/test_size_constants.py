@@ -63,6 +63,7 @@ NOT_TUNED = {
     """,
     "an estimate of a cost, which is compared with a limit that is set elsewhere": """
         kv.codec.weights._KEYS_PER_UNIT
+        kv.codec.weights._LEASES_PER_UNIT
         kv.codec.weights._LIGHT_BYTES
         kv.codec.weights._OPERATIONS_PER_UNIT
         kv.codec.weights._WRITES_PER_UNIT
