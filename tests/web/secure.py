@@ -46,7 +46,9 @@ class Directory:
         self.use(Users.parse("\n".join([*lines, ""]), ["admin" + SECRET]))
 
     def use(self, users: Users) -> None:
-        certificates = SimpleNamespace(seconds_left=800 * 86_400)
+        certificates = SimpleNamespace(
+            seconds_left=800 * 86_400, trusted_cas="0123abcd", issuing_ca="0123abcd"
+        )
         self.current = SimpleNamespace(users=users, certificates=certificates)
         for tell in self._listeners:
             tell()
