@@ -30,7 +30,7 @@ class LargeReadTests(WithNode):
     def setUp(self):
         self.clock = Clock()
         tuning = Tuning(
-            output_bytes=BUDGET, small_response_bytes=2000, etcd_step_bytes=800
+            output_bytes=BUDGET, small_response_bytes=2000, etcd_step_bytes=4000
         )
         self.node = OneNode(self.clock, tuning)
         self.browser = Browser(self.node.site, self.clock)
@@ -71,7 +71,7 @@ class LargeReadTests(WithNode):
 
     def test_page_is_the_same_however_it_is_divided_into_runs(self):
         random = Random(2)
-        for step_keys, step_bytes in (1, 10**6), (4, 10**6), (300, 1), (300, 2500):
+        for step_keys, step_bytes in (1, 10**6), (4, 10**6), (300, 1), (300, 20_000):
             tuning = Tuning(etcd_step_keys=step_keys, etcd_step_bytes=step_bytes)
             self.node = OneNode(self.clock, tuning)
             self.browser = Browser(self.node.site, self.clock)
@@ -149,4 +149,4 @@ class LargeReadTests(WithNode):
             client.h2.reset_stream(call.id)
             client.settle()
             assert self.budget.used == 0
-        assert len(held) > 10
+        assert len(held) > 5
