@@ -71,7 +71,7 @@ class KeyTests(WithNode):
 
     def test_long_range_read_returns_a_consistent_snapshot(self) -> None:
         """Writes continue during the read, and do not make it restart."""
-        names = self.fill(10 * DEFAULT_TUNING.etcd_step_keys)
+        names = self.fill(20 * DEFAULT_TUNING.etcd_step_keys)
         last = {"key": b64(names[-1][9:])}
         ranges = [{"key": A, "range_end": Z}, last]
         reading = self.begin("kv/txn", success=[{"request_range": r} for r in ranges])
