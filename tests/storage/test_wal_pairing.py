@@ -219,6 +219,26 @@ def test_refused_database_that_0_6_0_has_used_since_opens_with_a_warning(
     history.check_moments()
 
 
+@pytest.mark.slow
+def test_truncated_wal_that_0_6_0_has_used_since_takes_two_clean_stops(
+    memory: Path,  # noqa: F811
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
+    """As the manual says: the first removes the WAL, and the second voids the stamp."""
+    release = unpack("0.6.0", RELEASED["0.6.0"], tmp_path_factory).parent
+    history = History(memory)
+    history.run(4, is_killed=False)
+    history.run(0, is_killed=True)
+    files = history.moments[-1].files
+    cut = evolve(history.moments[-1], files={FILE: files[FILE], WAL: files[WAL][:1000]})
+    history.run(2, is_killed=True, release=release, after=cut)
+    written = history.moments[-1].possible[-1]
+    for _ in range(2):
+        assert "does not match" in history.open(history.moments[-1].files)[1]
+        history.run(0, is_killed=False, release=release)
+    assert history.open(history.moments[-1].files)[0] == written
+
+
 @pytest.mark.medium
 @pytest.mark.parametrize("sql", ["SELECT * FROM log", "ANALYZE", "VACUUM"])
 def test_killed_nodes_database_opens_after_another_program_has_merged_its_wal(
