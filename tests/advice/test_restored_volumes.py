@@ -209,6 +209,23 @@ def test_replace_the_survivor_of_a_deliberate_rollback(hosts: Hosts) -> None:
     hosts.until_healthy(a, b, c)
 
 
+def test_survivor_that_the_restored_nodes_do_not_list_need_not_be_removed(
+    hosts: Hosts,
+) -> None:
+    [a] = hosts.cluster("a")
+    copy = copy_of(a)
+    nonvoter = hosts.new("n", a, options=["--nonvoter"]).start()
+    nonvoter.logs("joined cluster")
+    hosts.write(a, late="unwanted")
+    let_pass(hosts, 2)
+    stop(a, nonvoter)
+    a.data_dir = copy
+    hosts.write(a.start(), since="the restore")
+    nonvoter.start().logs("data instead, stop n and move its data directory aside;")
+    nonvoter.kill()
+    nonvoter.empty().start().logs("joined cluster")
+
+
 def test_finish_a_deliberate_rollback_that_left_out_a_nonvoter(
     hosts: Hosts, recover: Callable[..., str]
 ) -> None:

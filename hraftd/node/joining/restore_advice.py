@@ -30,6 +30,10 @@ class RestoreAdvice:
         self._logs[self._me] = server.lineage.summary()
         self._source = newest(self._logs)
         self._with_leader = {name for name, it in answers.items() if it.leader}
+        #: Whether a cluster with a leader has this node as a member.
+        self._is_listed = any(
+            self._me in answers[name].members for name in self._with_leader
+        )
         listed = {*server.configuration.by_id}
         if self._source in answers:
             # An old copy may not know all members.
@@ -48,10 +52,7 @@ class RestoreAdvice:
         }
         if not others and not logs[me].is_withdrawn:
             return None
-        rejoin = (
-            f"stop {me}, run `hraftd remove {me}` on another member, and move the data "
-            f"directory of {me} aside; {self._server.spelling.rejoining()}"
-        )
+        rejoin = self._rejoining()
         if source != me and source in self._with_leader:
             if me not in others:
                 return None
@@ -132,6 +133,18 @@ class RestoreAdvice:
             f"{first}Of the nodes that respond, {source} has the newest data. To "
             f"continue from it: {steps}"
         )
+
+    def _rejoining(self) -> str:
+        """Say how this node gives up its data, and joins the nodes with a leader."""
+        me = self._me
+        if self._is_listed:
+            leave = (
+                f"stop {me}, run `hraftd remove {me}` on another member, and move the "
+                f"data directory of {me} aside"
+            )
+        else:
+            leave = f"stop {me} and move its data directory aside"
+        return f"{leave}; {self._server.spelling.rejoining()}"
 
     def _keeping_copies(self, copies: Iterable[str]) -> str:
         """Say how to finish a deliberate rollback, given the restored nodes."""
