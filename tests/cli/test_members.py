@@ -14,6 +14,7 @@ from twisted.web.server import Site
 from hraftd import __version__
 from hraftd.cli.client.members import _ago, _member_warnings
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
+from hraftd.client.transport.auth import UNTRUSTED_AUTHORITY
 from hraftd.gateway.cluster_changes import ClusterChanges
 from hraftd.server.identity.other_clusters import OtherCluster
 
@@ -231,6 +232,27 @@ def test_status_does_not_compare_the_authorities_of_an_older_node(field: str) ->
         for name, status in (("a", {field: "aa"}), ("old", {"version": "1.1.0"}))
     ]
     assert _member_warnings(members) == []
+
+
+@pytest.mark.parametrize(
+    ("issuing_ca", "error", "is_advised"),
+    [
+        ("aa", f"b:1: {UNTRUSTED_AUTHORITY}", True),
+        ("aa", "b:1: connection refused", False),
+        # Nodes with certificates from elsewhere have no ca.key.
+        (None, f"b:1: {UNTRUSTED_AUTHORITY}", False),
+    ],
+)
+def test_status_suggests_that_an_untrusted_member_has_missed_a_new_authority(
+    issuing_ca: str | None, error: str, is_advised: bool
+) -> None:
+    members = [
+        {"id": "a", "status": {"issuing_ca": issuing_ca}, "error": None},
+        {"id": "b", "status": None, "error": error},
+    ]
+    [warning] = _member_warnings(members)
+    assert warning.startswith(f"b: {error}")
+    assert warning.endswith("copy the latest ca.pem and ca.key to b") == is_advised
 
 
 def test_status_waits_only_two_seconds_for_a_hanging_member() -> None:

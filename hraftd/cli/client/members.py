@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from hraftd.cli.client.survey import Survey, are_unrelated
 from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, CommandError
 from hraftd.cli.output import count_keys
+from hraftd.client.transport.auth import UNTRUSTED_AUTHORITY
 from hraftd.common.spelling import EITHER
 
 if TYPE_CHECKING:
@@ -326,10 +327,17 @@ def _member_warnings(members: Sequence[Mapping[str, Any]]) -> list[str]:
     Further warnings are added if the members' credentials differ.
     """
     lines = []
+    uses_ca_key = any((one["status"] or {}).get("issuing_ca") for one in members)
     for member in members:
         # Older nodes report neither weaknesses nor credentials.
-        own = member["status"] or {}
-        reported = filter(None, (member["error"], *own.get("weaknesses", ())))
+        own, error = member["status"] or {}, member["error"]
+        if uses_ca_key and error and error.endswith(UNTRUSTED_AUTHORITY):
+            # It may have missed a step, and its status can no longer be compared.
+            error += (
+                ". If you are replacing the authority, also copy the latest ca.pem and "
+                f"ca.key to {member['id']}"
+            )
+        reported = filter(None, (error, *own.get("weaknesses", ())))
         lines += [f"{member['id']}: {problem}" for problem in reported]
     for field, difference in _DIFFERENCES.items():
         if names := _differing(members, field):

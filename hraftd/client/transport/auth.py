@@ -32,6 +32,11 @@ if TYPE_CHECKING:
 _UNKNOWN_AUTHORITY = (18, 19, 20, 21)
 _NAME_MISMATCH = (62, 64)
 
+UNTRUSTED_AUTHORITY = (
+    "the server's certificate is signed by an untrusted authority; pass the cluster's "
+    "ca.pem with ca=, HRAFTD_CA or --secure"
+)
+
 _ON = "on", "true", "yes", "1"
 _OFF = "off", "false", "no", "0"
 
@@ -132,10 +137,7 @@ def advice(error: ssl.SSLError) -> str:
             "--secure, and tls=False to log in as one of etcd's users"
         )
     if has_unknown_authority(error):
-        return (
-            "the server's certificate is signed by an untrusted authority; pass the "
-            "cluster's ca.pem with ca=, HRAFTD_CA or --secure"
-        )
+        return UNTRUSTED_AUTHORITY
     if getattr(error, "verify_code", 0) in _NAME_MISMATCH:
         return (
             "the server's certificate is not valid for this host name; use another "
