@@ -13,7 +13,7 @@ from argparse import ArgumentParser
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
-from tests.mutants.sampled.mutations import shuffled_mutations
+from tests.mutants.sampled.mutations import ROOT, SUBJECTS, shuffled_mutations
 from tests.mutants.sampled.runner import count_killed, measure_coverage
 
 
@@ -23,6 +23,13 @@ def _parser():
     add("ids", nargs="*", help="mutants of an earlier run, instead of a sample")
     add("--count", type=int, default=100, help="the sample's size (%(default)s)")
     add("--seed", type=int, default=random.randrange(10**9), help="by default, fresh")
+    add(
+        "--within",
+        nargs="+",
+        default=SUBJECTS,
+        metavar="PATH",
+        help="the folders or files of the package to mutate, such as etcd_api",
+    )
     add("--tests", nargs="+", default=[], metavar="PATH", help="only these tests")
     add(
         "--seconds",
@@ -39,7 +46,11 @@ def main():
     options = parser.parse_args()
     if min(options.count, options.jobs) < 1:
         parser.error("--count and --jobs must be at least 1")
-    possible = {each.id: each for each in shuffled_mutations(options.seed)}
+    for subject in options.within:
+        if not (ROOT / "hraftd" / subject).exists():
+            parser.error(f"hraftd/{subject} does not exist")
+    mutations = shuffled_mutations(options.seed, options.within)
+    possible = {each.id: each for each in mutations}
     if unknown := set(options.ids) - set(possible):
         parser.error(f"the source has no mutant {', '.join(sorted(unknown))}")
     sample = [possible[id] for id in options.ids or list(possible)[: options.count]]

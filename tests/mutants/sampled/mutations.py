@@ -20,7 +20,7 @@ from attrs import frozen
 ROOT = Path(__file__).parents[3]
 
 #: The code that keeps the guarantees, within the package.
-_SUBJECTS = (
+SUBJECTS = (
     *("raft", "kv", "server", "storage", "gateway"),
     *("web/access", "etcd_api/auth", "etcd_api/rights.py", "security/rights.py"),
     *("security/key_ranges.py", "security/tokens.py"),
@@ -134,10 +134,10 @@ def compile_with_switches(source, path, ids):
     return compile(tree, ROOT / path, "exec", dont_inherit=True)
 
 
-def shuffled_mutations(seed):
+def shuffled_mutations(seed, subjects):
     """Return all mutations, in an order that edits of the source do not disturb."""
     mutations = []
-    for subject in _SUBJECTS:
+    for subject in subjects:
         place = ROOT / "hraftd" / subject
         for file in place.rglob("*.py") if place.is_dir() else [place]:
             path = file.relative_to(ROOT).as_posix()
