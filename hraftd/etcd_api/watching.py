@@ -155,7 +155,9 @@ class EtcdWatcher(Watcher):
     def _rebuild(self, missed: MissedChanges) -> None:
         """Rebuild the next revision, and as many more as are sent in one turn."""
         tuning, size = self._watchers.tuning, 0
-        for changes in missed.rebuild_from(self.after + 1):
+        # The history serves the rest, since it knows the order within a revision.
+        last = self._watchers.history.revisions.complete_after
+        for changes in missed.rebuild_range(self.after + 1, last):
             self._rebuilt += [(it, it is changes[-1]) for it in changes]
             size += sum(
                 len(name) + len(record or b"") for _, name, record, _ in changes

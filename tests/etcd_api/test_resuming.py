@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import random
+import sys
 from typing import Any
 
 import pytest
@@ -82,6 +83,21 @@ class ResumingTests(WithNode):
         assert len(steps) < len(revisions) / 10
         events = [it for each in results(stream) for it in each.get("events", ())]
         assert [int(it["kv"]["mod_revision"]) for it in events] == revisions
+
+    def test_replay_is_left_to_the_history_as_soon_as_that_reaches_back(self) -> None:
+        """Only the history knows the order of a transaction's events."""
+        start = self.put("a1")
+        self.reload()
+        self.response_to(
+            "kv/txn", success=[{"request_put": kv(f"a{it}")} for it in "32"]
+        )
+        current = self.put("other")
+        stream = self.watch(key=b64("a"), range_end=b64("b"), start_revision=start)
+        self.seen(stream)
+        messages = results(stream)
+        keys = [it["kv"]["key"] for each in messages for it in each.get("events", ())]
+        assert keys == [b64("a1"), b64("a3"), b64("a2")]
+        assert int(messages[-1]["header"]["revision"]) == current
 
     def test_watch_from_before_the_first_key_survives_a_restart(self) -> None:
         """The first user causes a snapshot, and Go's client resumes at revision 1."""
@@ -259,7 +275,7 @@ def test_no_change_is_skipped_whatever_has_been_forgotten(seed: int) -> None:
                 assert rebuilt == [each for each in due if each[0] == other + 1]
             rebuilt = []
             with contextlib.suppress(Forgotten):
-                for revision in missed.rebuild_from(other + 1):
+                for revision in missed.rebuild_range(other + 1, sys.maxsize):
                     rebuilt += [each[:3] for each in revision]
             assert rebuilt == due[: len(rebuilt)]
 

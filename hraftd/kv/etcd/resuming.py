@@ -108,13 +108,13 @@ class MissedChanges:
             changes.append((revision, name, record, False))
         return changes
 
-    def rebuild_from(self, revision: int) -> Iterator[list[Change]]:
+    def rebuild_range(self, revision: int, last: int) -> Iterator[list[Change]]:
         """
-        Yield the changes of a revision, and of each later one that the walk covers.
+        Yield the changes of each revision up to the last, as far as the walk covers.
 
         :raises Forgotten: at the first revision that may be incomplete or follow a gap.
         """
-        while revision <= self._until:
+        while revision <= min(last, self._until):
             yield self.rebuild(revision)
             revision = self.unchanged_until(revision) + 1
 
