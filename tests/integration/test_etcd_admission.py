@@ -64,6 +64,8 @@ def stop_all(members: Members) -> None:
 
 def until_moved(cluster: Cluster, members: Members) -> None:
     wanted = {name: urls_of(cluster, name) for name in "abc"}
+    # The member list needs no leader, so a restarted node may not know the token yet.
+    members.call("auth/status")
     until(
         lambda: {k: it.get("peerURLs") for k, it in listed(members).items()} == wanted,
         "the moves",
