@@ -22,7 +22,9 @@ pytestmark = [
 def _act_at_once(monkeypatch):
     """Keep the seed from choosing a pause that outlasts the schedule."""
     run = Operator.run
-    monkeypatch.setattr(Operator, "run", lambda it, actions, _: run(it, actions, 0.001))
+    monkeypatch.setattr(
+        Operator, "run", lambda it, actions, _, **more: run(it, actions, 0.001, **more)
+    )
 
 
 @pytest.mark.parametrize("action", ["upgrade class", "start from copy", "recover"])
