@@ -244,7 +244,7 @@ LOADS: dict[str, tuple[Load, ...]] = {
         evolve(
             _GRPC_PAGES,
             name="grpc-pages-past",
-            title="Such pages while 100 keys a second change",
+            title="Pages of 1 MB while 100 keys a second change",
             kind=Kind.PAGES_WITH_WRITES,
         ),
         _grpc(
