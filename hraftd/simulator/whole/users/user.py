@@ -218,8 +218,8 @@ class User:
         """
         earliest = call.began - (self.now - call.began) / 10
         timeline = self.history.timeline
-        # A backup does not say when its table last forgot a key.
-        if self.cluster.options.limits.has_small_idempotency_table and any(
+        # A restore may undo any write, together with the record of its key.
+        if any(
             step.cause is Cause.RESTORE and step.time >= earliest
             for _, step in timeline.transitions()
         ):
