@@ -43,7 +43,7 @@ EXAMPLES = (
 )
 
 #: The manual, and the files that its examples and their tests need.
-_MANUAL = "README.rst", "docs", "conf", "setup.py", "pyproject.toml"
+_MANUAL = "README.rst", "docs", "conf", "setup.py"
 
 
 @frozen
@@ -64,13 +64,30 @@ class Correction:
         print(f"corrected {self.file}: {self.reason}", flush=True)
 
 
-CORRECTIONS: tuple[Correction, ...] = ()
+CORRECTIONS: tuple[Correction, ...] = (
+    Correction(
+        "1.1.0",
+        "docs/reference/cluster-api.rst",
+        '"keys": 0, "data_bytes": 0,',
+        '"history_start": 0, "keys": 0, "data_bytes": 0,',
+        "the status has a new field, which a response may always gain",
+    ),
+    Correction(
+        "1.1.0",
+        "docs/reference/cluster-api.rst",
+        '"etcd_auth": null,',
+        '"trusted_cas": null, "issuing_ca": null, "etcd_auth": null,',
+        "the status has two more new fields",
+    ),
+)
 
 
 def assemble(tree: Path) -> None:
     """Fill a folder with today's code, and the old manual with its tests."""
     for package in ("hraftd", "twisted", "tests"):
         shutil.copytree(ROOT / package, tree / package)
+    # It configures pytest, and declares the marks that today's helpers use.
+    shutil.copy(ROOT / "pyproject.toml", tree)
     # One page copies a whole checkout, but runs nothing from these folders.
     for folder in ("benchmarks", "spec"):
         (tree / folder).mkdir()
