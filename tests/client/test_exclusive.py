@@ -309,6 +309,21 @@ def test_busy_lock_skips_a_generator_only_if_nothing_has_run(
 
 
 @pytest.mark.parametrize("kind", ["function", "generator"])
+def test_busy_lock_in_the_body_is_an_error_and_not_a_skipped_call(
+    client: blocking.Client, kind: str
+) -> None:
+    inner = next(KEYS)
+
+    def take_inner_lock() -> None:
+        with client.lock(inner, 60, wait=0):
+            pass
+
+    job = client.exclusive(next(KEYS), 60, wait=0)(bodies(take_inner_lock, print)[kind])
+    with client.lock(inner, 60), pytest.raises(NotAcquired, match=inner):
+        list(job() or ())
+
+
+@pytest.mark.parametrize("kind", ["function", "generator"])
 def test_skipped_call_is_logged_with_the_holder(
     client: blocking.Client, caplog: pytest.LogCaptureFixture, kind: str
 ) -> None:

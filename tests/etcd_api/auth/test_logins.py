@@ -100,6 +100,24 @@ def test_backup_yields_no_token(node: EtcdNode) -> None:
     assert read(node, forged) == 401
 
 
+def test_concurrent_first_logins_all_get_valid_tokens() -> None:
+    """Each finds that the key is missing, but only one of them may create it."""
+    node = EtcdNode()
+    node.add_user("root")
+    node.manage("enable")
+    before = node.server.last_applied
+    body = json.dumps({"name": "root", "password": "root" + SUFFIX})
+    login = request("POST /v3/auth/authenticate", None, body)
+    connections = [Connection(node) for _ in range(3)]
+    for connection in connections:
+        connection.channel.dataReceived(login)
+    node.clock.pump([0.025] * 20)
+    for connection in connections:
+        [answer] = received(connection.transport.value())
+        assert read(node, answer.json["token"]) == 200
+    assert node.server.last_applied == before + 1
+
+
 def test_only_root_replaces_the_key_and_needs_no_password() -> None:
     node = EtcdNode()
     node.add_user("app", ("READ", "k", ""))
