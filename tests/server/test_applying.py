@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import LeadershipLost
 from hraftd.interfaces import Applied, ReadConfirmation
+from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from tests.server.journal import Journal
 from tests.tools.servers import Group
@@ -127,6 +129,45 @@ class LongCommandTests(SynchronousTestCase):
         assert journal.commands == [b"long", b"behind"]
         assert journal.given_up == 1
         assert not self.group.failures
+
+    def hand_over_while_applying(self, *commands: bytes) -> list[Deferred[Applied]]:
+        """Make ``b`` the leader while ``a`` still applies these commands."""
+        for name in "bc":
+            self.group.join(name)
+        self.group.ticks(8)
+        self.journal.pace = 1000
+        answers = self.propose(*commands)
+        transferred = self.server.transfer_leadership("b")
+        self.group.until(lambda: transferred.called)
+        self.successResultOf(transferred)
+        assert not self.journal.applied
+        return answers
+
+    @pytest.mark.medium
+    def test_committed_commands_get_their_results_after_a_handover(self) -> None:
+        """There are more of them than the algorithm hands out at once."""
+        short = [b"behind"] * (MAX_COMMITTED + 1)
+        answers = self.hand_over_while_applying(b"long", *short)
+        self.group.until(lambda: answers[-1].called, 10_000)
+        results = [self.successResultOf(answer).result for answer in answers]
+        assert results == list(range(1, len(answers) + 1))
+
+    def test_snapshot_fails_the_commands_that_a_former_leader_still_applies(
+        self,
+    ) -> None:
+        answers = self.hand_over_while_applying(b"long", b"behind")
+        leader = self.group.servers["b"]
+        self.group.cut("a")
+        later = leader.propose(b"later")
+        self.group.until(lambda: later.called)
+        taken = leader.take_snapshot()
+        self.group.until(lambda: taken.called)
+        for answer in answers:
+            self.assertNoResult(answer)
+        self.group.heal()
+        self.group.until(lambda: self.journal.given_up == 1)
+        for answer in answers:
+            self.failureResultOf(answer, LeadershipLost)
 
     def test_stopping_abandons_a_partly_applied_command_and_leaves_no_timer(
         self,

@@ -185,14 +185,17 @@ class Proposals:
         if self._when_empty:
             self._check_empty()
 
-    def fail(self, reason: str, *, but_of_term: int | None = None) -> None:
+    def fail(
+        self, reason: str, *, but_of_term: int | None = None, after_index: int = 0
+    ) -> None:
         """
         Fail waiting proposals with ``LeadershipLost``: their outcome is unknown.
 
         :param but_of_term: do not fail the proposals that were made in this term.
+        :param after_index: do not fail the proposals up to this index.
         """
         for index, (term, size, proposer) in list(self._waiting.items()):
-            if term != but_of_term:
+            if term != but_of_term and index > after_index:
                 del self._waiting[index]
                 self.size -= size
                 proposer.failed(LeadershipLost(reason))
