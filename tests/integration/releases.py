@@ -31,6 +31,7 @@ RELEASED = {
     "0.9.0": "9138fc8b",
     "1.0.0": "85d09472",
     "1.1.0": "0d847395",
+    "1.2.0": "951d490b",
 }
 
 #: The newest release.
@@ -58,9 +59,9 @@ BEFORE_0_8 = *BEFORE_0_7, "0.7.0"
 #: The releases without etcd's member changes and snapshots.
 BEFORE_0_9 = *BEFORE_0_8, "0.8.0"
 
-#: The releases to which the manual promises a rollback. All but the last need a cluster
-#: in which etcd's writes have never shared an entry.
-ROLLBACK_TARGETS = "0.6.0", "0.7.0", "0.8.0", "0.9.0", "1.0.0", PREVIOUS
+#: The releases to which the manual promises a rollback. Those before 1.1.0 need a
+#: cluster in which etcd's writes have never shared an entry.
+ROLLBACK_TARGETS = "0.6.0", "0.7.0", "0.8.0", "0.9.0", "1.0.0", "1.1.0", PREVIOUS
 
 #: A release of each wire version, for tests that depend on nothing else. Versions from
 #: 4 on are represented by each release that a cluster can be rolled back to.

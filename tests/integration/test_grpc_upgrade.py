@@ -11,7 +11,7 @@ import pytest
 from tests.tools.nodes import leader_among, until_caught_up
 from tests.tools.processes import DEADLINE, until
 
-from .releases import RELEASED, transfer_leadership_to, unpack
+from .releases import PREVIOUS, RELEASED, transfer_leadership_to, unpack
 
 # Not importorskip, as trial imports this module too.
 try:
@@ -79,9 +79,11 @@ def entries_saved(nodes):
     return index - leader.status()["commit_index"]
 
 
-@pytest.mark.parametrize("origin", ["1.0.0", "1.1.0"])
+@pytest.mark.parametrize(
+    ("origin", "target"), [("1.0.0", "1.1.0"), ("1.1.0", "1.1.0"), (PREVIOUS, PREVIOUS)]
+)
 def test_every_put_keeps_its_revision_through_an_upgrade_and_a_rollback(
-    processes, tmp_path_factory, origin
+    processes, tmp_path_factory, origin, target
 ):
     def release(version):
         return sys.executable, str(unpack(version, RELEASED[version], tmp_path_factory))
@@ -117,7 +119,7 @@ def test_every_put_keeps_its_revision_through_an_upgrade_and_a_rollback(
             # This node goes back with a snapshot, whatever the others have.
             assert first.ask("POST", "/snapshot").status == 200
             for node in nodes:
-                restart(node, release("1.1.0"))
+                restart(node, release(target))
         finally:
             done.set()
             for load in loads:

@@ -1,4 +1,4 @@
-"""The previous release and this one each take over after the other's disasters."""
+"""An older release and this one each take over after the other's disasters."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.etcd_api.etcd_files import database, key_value, log, position, restore
-from tests.integration.releases import PREVIOUS, transfer_leadership_to
+from tests.integration.releases import transfer_leadership_to
 from tests.integration.test_recovery import members_file
 from tests.tools.nodes import ask_leader, until_caught_up, until_compared, write
 from tests.tools.processes import DEADLINE, command, environment, until
@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from tests.tools.nodes import Node, Processes
 
 pytestmark = pytest.mark.release
+
+#: The last release that does not record where a history starts.
+OLDER = "1.1.0"
 
 
 def attempt(node: Node, key: str, since: int) -> int:
@@ -87,7 +90,7 @@ class Members:
             )
 
 
-@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
+@pytest.mark.parametrize("released", [OLDER], indirect=True)
 @pytest.mark.parametrize(
     ("event", "older"),
     [
@@ -102,7 +105,7 @@ class Members:
 def test_late_attempt_is_refused_after_a_rollback_and_an_upgrade(
     processes: Processes, released: Path, tmp_path: Path, event: str, older: str
 ) -> None:
-    """:param older: the members that run the previous release during the event."""
+    """:param older: the members that run the older release during the event."""
     members = Members(processes, released)
     nodes = members.nodes
     since = members.start(older)
@@ -123,7 +126,7 @@ def test_late_attempt_is_refused_after_a_rollback_and_an_upgrade(
     for phase, rolled_back in enumerate((older, "a", "ab", "")):
         index = members.start(rolled_back)
         for node in nodes:
-            assert (node.status()["version"] == PREVIOUS) == (node.id in rolled_back)
+            assert (node.status()["version"] == OLDER) == (node.id in rolled_back)
         if rolled_back == "a":
             until_compared(nodes)
         for node in nodes:

@@ -64,22 +64,7 @@ class Correction:
         print(f"corrected {self.file}: {self.reason}", flush=True)
 
 
-CORRECTIONS: tuple[Correction, ...] = (
-    Correction(
-        "1.1.0",
-        "docs/reference/cluster-api.rst",
-        '"keys": 0, "data_bytes": 0,',
-        '"history_start": 0, "keys": 0, "data_bytes": 0,',
-        "the status has a new field, which a response may always gain",
-    ),
-    Correction(
-        "1.1.0",
-        "docs/reference/cluster-api.rst",
-        '"etcd_auth": null,',
-        '"trusted_cas": null, "issuing_ca": null, "etcd_auth": null,',
-        "the status has two more new fields",
-    ),
-)
+CORRECTIONS: tuple[Correction, ...] = ()
 
 
 def assemble(tree: Path) -> None:
