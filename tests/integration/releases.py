@@ -59,6 +59,9 @@ BEFORE_0_8 = *BEFORE_0_7, "0.7.0"
 #: The releases without etcd's member changes and snapshots.
 BEFORE_0_9 = *BEFORE_0_8, "0.8.0"
 
+#: The releases that neither write shared entries nor record where a history starts.
+BEFORE_1_2 = *BEFORE_0_9, "0.9.0", "1.0.0", "1.1.0"
+
 #: The releases to which the manual promises a rollback. Those before 1.1.0 need a
 #: cluster in which etcd's writes have never shared an entry.
 ROLLBACK_TARGETS = "0.6.0", "0.7.0", "0.8.0", "0.9.0", "1.0.0", "1.1.0", PREVIOUS

@@ -10,7 +10,7 @@ Each data directory belongs to node0, the only member of its cluster. The archiv
 ``log/``
     A data directory without a snapshot. Its log has a compaction, and a lease with a
     negative id, which needs wire version 5. A write to an ordinary key comes last, so
-    etcd's revision is lower than the index.
+    etcd's revision is lower than the index. From 1.2.0 on, several puts share an entry.
 ``snapshot/``
     The same directory after a snapshot, which records etcd's revision.
 ``expected.json``
@@ -24,9 +24,9 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from make_formats import YEAR, ask, restart, start
+from make_formats import YEAR, ask, restart, send_together, start
 
-from tests.tools.etcd_json import call, prefix
+from tests.tools.etcd_json import call, encoded, prefix
 from tests.tools.nodes import Processes
 from tests.tools.processes import until
 
@@ -40,6 +40,8 @@ def write(node):
         put = call(node, "kv/put", {"key": f"app/{key}", "value": "1", "lease": lease})
     compacted = put["header"]["revision"]
     call(node, "kv/compaction", {"revision": compacted})
+    puts = [encoded({"key": f"app/shared/{number}"}) for number in range(3)]
+    send_together(node, "shared", [("POST", "/v3/kv/put", put) for put in puts])
     # The revision of this delete cannot be derived from the remaining keys.
     call(node, "kv/put", {"key": "app/gone"})
     call(node, "kv/deleterange", {"key": "app/gone"})

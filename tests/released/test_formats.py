@@ -24,7 +24,7 @@ from hraftd.kv.codec import decode_command
 from hraftd.kv.etcd.layout import KEYS, span_of
 from hraftd.kv.store import KeyValueStore
 from hraftd.replicated import Member
-from tests.integration.releases import BEFORE_0_7
+from tests.integration.releases import BEFORE_0_7, BEFORE_1_2
 from tests.released.inventory import Inventory
 from tests.released.test_data import is_ready, listing
 from tests.tools.disks import reload
@@ -244,6 +244,22 @@ def test_deletions_of_etcd_keys_are_read_from_a_snapshot(data: Path) -> None:
     assert deleted == {
         f"{KEYS}first/{name}" for name in ("expired", "orphan", "revoked", "gone/1")
     }
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "data",
+    [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_1_2],
+    ids=lambda archive: archive.parent.name,
+    indirect=True,
+)
+def test_start_of_a_recovered_history_is_read_from_a_snapshot(data: Path) -> None:
+    """A record in an unknown format would be skipped without an error."""
+    chunks = chunks_of(data / "recovered")
+    assert b"\0history start 1\n" in b"".join(chunks)
+    store = replay(data / "recovered")
+    before, after = (store.get(f"{name}/kept").index for name in ("second", "third"))
+    assert before < store.history_start < after
 
 
 @pytest.fixture

@@ -10,7 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.test_formats import chunks_of, node, start  # noqa: F401
+from hraftd.kv.codec import decode_command
+from hraftd.kv.etcd.batches import EtcdBatch
+from tests.integration.releases import BEFORE_1_2
+from tests.released.test_formats import (  # noqa: F401
+    chunks_of,
+    commands_of,
+    node,
+    start,
+    unwrapped,
+)
 from tests.tools.etcd_json import call, encoded, prefix
 
 ARCHIVES = sorted(Path(__file__).parent.glob("*/revisions.zip"))
@@ -30,6 +39,20 @@ def test_archive_has_the_record_of_revisions_and_the_marker_files(data):
         assert (data / "snapshot" / f"hraftd.sqlite3-{marker}").exists()
 
 
+@pytest.mark.parametrize(
+    "data",
+    [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_1_2],
+    ids=lambda archive: archive.parent.name,
+    indirect=True,
+)
+def test_log_has_an_entry_that_several_puts_share(data):
+    commands = map(decode_command, map(unwrapped, commands_of(data / "log").values()))
+    [batch] = [each for each in commands if isinstance(each, EtcdBatch)]
+    assert {each.put.key for each in batch.commands} == {
+        b"app/shared/%d" % number for number in range(3)
+    }
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["log", "snapshot"])
 def test_node_keeps_the_revision_the_compaction_and_a_negative_lease(node, data, name):  # noqa: F811
@@ -46,4 +69,4 @@ def test_node_keeps_the_revision_the_compaction_and_a_negative_lease(node, data,
 
     call(node, "lease/revoke", {"ID": seen["lease"]})
     left = call(node, "kv/range", prefix("app/"))["kvs"]
-    assert [each["key"] for each in left] == ["app/kept"]
+    assert left == [each for each in seen["etcd"] if each["key"] != "app/leased"]
