@@ -179,6 +179,31 @@ class ResumingTests(WithNode):
             assert [*map(self.seen, streams)] == [["PUT"] * count] * 3
             self.reload()
 
+    def test_watch_that_falls_behind_inside_a_revision_gets_it_once(self) -> None:
+        history, keys = self.node.store.history, [f"a{it}" for it in range(6)]
+        self.node.site._watchers.tuning = Tuning(watch_turn_bytes=1)
+        encode_event = EtcdWatcher.encode_event
+
+        def pause_and_encode(watcher: EtcdWatcher, *event: Any) -> bytes:
+            watcher.pauseProducing()
+            return encode_event(watcher, *event)
+
+        def overflow() -> None:
+            while history.first < history.position_after(revision):
+                self.response_to("kv/put", **kv("other", "x" * 1_000_000))
+
+        for fall_behind in self.reload, overflow:
+            stream = self.watch(key=b64("a"), range_end=b64("b"))
+            patch = self.patch(EtcdWatcher, "encode_event", pause_and_encode)
+            self.response_to("kv/txn", success=[{"request_put": kv(it)} for it in keys])
+            patch.restore()
+            revision, history._max_bytes = self.revision(), 100_000
+            fall_behind()
+            stream.pause()
+            stream.resume()
+            assert self.seen(stream) == ["PUT"] * len(keys)
+            stream.lose()
+
     def test_only_an_existing_key_resumes_from_a_snapshot_of_0_6_0(self) -> None:
         start = self.put("a") + 1
         self.put("other")
