@@ -1,0 +1,170 @@
+"""Watches that list their keys while writes go on, and waits that time out."""
+
+import gc
+from itertools import count
+from random import Random
+
+import pytest
+
+from hraftd.client import Refused
+from hraftd.common.tuning import Tuning
+from tests.client import HEAD, SILENT, A, FakeResponse, World, chunk
+from tests.client.test_locks import RealWorld
+from tests.client.test_mirror_cache import FORBIDDEN
+from tests.client.test_started_mirrors import page
+from tests.client.test_watching import event, tell
+from tests.web import OneNode
+
+KEYS, VALUE_BYTES = 120, 40_000
+
+
+class BusyWorld(RealWorld):
+    """A node whose history holds a tenth of its keys, and a watch that starts late."""
+
+    def __init__(self):
+        super().__init__()
+        self.node = OneNode(self.clock, Tuning(history_changes=KEYS // 10))
+        self.open_gate()
+        self.written = []
+        for _ in range(KEYS):
+            self.write()
+        self.watch = self.client.watch("p/", after=1, resync=True)
+
+    def write(self):
+        key, value = f"p/{len(self.written) % KEYS}", "x" * VALUE_BYTES
+        self.written.append(self.result_of(self.other.set(key, value)))
+        self.pass_time(0.01)
+
+    def take(self):
+        return self.result_of(anext(self.watch))
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("seed", range(4))
+def test_program_that_is_faster_than_the_writers_needs_one_resync(seed, caplog):
+    world, rng = BusyWorld(), Random(seed)
+    writes_per_event = rng.uniform(0.4, 0.75)
+    assert world.take().kind == "resync"
+    seen = []
+    while len(seen) < len(world.written):
+        change = world.take()
+        assert change.kind == "set"
+        seen.append(change.index)
+        if rng.random() < writes_per_event:
+            world.write()
+        if rng.random() < 0.02:
+            world.close_gate()
+            world.open_gate()
+            world.pass_time(1.1)
+    assert sorted(seen[:KEYS]) + seen[KEYS:] == world.written
+    assert world.watch.index >= world.written[-1]
+    assert "more slowly" not in caplog.text
+
+
+@pytest.mark.medium
+def test_slow_program_is_warned_and_its_backlog_is_bounded(caplog):
+    world = BusyWorld()
+    world.take()
+    for _ in range(4 * KEYS):
+        world.write()
+    taken = next(number for number in count() if world.take().kind == "resync")
+    # The listing, as much again, and what the connection holds.
+    assert 2 * KEYS <= taken < 3.5 * KEYS
+    assert caplog.text.count("handles changes more slowly") == 1
+
+
+@pytest.mark.medium
+def test_program_is_not_blamed_for_changes_that_an_outage_has_cost(caplog):
+    world = BusyWorld()
+    world.take()
+    world.close_gate()
+    world.network.sites["other:1"] = world.node.site
+    world.other = world.new_client(("other:1",))
+    for _ in range(KEYS // 2):
+        world.write()
+    world.open_gate()
+    assert [world.take().kind for _ in range(KEYS + 1)][-1] == "resync"
+    assert "more slowly" not in caplog.text
+
+
+def listed(world, **options):
+    """Return a watch whose program has yet to take the one key of its listing."""
+    world[A].script.extend([FakeResponse(410, {"error": "gone"}), HEAD, page("1")])
+    watch = world.client.watch(after=1, resync=True, **options)
+    assert world.result_of(anext(watch)).kind == "resync"
+    return watch
+
+
+def test_outage_while_the_program_is_busy_does_not_end_the_watch():
+    world = World(A)
+    watch = listed(world, reconnect_timeout=1)
+    world[A].open[0].say("lost")
+    world.pass_time(5)
+    world[A].otherwise = HEAD
+    world.pass_time(3)
+    tell(world[A], event("set", "k", "2", 6))
+    assert [world.result_of(anext(watch)).value for _ in "12"] == ["1", "2"]
+
+
+def test_refusal_is_raised_after_the_changes_that_were_read_ahead():
+    world = World(A)
+    watch = listed(world)
+    world[A].otherwise = FORBIDDEN
+    world[A].open[0].say(chunk(event("set", "k", "2", 6).encode()))
+    world[A].open[0].say("lost")
+    world.pass_time(1)
+    assert [world.result_of(anext(watch)).value for _ in "12"] == ["1", "2"]
+    with pytest.raises(Refused):
+        world.result_of(anext(watch))
+
+
+@pytest.mark.parametrize("ending", ["closed", "dropped"])
+def test_reading_ahead_ends_with_its_watch(ending):
+    world = World(A)
+    watch = listed(world)
+    stream = world[A].open[0]
+    if ending == "closed":
+        watch.close()
+    else:
+        del watch
+        gc.collect()
+    world.pass_time(1)
+    assert not stream.is_open
+    assert len(world[A].asked) == 3
+
+
+def test_program_that_never_waits_still_lets_the_reactor_read():
+    world = World(A)
+    watch = listed(world)
+    world.clock.advance(0.1)
+    waiting = anext(watch)
+    assert not waiting.called
+    assert world.result_of(waiting).value == "1"
+
+
+def test_waits_that_time_out_share_one_connection():
+    world = World(A)
+    world[A].otherwise = HEAD
+    watch = world.client.watch()
+    for seconds in 0, 0.1, 0.1:
+        world.result_of(watch.arrived(seconds), seconds + 0.02)
+    tell(world[A], event("set", "k", "1", 6))
+    world.pass_time()
+    assert watch.take().value == "1"
+    waiting = watch.arrived()
+    world.pass_time(1)
+    assert not waiting.called
+    tell(world[A], event("set", "k", "2", 7))
+    world.result_of(waiting)
+    assert (watch.take().value, len(world[A].asked)) == ("2", 1)
+
+
+def test_error_after_a_timeout_goes_to_the_next_wait():
+    world = World(A)
+    world[A].otherwise = SILENT
+    watch = world.client.watch()
+    world.result_of(watch.arrived(0.1))
+    world[A].open[0].say(FORBIDDEN)
+    world.pass_time()
+    with pytest.raises(Refused):
+        world.result_of(watch.arrived(5), 0.1)
