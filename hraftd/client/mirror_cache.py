@@ -35,11 +35,23 @@ _MAX_PAUSES = 4
 #: The least number of seconds between two checks that unchanged keys are still saved.
 _CHECK_SECONDS = 1.0
 
+#: That time doubles with each failed write, and then applies to new keys too. After
+#: this many failures it stops growing, and only new keys are worth another attempt.
+_MAX_FAILURES = 6
+
 #: Seconds for which a slow disk may delay starting or closing a mirror.
 _FLUSH_SECONDS = 2.0
 
 _log = getLogger("hraftd.client.cache")
 _log.addFilter(escape_record)
+
+
+def _log_ignored(reasons: dict[Path, object]) -> None:
+    """Log one warning about any number of files."""
+    if reasons:
+        path, reason = next(iter(reasons.items()))
+        others = f" and {len(reasons) - 1} more" if len(reasons) > 1 else ""
+        _log.warning("ignoring the mirror's cache %s%s: %s", path, others, reason)
 
 
 class MirrorCache:
@@ -48,41 +60,52 @@ class MirrorCache:
     def __init__(self, files: CacheFiles, reactor: Any) -> None:
         self.files = files
         self._reactor = reactor
-        #: The file that :meth:`load` has read.
-        self._source = files.path
-        #: The latest keys to save, and when they were passed.
+        #: The file that :meth:`load` has read or else, why the others were not for it.
+        self._source: Path | None = None
+        self._foreign: dict[Path, object] = {}
+        #: The latest keys to save, their cluster, and when they were passed.
         self._keys: Snapshot | None = None
+        self._cluster: str | None = None
         self._checked_at = -inf
         #: The next change to the files. A later one replaces it.
         self._pending: Callable[[], None] | None = None
         self._saving: Deferred[None] = succeed(None)
         self._pause: Deferred[None] = succeed(None)
         self._is_urgent = False
-        self._has_failed = False
+        #: How many writes in a row have failed.
+        self._failures = 0
 
     def load(self) -> Snapshot | None:
         """Return the saved keys, or ``None`` if there is no usable file."""
         problems: dict[Path, object] = {}
-        if states := self.files.usable(problems):
-            self._source, state = next(iter(states.items()))
-            return Snapshot(state.keys)
-        # Without the right to open the directory, every file has the same problem.
-        paths = {str(problem): path for path, problem in reversed(problems.items())}
-        for problem, path in paths.items():
-            _log.warning("ignoring the mirror's cache %s: %s", path, problem)
+        self._foreign = {}
+        if found := next(self.files.usable(problems, self._foreign), None):
+            self._source, keys = found
+            return Snapshot(keys)
+        self._source = None
+        _log_ignored(problems)
         return None
 
-    def log_use(self, reason: object) -> None:
-        """Warn that the mirror starts with the saved keys."""
-        text = "the mirror of %r starts from %s, and is not current: %s"
-        _log.warning(text, self.files.prefix, self._source, reason)
+    def log_outage(self, reason: object) -> None:
+        """Warn that the mirror starts with the saved keys, or say why it cannot."""
+        if self._source is None:
+            _log_ignored(self._foreign)
+        else:
+            text = "the mirror of %r starts from %s, and is not current: %s"
+            _log.warning(text, self.files.prefix, self._source, reason)
 
     def save(self, keys: Snapshot, cluster: str | None, index: int) -> None:
         """Write new keys soon, or the same keys again if their file is missing."""
-        now, is_new = self._reactor.seconds(), keys is not self._keys
-        is_check_due = abs(now - self._checked_at) >= _CHECK_SECONDS
-        if is_new or (is_check_due and self._saving.called):
-            self._keys, self._checked_at = keys, now
+        now = self._reactor.seconds()
+        is_new = keys is not self._keys or cluster != self._cluster
+        interval = _CHECK_SECONDS * 2 ** min(self._failures, _MAX_FAILURES)
+        is_due = abs(now - self._checked_at) >= interval and self._saving.called
+        if is_new:
+            is_due = is_due or not self._failures
+        elif self._failures >= _MAX_FAILURES:
+            return
+        if is_due:
+            self._keys, self._cluster, self._checked_at = keys, cluster, now
             self._submit(
                 lambda: self.files.save(keys.as_dict(), cluster, index),
                 is_urgent=not is_new,
@@ -129,9 +152,9 @@ class MirrorCache:
                 else:
                     change()
             except (OSError, ValueError, RuntimeError) as error:
-                if not self._has_failed:
+                if not self._failures:
                     text = "cannot write the mirror's cache %s: %s"
                     _log.warning(text, self.files.path, error)
-                self._has_failed = True
+                self._failures += 1
             else:
-                self._has_failed = False
+                self._failures = 0

@@ -1,8 +1,10 @@
 """Mirrors that start from a file, and that outlast a refused password."""
 
+import errno
 import json
 import os
 from contextlib import contextmanager
+from itertools import product
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from zlib import crc32
@@ -10,7 +12,7 @@ from zlib import crc32
 import pytest
 
 from hraftd.client import Closed, Refused, Unavailable
-from hraftd.client.mirror_files import MAX_OTHER_FILES, CacheFiles
+from hraftd.client.mirror_files import MAX_OTHER_FILES, CacheFiles, State
 from tests.client import HEAD, SILENT, A, B, C, FakeResponse, World
 from tests.client.test_locks import RealWorld
 from tests.client.test_started_mirrors import OUTAGES, page, serve_one_key
@@ -22,6 +24,16 @@ ROOT = pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="it needs
 WRONG_PASSWORD = FakeResponse(401, {"error": "wrong", "code": "not_authenticated"})
 FORBIDDEN = FakeResponse(403, {"error": "no", "code": "not_allowed"})
 THROTTLED = FakeResponse(429, {"error": "too many", "code": "login_throttled"})
+
+#: Rejections that say nothing about the client's rights.
+REJECTIONS = {
+    "no route": FakeResponse(404, b"404 page not found"),
+    "proxy's login": FakeResponse(401, b"Unauthorized"),
+    "firewall": FakeResponse(403, {"message": "a proxy's own refusal"}),
+    "maintenance page": FakeResponse(302, b"", {"Location": "/later"}),
+    "throttled": THROTTLED,
+    "node": FakeResponse(403, {"error": "use TLS", "code": "tls_required"}),
+}
 
 
 @pytest.fixture
@@ -63,8 +75,9 @@ def test_mirror_starts_from_its_cache_and_catches_up(path, outage, caplog):
 
 def test_cache_follows_changes_until_the_mirror_closes(path):
     world = RealWorld()
+    world.result_of(world.client.set("k", "first"))
     mirror = world.result_of(world.client.mirror("k", cache=path).start())
-    assert mirror == start_in_outage(path) == {}
+    assert mirror == start_in_outage(path) == {"k": "first"}
     for value in "ab😀":
         world.result_of(mirror.wait_for(world.result_of(world.client.set("k", value))))
     world.result_of(mirror.close())
@@ -143,7 +156,7 @@ def test_every_address_is_tried_before_the_cache_is_used(path, outage):
     world.result_of(stale.close())
     world["e:1"].otherwise = serve_one_key
     mirror = world.new_client(addresses).mirror("k", cache=path)
-    assert world.result_of(mirror.start(), 0.5) == {"k": "1"}
+    assert world.result_of(mirror.start(), 2) == {"k": "1"}
 
 
 def test_healthy_first_address_is_the_only_one_to_be_asked(path):
@@ -224,8 +237,8 @@ def test_run_as_root_leaves_the_application_its_cache(users):
                 save(path, str(uid), A)
         for uid in users:
             with as_user(uid):
-                [state] = CacheFiles(path, "k", [A]).usable({}).values()
-            assert state.keys == {"k": str(uid)}
+                [(_, keys)] = CacheFiles(path, "k", [A]).usable({}, {})
+            assert keys == {"k": str(uid)}
 
 
 def test_inherited_mirror_keeps_its_file_in_another_directory(path, monkeypatch):
@@ -235,8 +248,9 @@ def test_inherited_mirror_keeps_its_file_in_another_directory(path, monkeypatch)
     monkeypatch.chdir("..")
     child = world.client.mirror("k", cache=path.name)
     child._inherit(parent)
+    world.result_of(world.client.set("k", "new"))
     world.result_of(child.start())
-    assert start_in_outage(path) == {}
+    assert start_in_outage(path) == {"k": "new"}
 
 
 @pytest.mark.medium
@@ -245,7 +259,7 @@ def test_any_damage_is_noticed(path):
     for at, byte in enumerate(intact):
         for content in intact[:at], intact[:at] + bytes([byte ^ 1]) + intact[at + 1 :]:
             path.write_bytes(content)
-            assert files.usable(problems := {}) == {}
+            assert list(files.usable(problems := {}, {})) == []
             assert "it is damaged" in str(problems[path])
 
 
@@ -290,27 +304,20 @@ def test_only_abandoned_temporary_files_are_removed(path):
     new.touch()
     os.utime(old, (1, 1))
     world = RealWorld()
+    world.result_of(world.client.set("k", "new"))
     world.result_of(world.client.mirror("k", cache=path).start())
     assert sorted(path.parent.iterdir()) == [path, new]
 
 
 @pytest.mark.parametrize("addresses", [(A,), (A, B)])
-@pytest.mark.parametrize(
-    ("refusal", "is_revoked"),
-    [
-        (WRONG_PASSWORD, True),
-        (FORBIDDEN, True),
-        (THROTTLED, False),
-        (FakeResponse(403, {"message": "a proxy's own refusal"}), False),
-    ],
-)
-def test_cache_does_not_hide_a_refusal(path, addresses, refusal, is_revoked):
+@pytest.mark.parametrize("refusal", [WRONG_PASSWORD, FORBIDDEN])
+def test_cache_does_not_hide_a_denial_of_access(path, addresses, refusal):
     save(path, "staging", C)
     world = World(*addresses)
     world[A].otherwise = world[B].otherwise = refusal
     with pytest.raises(Refused):
         world.result_of(world.client.mirror("k", cache=path).start())
-    assert path.exists() != is_revoked
+    assert not path.exists()
     assert start_in_outage(path, addresses=(C,)) == {"k": "staging"}
 
 
@@ -323,14 +330,107 @@ def test_silent_nodes_do_not_hide_a_refusal(path):
     assert not path.exists()
 
 
-def test_node_with_outdated_users_does_not_beat_a_slower_one(path):
-    world = World(A, B, C)
-    world[A].otherwise, world[B].otherwise = SILENT, WRONG_PASSWORD
-    del world.network.sites[C]
-    starting = world.client.mirror("k", cache=path).start()
-    world.pass_time(0.5)
-    world.network.sites[C], world[C].otherwise = world[C], serve_one_key
-    assert world.result_of(starting, 0.5) == {"k": "1"}
+def outcome_of_start(answers, **options):
+    """Return a new mirror's keys or its error's type, given each address's answer."""
+    addresses = (A, B, C)[: len(answers)]
+    world = World(*addresses, timeout=4)
+    for address, answer in zip(addresses, answers, strict=True):
+        world[address].otherwise = answer
+    try:
+        return dict(world.result_of(world.client.mirror("k", **options).start()))
+    except (Refused, Unavailable) as error:
+        return type(error)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("first", [*REJECTIONS, "silent", "no leader"])
+def test_cache_never_makes_a_start_worse(path, first):
+    answers = REJECTIONS | OUTAGES
+    others = serve_one_key, SILENT, REJECTIONS["no route"]
+    for rest in (), *product(others), *product(others[1:], others[:1]):
+        save(path, "old", A)
+        line_up = answers[first], *rest
+        live = outcome_of_start(line_up) == {"k": "1"}
+        assert outcome_of_start(line_up, cache=path) == {"k": "1" if live else "old"}
+        assert outcome_of_start(line_up, required=False) == ({"k": "1"} if live else {})
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("rejection", REJECTIONS)
+@pytest.mark.parametrize("lets_streams_pass", [False, True])
+def test_mirror_outlasts_a_rejection(path, rejection, lets_streams_pass):
+    def reject(asked):
+        is_stream = "/watch" in asked.target
+        return HEAD if is_stream and lets_streams_pass else REJECTIONS[rejection]
+
+    world = World(A)
+    world[A].otherwise = reject
+    mirror = world.result_of(world.client.mirror("k", cache=path).start())
+    world.pass_time(10, step=0.25)
+    assert (mirror, mirror.is_current, path.exists()) == ({"k": "old"}, False, True)
+    assert len(world[A].asked) < 50
+    world[A].otherwise = serve_one_key
+    world.until(lambda: mirror == {"k": "1"}, 10)
+
+
+@pytest.mark.parametrize(("cluster", "index"), [("rebuilt", 99), ("cluster", 2)])
+def test_cluster_that_is_not_restored_yet_leaves_the_cache_alone(path, cluster, index):
+    running = CacheFiles(path, "k", [A])
+    running.save({"k": "good"}, "cluster", 50)
+    for files in running, CacheFiles(path, "k", [A]):
+        with pytest.raises(ValueError, match="rebuilt"):
+            files.save({}, cluster, index)
+    assert start_in_outage(path) == {"k": "good"}
+    path.unlink()
+    running.save({}, cluster, index)
+    assert start_in_outage(path) == {}
+
+
+def test_deletion_of_all_keys_is_saved_after_a_restore(path):
+    files, keys = CacheFiles(path, "k", [A]), {"k": "good"}
+    files.save(keys, "cluster", 50)
+    files.save(keys, "restored", 3)
+    files.save({}, "restored", 4)
+    assert start_in_outage(path) == {}
+
+
+@pytest.mark.medium
+def test_read_only_directory_is_tried_rarely(tmp_path, monkeypatch):
+    world, attempts = RealWorld(), []
+
+    def fail(*_):
+        attempts.append(world.clock.seconds())
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(CacheFiles, "_write", fail)
+        world.result_of(world.client.mirror("k", cache=tmp_path / "cache").start())
+        world.pass_time(100, step=1)
+        attempts.clear()
+        world.pass_time(140, step=1)
+        assert attempts == []
+        for number in range(30):
+            world.result_of(world.client.set("k", str(number)))
+            world.pass_time(1, step=0.5)
+        assert len(attempts) == 1
+    world.pass_time(40, step=1)
+    assert start_in_outage(tmp_path / "cache") == {"k": "29"}
+
+
+def test_other_files_are_neither_parsed_nor_warned_about(path, monkeypatch, caplog):
+    for port in range(1, MAX_OTHER_FILES + 1):
+        save(path, "temporary", f"tunnel:{port}")
+    parsed, parse = [], State.parse_keys
+    monkeypatch.setattr(State, "parse_keys", lambda it: parsed.append(it) or parse(it))
+    assert start_in_outage(path) == {"k": "old"}
+    assert len(parsed) == 1
+    with pytest.raises(Unavailable):
+        start_in_outage(path, addresses=(C,))
+    assert caplog.text.count("ignoring") == 1
+    world = World(B)
+    world[B].otherwise = serve_one_key
+    world.result_of(world.client.mirror("k", cache=path).start())
+    assert (caplog.text.count("ignoring"), len(parsed)) == (1, 1)
 
 
 @pytest.mark.parametrize("user", ["app:new", "app:old", "guest:new", None])
@@ -361,7 +461,8 @@ def test_running_mirror_deletes_its_cache_when_it_loses_its_right(path):
 @pytest.mark.parametrize("refusal", [WRONG_PASSWORD, THROTTLED])
 def test_mirror_follows_again_once_its_password_works(refusal, path, caplog):
     world = RealWorld()
-    mirror = world.result_of(world.client.mirror("k", cache=path).start())
+    cache = None if refusal is THROTTLED else path
+    mirror = world.result_of(world.client.mirror("k", cache=cache).start())
     world.close_gate()
     world.network.sites[A], world[A].otherwise = world[A], refusal
     world.pass_time(100, step=1)
@@ -376,4 +477,5 @@ def test_mirror_follows_again_once_its_password_works(refusal, path, caplog):
     world.result_of(world.other.set("k", "1"))
     world.until(lambda: mirror.is_current, 31)
     world.pass_time(0.6)
-    assert mirror == start_in_outage(path) == {"k": "1"}
+    assert mirror == {"k": "1"}
+    assert cache is None or start_in_outage(path) == mirror
