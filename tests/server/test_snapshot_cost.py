@@ -107,3 +107,23 @@ def test_log_never_outgrows_the_largest_size_of_the_data(seed: int) -> None:
         limit = max(limit, node.data_bytes)
         assert node.log_bytes <= limit
     assert len(node.snapshots) > 1
+
+
+def test_snapshot_outpaces_a_bulk_load() -> None:
+    """Otherwise a start would have to replay up to three quarters of the keys."""
+    node, loaded = Node(), 30_000
+    pairs = [(f"key{number:09}", "v") for number in range(2 * loaded)]
+    node.server.propose(encode_command(Set(tuple(pairs[:loaded]))))
+    node.group.ticks(40)
+    disk, before, added = node.group.disk("a"), len(node.snapshots), 0
+    disk.hold("snapshot")
+    node.server.take_snapshot()
+    while len(node.snapshots) == before:
+        # As many keys as a chunk has arrive while the disk is busy.
+        more = pairs[loaded + added :][:1000]
+        node.group.settled(node.server.propose(encode_command(Set(tuple(more)))))
+        added += len(more)
+        for _ in range(disk.waits("snapshot")):
+            disk.finish("snapshot")
+        node.group.ticks(1)
+    assert 0 < added < loaded / 3
