@@ -72,6 +72,8 @@ class Setting:
     nodes: int = 3
     keys: int = 1000
     value_bytes: int = 100
+    #: Whether to wait until the cluster is idle after filling it.
+    rests: bool = True
 
     @contextmanager
     def cluster(
@@ -90,13 +92,14 @@ class Setting:
             yield cluster
 
     def fill(self, system: System, cluster: Cluster, keys: int) -> None:
-        """Write the first ``keys`` keys, and wait until the cluster is idle again."""
+        """Write the first ``keys`` keys."""
         request = system.body_of_many(value_of(self.value_bytes))
         port = cluster.until_led().http
         if isinstance(port, UserPort):
             request = request.with_headers(f"Authorization: {port.authorization}")
         fill(port, request.pattern(min(keys, _FILL_KEYS)), keys)
-        cluster.until_at_rest()
+        if self.rests:
+            cluster.until_at_rest()
 
 
 @frozen

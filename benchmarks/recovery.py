@@ -105,7 +105,11 @@ class Recovery(Scenario):
 
 @frozen
 class Restart(Scenario):
-    """Fill a node through etcd's API, and start it after a kill and a clean stop."""
+    """
+    Fill a node through etcd's API, and start it after a kill and a clean stop.
+
+    The node gets no rest before either, so it has no time to catch up on snapshots.
+    """
 
     LABELS = {
         "after_kill_s": "after a kill, s",
@@ -119,11 +123,10 @@ class Restart(Scenario):
         """Return the time of each start, and the memory in use after the second."""
         if isinstance(system, Hraftd):
             system = evolve(system, features=Features(etcd_keys=True))
-        setting = Setting(nodes=1, keys=self.keys, value_bytes=16)
+        setting = Setting(nodes=1, keys=self.keys, value_bytes=16, rests=False)
         with setting.cluster(system, trial) as cluster:
             [node] = cluster.nodes
             figures = {"after_kill_s": self._restart(node, signal.SIGKILL)}
-            cluster.until_at_rest()
             figures["after_stop_s"] = self._restart(node, signal.SIGTERM)
             figures["ready_mb"] = node.child.rss_bytes() / MIB
             if (keys := count_keys(node.http)) != self.keys:
