@@ -116,7 +116,13 @@ class Operation(Fields):
     request_txn: Txn | None = None
 
     def __post_init__(self) -> None:
-        if msgspec.structs.astuple(self).count(None) != 3:
+        missing = (
+            (self.request_range is None)
+            + (self.request_put is None)
+            + (self.request_delete_range is None)
+            + (self.request_txn is None)
+        )
+        if missing != 3:
             raise ValueError("each operation must contain exactly one request")
 
     @property
