@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
+from base64 import b64encode
 from contextlib import closing
 from http.client import HTTPConnection
 from typing import TYPE_CHECKING
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.etcd_api.etcd_files import database, key_value, log, position, restore
-from tests.integration.releases import transfer_leadership_to
+from tests.integration.releases import PREVIOUS, transfer_leadership_to
 from tests.integration.test_recovery import members_file
 from tests.tools.nodes import ask_leader, until_caught_up, until_compared, write
 from tests.tools.processes import DEADLINE, command, environment, until
@@ -76,7 +77,7 @@ class Members:
         if bump:
             items[position(revision + bump)] = b""
         for node in self.nodes:
-            shutil.rmtree(node.data_dir)
+            shutil.rmtree(node.data_dir, ignore_errors=True)
             restore(node.data_dir, database(key=items), log(self.urls))
 
     def recover_copies(self, copies: Path, older: str) -> None:
@@ -136,4 +137,32 @@ def test_late_attempt_is_refused_after_a_rollback_and_an_upgrade(
                 if other.id not in rolled_back:
                     assert attempt(other, "late", since) == 409
         members.stop()
+    processes.assert_no_alarm()
+
+
+@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
+@pytest.mark.parametrize("importers", ["", "ab"])
+@pytest.mark.parametrize("bump", [0, 10**9])
+def test_import_survives_a_rollback_and_an_upgrade(
+    processes: Processes, released: Path, importers: str, bump: int
+) -> None:
+    """:param importers: the members that import with the previous release."""
+    members = Members(processes, released)
+    nodes, revision = members.nodes, 100
+    members.import_snapshot(revision, bump)
+    highest = revision + bump
+    for older in (importers, "ab", "a", ""):
+        index = members.start(older)
+        assert index > highest
+        highest = index
+        until_caught_up(nodes)
+        for node in nodes:
+            assert (node.status()["version"] == PREVIOUS) == (node.id in older)
+            key = {"key": b64encode(b"k").decode()}
+            [found] = node.ask("POST", "/v3/kv/range", key).content["kvs"]
+            assert int(found["mod_revision"]) == revision
+            assert attempt(node, "late", revision - 1) == 409
+        # Nobody asks for a snapshot, and the nodes get no time to stop.
+        for node in nodes:
+            node.kill()
     processes.assert_no_alarm()

@@ -14,6 +14,7 @@ from hraftd.kv.indexes import (
     continue_index,
     index_warnings,
     seconds_ahead,
+    timed_bump,
 )
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC).timestamp()
@@ -106,3 +107,22 @@ def test_bump_leaves_room_for_indexes_that_javascript_can_read(known: int) -> No
 def test_warnings(known: int, bump: int, expected: list[str]) -> None:
     warnings = index_warnings(known, NOW, bump)
     assert all(part in text for part, text in zip(expected, warnings, strict=True))
+
+
+# At NOW, the two clocks read 3,153,600,000,000 and 1,798,761,600,000,000.
+@pytest.mark.parametrize(
+    ("known", "bump", "now", "start"),
+    [
+        (6, 10**9, NOW, 3_153_600_000_000),
+        (6, 10**13, NOW, 11_576_800_000_003),
+        (6, 5, 1000.001, 1_000_000_006),
+        (10**13, 10**10, NOW, 10_010_000_000_000),
+        (SIXTEEN_DIGITS, 10**9, NOW, 1_798_761_600_000_000),
+        (6, 2**52 - 6, NOW, 2**52),
+    ],
+)
+def test_jump_after_an_import_is_the_same_in_every_release(
+    known: int, bump: int, now: float, start: int
+) -> None:
+    """Each member computes it, so a change would make replicas differ."""
+    assert continue_index(known, now, timed_bump(known, now, bump)) == start
