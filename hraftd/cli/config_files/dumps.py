@@ -26,8 +26,7 @@ _TRUE = Scalar("true", is_string=False)
 
 
 def is_consul_entry(node: Node) -> bool:
-    # Requiring "flags" rules out key-value lists from other tools.
-    return isinstance(node, dict) and node.keys() >= {"key", "flags", "value"}
+    return isinstance(node, dict) and "key" in node
 
 
 def from_consul(entries: list[Node]) -> Table:
@@ -36,6 +35,14 @@ def from_consul(entries: list[Node]) -> Table:
     for entry in entries:
         assert isinstance(entry, dict)
         key = _string(entry["key"], "a key")
+        # Other tools' lists have no "flags", and may only seem to hold base64.
+        for name in "flags", "value":
+            if name not in entry:
+                raise InvalidFile(
+                    f"the entry for {quoted(key)} has no {name!r} field, which the "
+                    "output of consul kv export always has",
+                    entry["key"].line,
+                )
         members.append((key, _value(key, entry)))
     return new_table(members)
 
