@@ -26,6 +26,7 @@ from hraftd.client.threaded.background import Background
 from hraftd.common.log_escaping import escape_record
 from hraftd.common.reactor_patches import install_epoll_loop
 from hraftd.common.redaction import redact_setting
+from hraftd.replicated.runtime.options import MemberOptions
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -124,12 +125,10 @@ def parse_settings(
     :raises ValueError: for an invalid value.
     """
     options = Options()
-    known = {option.rstrip("=") for option in options.longOpt}
-    known -= {"help", "version", "inmem", "log-level", "log-format"}
     words = []
     for name, value in given.items():
         option = name.replace("_", "-")
-        if option not in known:
+        if option.replace("-", "_") not in MemberOptions.__optional_keys__:
             raise TypeError(f"unknown member option {name!r}")
         if name in ("haddr", "raddr") and isinstance(value, str):
             value = _with_port(value)
