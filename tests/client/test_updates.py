@@ -1,0 +1,103 @@
+"""Concurrent calls of ``update``, against a real node in memory."""
+
+from collections import Counter
+
+import pytest
+from twisted.internet.defer import CancelledError, Deferred, DeferredList, gatherResults
+
+from hraftd.client import Closed, Unavailable
+from hraftd.client.transport.waiters import sleep
+from tests.client.test_lock_order import distant_client
+from tests.client.test_locks import RealWorld
+
+
+class Increment:
+    calls = 0
+
+    def __call__(self, old):
+        self.calls += 1
+        return str(int(old or 0) + 1)
+
+
+@pytest.mark.medium
+def test_updates_of_one_client_take_turns_in_order():
+    world, increment, count = RealWorld(), Increment(), 300
+    updates = [world.client.update("n", increment) for _ in range(count)]
+    results = world.result_of(gatherResults(updates))
+    assert [int(each.value) for each in results] == list(range(1, count + 1))
+    assert increment.calls == count
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("work", [0, 0.05])
+def test_separate_clients_waste_few_attempts_and_none_is_starved(work):
+    world, increment, made = RealWorld(), Increment(), Counter()
+    clients, end = 8, world.clock.seconds() + 6
+
+    async def change(old):
+        await sleep(world.clock, work)
+        return increment(old)
+
+    async def loop(number):
+        client = distant_client(world, 0.01)
+        while world.clock.seconds() < end:
+            await client.update("n", change)
+            made[number] += world.clock.seconds() < end
+            made["all"] += 1
+
+    loops = [Deferred.fromCoroutine(loop(number)) for number in range(clients)]
+    world.result_of(gatherResults(loops, consumeErrors=True))
+    assert int(world.get("n").value) == made["all"]
+    assert increment.calls <= 4 * made["all"]
+    assert all(made[number] > 1 for number in range(clients))
+
+
+def test_function_may_wait_for_another_update_of_its_key():
+    world, seen = RealWorld(), []
+
+    async def change(old):
+        seen.append(old)
+        if old is None:
+            await world.client.update("n", lambda _: "inner")
+        return f"{old} outer"
+
+    assert world.result_of(world.client.update("n", change), 8).value == "inner outer"
+    assert seen == [None, "inner"]
+
+
+def test_function_that_hangs_delays_only_its_key_and_only_for_a_second():
+    world = RealWorld()
+    hanging = world.client.update("n", lambda _: Deferred())
+    world.result_of(world.client.update("m", Increment()), 0.05)
+    with pytest.raises(Unavailable, match="timed out updating 'n'"):
+        world.result_of(world.client.update("n", Increment(), timeout=0.3), 0.3)
+    assert world.result_of(world.client.update("n", Increment()), 1).value == "1"
+    hanging.cancel()
+    with pytest.raises(CancelledError):
+        world.result_of(hanging)
+
+
+@pytest.mark.medium
+def test_updates_beyond_capacity_fail_cleanly_while_the_rest_succeed():
+    world, updates = RealWorld(), []
+    client = distant_client(world, 0.02)
+    for _ in range(300):
+        updates.append(client.update("n", Increment(), timeout=1))
+        updates[-1].addErrback(lambda failure: failure.trap(Unavailable) and None)
+        world.pass_time(0.01, step=0.01)
+    results = world.result_of(gatherResults(updates))
+    assert any(results[-20:])
+    assert not all(results)
+    assert int(world.get("n").value) == sum(map(bool, results))
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("closes", [False, True])
+def test_long_queue_ends_if_functions_fail_or_the_client_is_closed(closes):
+    world = RealWorld()
+    updates = [world.client.update("n", lambda _: 1 // 0) for _ in range(400)]
+    if closes:
+        world.client.close()
+    results = world.result_of(DeferredList(updates, consumeErrors=True))
+    expected = (CancelledError, Closed) if closes else (ZeroDivisionError,)
+    assert all(failure.check(*expected) for _, failure in results)
