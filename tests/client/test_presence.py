@@ -6,7 +6,11 @@ from io import BytesIO
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from twisted.internet.defer import Deferred
 
+from hraftd.client import ChangedAt, HasValue, Set
+from hraftd.client.transport.waiters import sleep
+from hraftd.gateway.writes.version_gate import VersionGate
 from tests.client import LOST, RENEWED, A, FakeResponse, World, found
 from tests.client.test_locks import RealWorld, leave, take
 
@@ -71,6 +75,81 @@ def test_key_is_removed_after_it_was_registered_again() -> None:
     assert world.get("k") is None
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize("has_predecessor", [False, True])
+def test_renewals_leave_the_index_alone_even_across_an_outage(has_predecessor) -> None:
+    world = RealWorld()
+    if has_predecessor:
+        register(world)
+        world.pass_time(0.4)
+    presence = register(world)
+    index = world.get("k").index
+    assert_stays(world, 2 * TTL)
+    world.close_gate()
+    world.pass_time(0.1 if has_predecessor else TTL / 3)
+    world.open_gate()
+    assert_stays(world, 2 * TTL)
+    assert world.get("k").index == index
+    leave(world, presence)
+    assert world.get("k") is None
+
+
+async def renew_like_an_earlier_release(world: RealWorld) -> None:
+    """Renew by writing, and take the key back if its index stays the same."""
+    client = world.new_client((A,))
+    index, delay = await client.set("k", "v", ttl=TTL), TTL / 3
+    while True:
+        await sleep(world.clock, delay)
+        is_unchanged = HasValue("k", "v"), ChangedAt("k", index)
+        await client.transact(is_unchanged, [Set("k", "v", TTL)])
+        current = await client.get("k")
+        delay = TTL / 3 if current.ttl > TTL - 0.01 else current.ttl / 2
+        index = current.index
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("overlap", [0, 1.2, 3, 7])
+def test_successor_takes_over_from_an_earlier_release(overlap: float) -> None:
+    world = RealWorld()
+    old = Deferred.fromCoroutine(renew_like_an_earlier_release(world))
+    world.pass_time(0.5)
+    new = register(world)
+    assert_stays(world, overlap)
+    old.addErrback(lambda _: None).cancel()
+    assert_stays(world, TTL)
+    index = world.get("k").index
+    assert_stays(world, TTL)
+    assert world.get("k").index == index
+    leave(world, new)
+    assert world.get("k") is None
+
+
+@pytest.mark.medium
+def test_predecessor_leaves_the_key_of_a_successor_that_has_paused() -> None:
+    world = RealWorld()
+    old = register(world)
+    world.pass_time(0.5)
+    new = register(world)
+    assert_stays(world, 2 * TTL)
+    new._stop_renewing()
+    assert_stays(world, 2 * TTL)
+    leave(world, old)
+    assert world.get("k") is not None
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("ttl", [1, TTL, 60])
+def test_key_is_rewritten_while_a_member_may_lack_expire(ttl, monkeypatch) -> None:
+    monkeypatch.setattr(VersionGate, "allows", lambda _, version: version < 4)
+    world = RealWorld()
+    presence = register(world, ttl)
+    for _ in range(40):
+        world.pass_time(ttl / 20, step=ttl / 100)
+        assert world.get("k") is not None
+    leave(world, presence)
+    assert world.get("k") is None
+
+
 def restore_latest_backup(world: RealWorld) -> None:
     backup = BytesIO()
     world.result_of(world.other.backup(backup.write))
@@ -108,11 +187,14 @@ def deletions(world: World) -> list[ReceivedRequest]:
     return [asked for asked in world.asked if b'"delete"' in asked.body]
 
 
-def test_exit_waits_for_the_index_of_a_renewal_in_flight() -> None:
+EXPIRED = FakeResponse(200, {"index": 3, "ran": "else", "results": [{"value": None}]})
+
+
+def test_exit_waits_for_the_index_of_a_write_in_flight() -> None:
     world = World(A)
-    world[A].script.extend([renewed_at(2), LOST, renewed_at(77), RENEWED])
+    world[A].script.extend([renewed_at(2), EXPIRED, LOST, renewed_at(77), RENEWED])
     presence = take(world, world.client.present("k", "v", TTL))
-    world.until(lambda: len(world.asked) == 2)
+    world.until(lambda: len(world.asked) == 3)
     start = world.clock.seconds()
     leave(world, presence)
     [deletion] = deletions(world)
@@ -120,11 +202,12 @@ def test_exit_waits_for_the_index_of_a_renewal_in_flight() -> None:
     assert world.clock.seconds() - start < TTL / 6
 
 
-def test_exit_takes_at_most_the_ttl_if_a_renewal_hangs() -> None:
+@pytest.mark.parametrize("earlier", [[], [EXPIRED]])
+def test_exit_takes_at_most_the_ttl_if_a_renewal_hangs(earlier) -> None:
     world = World(A)
-    world[A].script.append(renewed_at(2))
+    world[A].script.extend([renewed_at(2), *earlier])
     presence = take(world, world.client.present("k", "v", TTL))
-    world.until(lambda: len(world.asked) == 2)
+    world.until(lambda: len(world.asked) == 2 + len(earlier))
     world.result_of(presence.__aexit__(None), TTL + 0.1)
     asked = len(world.asked)
     world.pass_time(20)
@@ -136,18 +219,19 @@ def test_write_after_an_unknown_outcome_is_adopted_unless_another_renews_it(
     has_successor: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = World(A, timeout=1)
-    world[A].script.append(renewed_at(2))
+    world[A].script.extend([renewed_at(2), EXPIRED])
     world[A].otherwise = LOST
     presence = take(world, world.client.present("k", "v", TTL))
     world.until(lambda: "could not renew" in caplog.text)
     world[A].script.extend(written_at(55))
     world.until(lambda: not world[A].script)
-    world[A].script.extend(written_at(66) if has_successor else [renewed_at(66)])
+    adopted = [*written_at(55), renewed_at(66)]
+    world[A].script.extend(written_at(66) if has_successor else adopted)
     world[A].otherwise = RENEWED
     asked = len(world.asked)
     world.pass_time(TTL / 3 + 0.1)
     assert len(world.asked) == asked, "a successor gets time for its renewal"
     world.until(lambda: not world[A].script)
-    assert b"55" in world.asked[asked].body
+    assert (b"55" in world.asked[-1].body) != has_successor
     leave(world, presence)
     assert len(deletions(world)) == (0 if has_successor else 1)
