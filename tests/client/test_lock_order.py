@@ -1,7 +1,6 @@
 """Waiters get a lock in the order of their requests."""
 
 from contextlib import asynccontextmanager
-from itertools import pairwise
 from random import Random
 from unittest.mock import Mock
 
@@ -180,7 +179,9 @@ def test_shared_renewal_leaves_no_entry_behind_and_wakes_on_failure(is_refused):
 
 @pytest.mark.medium
 @pytest.mark.parametrize("spread", [1, 5, 10**9])
-def test_search_finds_the_entry_ahead_among_ties_and_other_keys(spread, monkeypatch):
+def test_search_finds_the_entry_two_ahead_among_ties_and_other_keys(
+    spread, monkeypatch
+):
     monkeypatch.setattr(queue_reader, "_FIRST_PAGE", 3)
     world, rng = RealWorld(), Random(spread)
     keys = sorted(
@@ -190,8 +191,8 @@ def test_search_finds_the_entry_ahead_among_ties_and_other_keys(spread, monkeypa
     others = [f"{key}/{number}" for key in keys[::7] for number in range(4)]
     world.result_of(world.client.set_all(dict.fromkeys(keys + others, "")))
     reader = queue_reader.QueueReader(world.client, "q/")
-    for ahead, key in list(pairwise(keys))[::3]:
-        assert world.result_of(reader.predecessor(key, keys[0])) == ahead
+    for ahead, key in zip(keys[::3], keys[2::3], strict=False):
+        assert world.result_of(reader.two_ahead(key, keys[0])) == ahead
 
 
 @pytest.mark.parametrize("may_use_queue", [True, False])
@@ -246,3 +247,83 @@ def test_waiter_ignores_other_keys_that_begin_with_the_name_of_its_lock():
     assert world.result_of(world.client.list("job/waiting/")).items == entries
     leave(world, holder)
     assert world.result_of(waiting, 0.1)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "kinds", ["DS", "SDS", "LDL", "SSSDS", "S" * 17 + "DS", "LMDM"]
+)
+@pytest.mark.parametrize("seconds", [0, 0.3])
+def test_one_dead_waiter_costs_about_a_second(kinds, seconds, monkeypatch):
+    world, granted, times = RealWorld(), [], []
+    # No renewal falls due, so only a watch can show the stall.
+    monkeypatch.setattr(lock_queue, "LONGEST_PAUSE", 20)
+
+    class Work:
+        def __await__(self):
+            times.append(world.clock.seconds())
+            return sleep(world.clock, seconds).__await__()
+
+    holder = take(world, world.client.lock("job", 60))
+    queue_up(world, kinds, granted, monkeypatch, Work())
+    times.append(world.clock.seconds())
+    leave(world, holder)
+    live = [place for place, kind in enumerate(kinds) if kind != "D"]
+    world.until(lambda: len(granted) == len(live), 15)
+    assert granted == live
+    assert 1 <= times[-1] - times[-2] - seconds * (len(live) > 1) < 1.5
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("seed", range(12))
+def test_request_is_refused_only_while_the_lock_is_held(seed):
+    """Waiters arrive and die at random, and the holder leaves at some point."""
+    world, rng, verdicts = RealWorld(), Random(seed), []
+    holder = take(world, world.client.lock("job", 60))
+    world.clock.callLater(rng.uniform(0.5, 2), holder.release)
+
+    async def request(client):
+        lock = client.lock("job", 60, wait=rng.uniform(0.1, 2.5))
+        if await lock.acquire():
+            verdicts.append(True)
+        else:
+            verdicts.append(world.node.store.get("job") is not None)
+
+    for _ in range(rng.randrange(4)):
+        add_dead_waiter(world, "job")
+    clients = world.other, world.other, world.new_client((A,))
+    requests = [Deferred.fromCoroutine(request(client)) for client in clients]
+    world.result_of(gatherResults(requests, consumeErrors=True), 2.6)
+    assert all(verdicts)
+
+
+def test_last_attempt_ends_soon_if_the_cluster_has_gone_meanwhile():
+    world = RealWorld()
+    take(world, world.client.lock("job", 60))
+    waiting = world.other.lock("job", 60, wait=1).acquire()
+    world.pass_time(0.5)
+    world.close_gate()
+    assert world.result_of(waiting, 1.7) is False
+
+
+@pytest.mark.medium
+def test_waiters_that_give_up_do_not_slow_a_busy_lock():
+    def count_turns(wait):
+        world, turns = RealWorld(), []
+        end = world.clock.seconds() + 2.5
+
+        async def loop(number):
+            lock = distant_client(world, 0.01).lock("job", 15, wait=wait)
+            await sleep(world.clock, number * 0.04)
+            while world.clock.seconds() < end:
+                if await lock.acquire():
+                    turns.append(world.clock.seconds())
+                    await sleep(world.clock, 0.05)
+                    await lock.release()
+
+        world.result_of(
+            gatherResults([Deferred.fromCoroutine(loop(n)) for n in range(9)])
+        )
+        return sum(time < end for time in turns)
+
+    assert count_turns(0.4) >= 0.9 * count_turns(None)

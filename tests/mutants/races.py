@@ -84,17 +84,17 @@ RACE_MUTANTS = (
     Mutant(
         "the cleanup after a cancelled acquisition overtakes its request",
         "hraftd.client.locks",
-        "                later.addCallback(lambda _: taking)\n",
+        "                later.addCallback(lambda _: request.pending)\n",
         "",
         "hraftd",
         test=_LOCKS,
     ),
     Mutant(
         "a lock adopts the key that its earlier use has left",
-        "hraftd.client.locks",
-        "elif found.value == self._value:\n",
-        "elif parse_holder(found.value) == self._holder:\n"
-        "                    self._value = found.value\n",
+        "hraftd.client.locking.acquisition",
+        "if found is not None and found.value == self._value:\n",
+        "if found is not None and found.value[32:] == self._value[32:]:\n"
+        "            self._value = found.value\n",
         "hraftd",
         test=_LOCKS,
     ),

@@ -132,9 +132,9 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a lock that does not wait gives up on the cluster after a second",
-        "client.locks",
-        "left = self._timeout",
-        "left = max(left, 1.0)",
+        "client.locking.acquisition",
+        "if self._entry.key and self._other is not None:",
+        "if True:",
     ),
     _bug(
         "a watch fails at the first node that has discarded its changes",
@@ -203,8 +203,8 @@ WHOLE_MUTANTS = (
     _bug(
         "the advice after a wrong recovery leads in a circle",
         "server.identity.cluster_ids",
-        '"start over: stop all nodes, recover the node whose data you want to keep ',
-        '"restart the nodes, and recover the node whose data you want to keep ',
+        "stop all nodes, recover the node whose data you want to keep ",
+        "restart the nodes, and recover the node whose data you want to keep ",
         only="botch recovery",
         seconds=5.0,
     ),

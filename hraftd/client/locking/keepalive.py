@@ -19,7 +19,7 @@ from hraftd.client.errors import HraftdError
 from hraftd.client.failover.retry import Call
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.messages.validation import query
-from hraftd.client.responses import VersionedValue, page
+from hraftd.client.responses import Item, VersionedValue, page
 from hraftd.client.transactions import ChangedAt, Delete, Get, as_body, parse_result
 
 if TYPE_CHECKING:
@@ -36,6 +36,14 @@ if TYPE_CHECKING:
 #: In seconds, because a timeout must be positive.
 _SHORTEST_TIMEOUT = 0.01
 
+#: How a semaphore's marker begins (:mod:`hraftd.client.locking.targets`).
+MARKER = "hraftd semaphore "
+
+
+def slots_of(name: str) -> str:
+    """Return the prefix of a semaphore's slots."""
+    return f"{name}/slots/"
+
 
 @frozen
 class Removal:
@@ -48,6 +56,8 @@ class Removal:
     flag: str | None = None
     #: An entry of that queue. If it still exists, the queue need not be listed.
     successor: str | None = None
+    #: The marker of the key's semaphore, to remove if that is no longer in use.
+    marker: str | None = None
 
     async def send(self, client: KeyIterators, timeout: float) -> str | None:
         """
@@ -70,6 +80,8 @@ class Removal:
             has_waiter = outcome.succeeded and self.successor and outcome.results[-1]
             if self.flag is not None and not has_waiter:
                 await _remove_unused_flag(client, self.flag, deadline)
+            if self.marker is not None and not has_waiter:
+                await remove_marker(client, self.marker, deadline)
         if session.is_closed:
             await session.connections.close()
         return found.value if isinstance(found, VersionedValue) else None
@@ -92,17 +104,41 @@ def _transaction(
 
 async def _remove_unused_flag(client: KeyIterators, flag: str, deadline: float) -> None:
     """Remove a queue's flag, unless there is a waiter or one arrives meanwhile."""
-    session = client._session
-
-    def left() -> float:
-        return max(deadline - session.seconds(), _SHORTEST_TIMEOUT)
-
     # This prefix covers the entries too, and they sort before the flag.
-    parameters = query(prefix=flag.removesuffix("~"), limit="1", level="linearizable")
+    first = await _first_item(client, flag.removesuffix("~"), deadline)
+    if first is not None and first.key == flag:
+        await _remove_if_unchanged(client, first, deadline)
+
+
+async def remove_marker(client: KeyIterators, name: str, deadline: float) -> bool:
+    """Remove a semaphore's marker, and return true, unless a slot is held."""
+    # The marker is read first, since any later holder changes it.
+    marker = await _first_item(client, name, deadline)
+    if marker is None or marker.key != name or not marker.value.startswith(MARKER):
+        return True
+    if await _first_item(client, slots_of(name), deadline) is not None:
+        return False
+    await _remove_if_unchanged(client, marker, deadline)
+    return True
+
+
+async def _first_item(
+    client: KeyIterators, prefix: str, deadline: float
+) -> Item | None:
+    session = client._session
+    parameters = query(prefix=prefix, limit="1", level="linearizable")
     request = Request(RequestKind.READ, "GET", "/key", parameters)
-    listing = Call(request, page, left(), is_renewal=True)
-    items = (await session.attempts(listing, session.waiter)).items
-    if items and items[0].key == flag:
-        is_unchanged = ChangedAt(flag, items[0].index)
-        removal = _transaction(client, is_unchanged, [Delete(flag)], [], left())
-        await session.attempts(removal, session.waiter)
+    listing = Call(request, page, _left(client, deadline), is_renewal=True)
+    return next(iter((await session.attempts(listing, session.waiter)).items), None)
+
+
+async def _remove_if_unchanged(
+    client: KeyIterators, item: Item, deadline: float
+) -> None:
+    is_unchanged, timeout = ChangedAt(item.key, item.index), _left(client, deadline)
+    removal = _transaction(client, is_unchanged, [Delete(item.key)], [], timeout)
+    await client._session.attempts(removal, client._session.waiter)
+
+
+def _left(client: KeyIterators, deadline: float) -> float:
+    return max(deadline - client._session.seconds(), _SHORTEST_TIMEOUT)

@@ -1,0 +1,278 @@
+"""Semaphores, against a real node in memory, and with each client on a real one."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from random import Random
+
+import pytest
+from twisted.internet.defer import Deferred, gatherResults
+
+from hraftd import AsyncClient, Client
+from hraftd.client import LockLost, NotAcquired, Refused, Set
+from hraftd.client.transport.waiters import sleep
+from tests.client import A
+from tests.client.test_lock_order import distant_client
+from tests.client.test_locks import RealWorld, leave, take
+
+
+def semaphore(world, limit=2, ttl=60, **options):
+    return world.new_client((A,)).semaphore("pool", limit, ttl, **options)
+
+
+def kill(held):
+    held._client._session.connections.exchange = lambda *_: Deferred()
+
+
+def keys(world):
+    world.pass_time(0.1)
+    return [item.key for item in world.result_of(world.client.list("pool")).items]
+
+
+def test_limit_admits_that_many_holders_and_no_more():
+    world = RealWorld()
+    holders = [take(world, semaphore(world, 3, wait=0)) for _ in range(3)]
+    assert {each.slot for each in holders} == {0, 1, 2}
+    for wait in 0, 0.3:
+        with pytest.raises(NotAcquired, match="'pool' has no free slot"):
+            take(world, semaphore(world, 3, wait=wait))
+    waiter = semaphore(world, 3)
+    waiting = waiter.acquire()
+    world.pass_time(0.1)
+    leave(world, holders.pop(1))
+    assert world.result_of(waiting, 0.05)
+    assert waiter.token > holders[-1].token
+    for each in (*holders, waiter):
+        leave(world, each)
+    assert keys(world) == []
+
+
+@pytest.mark.medium
+def test_simultaneous_requests_that_do_not_wait_fill_every_slot():
+    world, limit = RealWorld(), 12
+    clients = [distant_client(world, 0.01) for _ in range(limit + 3)]
+    requests = [it.semaphore("pool", limit, 60, wait=0).acquire() for it in clients]
+    assert sum(world.result_of(gatherResults(requests))) == limit
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("seed", range(6))
+def test_looping_holders_keep_the_limit_and_their_order(seed):
+    world, rng = RealWorld(), Random(seed)
+    limit, inside, sizes, granted, tokens = rng.choice((1, 2, 3)), set(), [], [], {}
+
+    async def loop(client):
+        held = client.semaphore("pool", limit, 3)
+        for _ in range(3):
+            asked = world.clock.seconds()
+            async with held:
+                # It takes a few requests and steps of the clock to queue.
+                assert max(granted, default=0) < asked + 0.15
+                granted.append(asked)
+                assert held.slot not in inside
+                assert held.token > tokens.get(held.slot, 0)
+                tokens[held.slot] = held.token
+                inside.add(held.slot)
+                sizes.append(len(inside))
+                await sleep(world.clock, rng.choice((0, 0.4, 1.2)))
+                inside.remove(held.slot)
+
+    shared = distant_client(world, 0)
+    clients = [shared] * 3 + [distant_client(world, it) for it in (0, 0, 0.01, 0.01)]
+    loops = [Deferred.fromCoroutine(loop(client)) for client in clients]
+    world.result_of(gatherResults(loops, consumeErrors=True))
+    assert max(sizes) == limit
+    assert keys(world) == []
+
+
+@pytest.mark.medium
+def test_dead_holders_slot_passes_on_and_its_condition_fails():
+    world = RealWorld()
+    live, dead = (take(world, semaphore(world, ttl=3)) for _ in range(2))
+    guarded = dead.guard(Deferred())
+    kill(dead)
+    successor = take(world, semaphore(world))
+    with pytest.raises(LockLost):
+        world.result_of(guarded, 0)
+    assert (successor.slot, live.is_held) == (dead.slot, True)
+    for held, holds in (dead, False), (live, True), (successor, True):
+        fenced = world.client.transact([held.condition], [Set("result", "")])
+        assert world.result_of(fenced).succeeded == holds
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("place", range(3))
+def test_dead_waiter_leaves_a_slot_unused_for_about_a_second(place):
+    world = RealWorld()
+    holders = [take(world, semaphore(world, 3)) for _ in range(3)]
+    waiters = [semaphore(world, 3) for _ in range(4)]
+    for waiter in waiters:
+        waiter.acquire()
+        world.pass_time(0.1)
+    kill(waiters.pop(place))
+    for holder in holders:
+        holder.release()
+    world.until(lambda: all(each.is_held for each in waiters), 1.5)
+    tokens = [each.token for each in waiters]
+    assert tokens == sorted(tokens)
+
+
+@pytest.mark.medium
+def test_waiters_keep_their_order_through_an_outage():
+    world = RealWorld(timeout=1)
+    holder = take(world, semaphore(world, 1))
+    waiters = [semaphore(world, 1) for _ in range(3)]
+    for waiter in waiters:
+        waiter.acquire()
+        world.pass_time(0.1)
+    world.close_gate()
+    world.pass_time(7)
+    world.open_gate()
+    world.pass_time(2)
+    for waiter in waiters:
+        leave(world, holder)
+        world.until(lambda waiter=waiter: waiter.is_held, 0.5)
+        holder = waiter
+
+
+def test_slot_is_adopted_if_the_response_that_granted_it_was_lost():
+    world = RealWorld()
+    take(world, semaphore(world, 2))
+    leaving, waiter = take(world, semaphore(world, 2)), semaphore(world, 2)
+    waiting = waiter.acquire()
+    world.pass_time(0.1)
+    slot = leaving.condition.key
+    granted = Set(slot, waiter.condition.value, 60)
+    world.result_of(world.client.transact([], [granted]))
+    assert world.result_of(waiting, 5.1)
+    assert waiter.condition.key == slot
+
+
+@pytest.mark.parametrize("limits", [(2, 3), (3, 2)])
+def test_clients_that_disagree_about_the_limit_are_refused(limits):
+    world = RealWorld()
+    clients = [distant_client(world, 0.01) for _ in limits]
+    pair = [it.semaphore("pool", n, 60) for it, n in zip(clients, limits, strict=True)]
+    first, second = (each.acquire() for each in pair)
+    assert world.result_of(first)
+    old, new = limits
+    with pytest.raises(Refused, match=f"{old}, not {new}.*previous_limit={old}"):
+        world.result_of(second)
+    leave(world, pair[0])
+    assert world.result_of(pair[1].acquire())
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(("old", "new"), [(2, 4), (4, 2)])
+def test_limit_changes_in_a_rolling_deployment(old, new):
+    world = RealWorld()
+
+    def fill(limit, **options):
+        candidates = [semaphore(world, limit, wait=0, **options) for _ in range(5)]
+        return [each for each in candidates if world.result_of(each.acquire())]
+
+    before = fill(old)
+    leave(world, before.pop(min(range(old), key=lambda it: before[it].slot)))
+    during = fill(new, previous_limit=old)
+    assert len(before) + len(during) == max(old, new)
+    with pytest.raises(Refused):
+        fill(new)
+    for each in before:
+        leave(world, each)
+    stragglers = fill(old)
+    assert len(stragglers) + len(during) <= max(old, new)
+    for each in stragglers:
+        leave(world, each)
+    assert len(during) + len(fill(new)) == new
+
+
+@pytest.mark.parametrize("wait", [0, None])
+def test_name_serves_either_a_lock_or_a_semaphore_at_a_time(wait):
+    world = RealWorld()
+    lock, slot = world.other.lock("pool", 60, wait=wait), semaphore(world, wait=wait)
+    for user, other, use in (lock, slot, "a lock"), (slot, lock, "a semaphore"):
+        take(world, user)
+        with pytest.raises(Refused, match=f"in use as {use}"):
+            world.result_of(other.acquire(), 0.1)
+        leave(world, user)
+    assert keys(world) == []
+
+
+def test_ordinary_key_is_not_overwritten():
+    world = RealWorld()
+    world.result_of(world.client.set("pool", "data"))
+    with pytest.raises(Refused, match="an ordinary key"):
+        take(world, semaphore(world))
+    assert (keys(world), world.get("pool").value) == (["pool"], "data")
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("limit", [None, 5])
+def test_name_is_free_for_any_use_after_its_last_holder_has_died(limit):
+    world = RealWorld()
+    kill(take(world, semaphore(world, ttl=1)))
+    world.pass_time(2)
+    lock = world.other.lock("pool", 9, wait=0)
+    leave(world, take(world, semaphore(world, limit, wait=0) if limit else lock))
+    assert keys(world) == []
+
+
+def test_cancelled_request_leaves_nothing_behind():
+    world = RealWorld()
+    for steps in range(6):
+        acquiring = (
+            held := distant_client(world, 0.01).semaphore("pool", 2, 9)
+        ).acquire()
+        for _ in range(steps):
+            world.network.settle(0.01)
+        acquiring.cancel()
+        acquiring.addCallbacks(lambda _, held=held: held.release(), lambda _: None)
+        world.pass_time(0.3, step=0.01)
+        assert keys(world) == []
+
+
+def test_object_holds_one_slot_at_a_time():
+    world = RealWorld()
+    held = semaphore(world, wait=0)
+    with pytest.raises(LockLost, match="not been acquired"):
+        _ = held.slot
+    take(world, held)
+    with pytest.raises(NotAcquired, match="an object for each thread or task"):
+        take(world, held)
+
+
+@pytest.mark.parametrize("limit", [0, -1, 1001, 2.0, "2", True])
+def test_invalid_limit_is_rejected_at_once(limit):
+    client = RealWorld().client
+    for limits in {"limit": limit}, {"limit": 1000, "previous_limit": limit}:
+        with pytest.raises((TypeError, ValueError), match="limit must be"):
+            client.semaphore("pool", ttl=9, **limits)
+
+
+@pytest.mark.medium
+def test_threads_hold_slots_together(address):
+    limit = 3
+    together = threading.Barrier(limit, timeout=60)
+
+    def work(_):
+        with client.semaphore("threads", limit, 15) as held:
+            together.wait()
+            return held.guard(lambda: held.slot)
+
+    with Client(address) as client, ThreadPoolExecutor(2 * limit) as pool:
+        assert sorted(pool.map(work, range(2 * limit))) == [0, 0, 1, 1, 2, 2]
+
+
+@pytest.mark.medium
+def test_asyncio_tasks_hold_slots_together(address):
+    async def work(client, together):
+        async with client.semaphore("tasks", together.parties, 15) as held:
+            await held.guard(together.wait())
+            return held.slot
+
+    async def main():
+        together = asyncio.Barrier(2)
+        async with AsyncClient(address) as client:
+            return await asyncio.gather(*(work(client, together) for _ in range(4)))
+
+    assert sorted(asyncio.run(main())) == [0, 0, 1, 1]
