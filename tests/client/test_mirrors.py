@@ -19,6 +19,7 @@ from twisted.logger import capturedLogs
 from hraftd.client import Client, Closed, Refused, aio, blocking
 from tests.client import HEAD, A, B, FakeResponse, World, done
 from tests.client.test_recipes import RECIPES
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -319,3 +320,18 @@ def test_client_logs_each_node_failure_and_recovery_once(caplog: Any) -> None:
         f"{A} is responding again",
         f"{A} is the leader",
     ]
+
+
+@pytest.mark.medium
+def test_blocking_watch_can_be_polled(address: str) -> None:
+    with blocking.Client(address) as client:
+        with client.watch("polled/") as watch:
+            assert [watch.poll(0), watch.poll("10ms")] == [None, None]
+            index = client.set("polled/a", "1")
+            assert until(lambda: watch.poll(0)).index == index
+            index = client.set("polled/a", "2")
+            assert next(watch).index == index
+            with pytest.raises(ValueError, match="timeout"):
+                watch.poll(-1)
+        with pytest.raises(Closed):
+            watch.poll(5)

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from inspect import signature
 from typing import TYPE_CHECKING, get_args
 
 import pytest
 
+from hraftd.cli.node.options import Options
+from hraftd.client import Client
 from hraftd.client.messages.validation import Level
+from hraftd.client.options import ClientOptions
 from hraftd.common.parsing import READ_LEVELS
+from hraftd.replicated.runtime.options import MemberOptions
 from tests.tools.processes import ROOT
 
 if TYPE_CHECKING:
@@ -21,6 +26,7 @@ from typing import assert_type
 
 import hraftd
 from hraftd.client import Client, Elected, Event, Found, Item, aio, blocking
+from hraftd.replicated import Member
 
 
 def wait(client: blocking.Client) -> None:
@@ -40,7 +46,11 @@ def wait(client: blocking.Client) -> None:
     assert_type(client.mirror("a/").start(), blocking.Mirror)
     assert_type(blocking.Client.from_env(level="weak"), blocking.Client)
     client.get("a", levle="none")  # type: ignore[call-arg]
-    assert_type(hraftd.Client(level=input()), blocking.Client)
+    assert_type(aio.Client.from_env(timeout=5), aio.Client)
+    blocking.Client.from_env(timeuot=5)  # type: ignore[call-arg]
+    client.get("a", level="linearisable")  # type: ignore[arg-type]
+    Member(dict, data=None, haddr="localhost:0", expect=3)
+    Member(dict, data=None, hadr="localhost:0")  # type: ignore[call-arg]
     hraftd.Clients()  # type: ignore[attr-defined]
     if client.delete("a"):  # type: ignore[truthy-bool]
         client.get(8)  # type: ignore[arg-type]
@@ -89,5 +99,14 @@ def test_type_checker_sees_argument_and_return_types_of_the_clients(
 
 
 def test_type_of_level_lists_every_read_level() -> None:
-    literal, _ = get_args(Level)
-    assert get_args(literal) == READ_LEVELS
+    assert get_args(Level) == READ_LEVELS
+
+
+def test_type_of_client_options_lists_every_argument() -> None:
+    assert ClientOptions.__optional_keys__ == signature(Client).parameters.keys()
+
+
+def test_type_of_member_options_lists_every_option() -> None:
+    from_command_line = {it.rstrip("=").replace("-", "_") for it in Options().longOpt}
+    only_for_commands = {"help", "version", "inmem", "log_level", "log_format"}
+    assert MemberOptions.__optional_keys__ == from_command_line - only_for_commands
