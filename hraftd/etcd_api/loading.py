@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hraftd.common.etcd_version import DEFAULT_ETCD_VERSION
+
 if TYPE_CHECKING:
     from hraftd.etcd_api.api import EtcdAPI
     from hraftd.web.context import SiteContext
 
 
-def load_etcd_api(context: SiteContext) -> EtcdAPI:
-    """Create a site's etcd API."""
+def load_etcd_api(context: SiteContext, version: str = DEFAULT_ETCD_VERSION) -> EtcdAPI:
+    """Create a site's etcd API, which reports a version of etcd."""
     from hraftd.etcd_api.api import EtcdAPI
 
     def load_grpc() -> object:
@@ -19,5 +21,5 @@ def load_etcd_api(context: SiteContext) -> EtcdAPI:
 
         return GrpcService(api, context)
 
-    api = EtcdAPI(context, load_grpc)
+    api = EtcdAPI(context, load_grpc, version)
     return api

@@ -148,7 +148,8 @@ MESSAGES = {
         _HEADER,
         "2 version string, 3 dbSize int64, 4 leader uint64, 5 raftIndex uint64",
         "6 raftTerm uint64, 7 raftAppliedIndex uint64, 8 errors *string",
-        "9 dbSizeInUse int64, 10 isLearner bool",
+        "9 dbSizeInUse int64, 10 isLearner bool, 11 storageVersion string",
+        "12 dbSizeQuota int64",
     ),
     "Hash": _fields("1 revision int64"),
     "HashResponse": _fields(

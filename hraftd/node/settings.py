@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
+from hraftd.common.etcd_version import DEFAULT_ETCD_VERSION
 from hraftd.common.spelling import ETCD, NATIVE, Spelling
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.limits import Limits
@@ -103,6 +104,8 @@ class Settings:
     quota: float | None = None
     #: Replaces the two endpoints, and makes ``join`` a list of Raft addresses.
     etcd: EtcdSettings | None = None
+    #: The version that etcd's API reports.
+    etcd_version: str = DEFAULT_ETCD_VERSION
 
     @property
     def spelling(self) -> Spelling:

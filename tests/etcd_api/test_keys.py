@@ -206,9 +206,9 @@ class KeyTests(WithNode):
         assert self.successResultOf(pending).code == 501
         assert self.response_to("kv/range", key=A) == {}
 
-    def test_version_endpoint_reports_etcd_3_5(self) -> None:
+    def test_version_endpoint_reports_etcd_3_6(self) -> None:
         answer = self.successResultOf(self.browser.start("GET", "/version"))
-        assert answer.json == {"etcdserver": "3.5.30", "etcdcluster": "3.5.0"}
+        assert answer.json == {"etcdserver": "3.6.5", "etcdcluster": "3.6.0"}
 
 
 class ClusterTests(SynchronousTestCase):

@@ -42,6 +42,13 @@ class MaintenanceTests(WithNode):
             assert self.response_to("maintenance/alarm", **fields) == {}
         assert self.ask("maintenance/alarm", action="ACTIVATE").code == 501
 
+    def test_status_has_the_fields_of_etcd_3_6(self) -> None:
+        for limit, reported in (5e6, 5_000_000), (float("inf"), 2**63 - 1):
+            self.node.gateway.quota.limit = lambda limit=limit: limit
+            status = self.response_to("maintenance/status")
+            assert status["dbSizeQuota"] == str(reported)
+        assert (status["version"], status["storageVersion"]) == ("3.6.5", "3.6.0")
+
     def test_full_disk_is_an_alarm_and_an_error(self) -> None:
         self.node.server.free_disk_bytes = 0
         status = self.ask("maintenance/status").json

@@ -127,7 +127,7 @@ def until_logged(text: str, *programs: Program) -> None:
 
 def test_version_and_help_have_the_lines_that_scripts_look_for() -> None:
     version = subprocess.check_output([*COMMAND, "--version"], text=True)
-    assert re.match(r"etcd Version: 3\.5\.\d+\n", version)
+    assert re.match(r"etcd Version: 3\.6\.\d+\n", version)
     assert "\n  --unsafe-no-fsync\n" in subprocess.check_output(
         [*COMMAND, "-h"], text=True
     )

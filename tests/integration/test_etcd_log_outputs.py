@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 
 import pytest
 
 from tests.integration.test_etcd_command import (
+    COMMAND,
     READY,
     Cluster,
     cluster,  # noqa: F401
@@ -26,3 +29,16 @@ def test_log_goes_to_each_output(cluster: Cluster) -> None:  # noqa: F811
     for text in node.log, files[0].read_text():
         # The last line may be incomplete.
         assert {json.loads(line)["level"] for line in text.split("\n")[:-1]} == {"info"}
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [
+        ([*COMMAND, "--log-outputs=missing/log"], "cannot open the log"),
+        ([sys.executable, "-m", "hraftd", "--unknown"], "not recognized"),
+    ],
+)
+def test_refusal_before_the_log_is_open_is_json(line, reason, tmp_path) -> None:
+    line = [*line, "--log-format=json"]
+    done = subprocess.run(line, cwd=tmp_path, capture_output=True, check=False)
+    assert (done.returncode, reason in json.loads(done.stderr)["msg"]) == (1, True)

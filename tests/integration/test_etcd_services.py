@@ -134,6 +134,8 @@ def description(port):
         versions = connection.ask("GET", "/version").content
     assert versions["etcdserver"] == status["version"]
     assert 0 < int(status["dbSizeInUse"]) <= int(status["dbSize"])
+    for since_etcd_3_6 in "storageVersion", "dbSizeQuota":
+        status.pop(since_etcd_3_6, None)
     return {
         "fields": [sorted(each) for each in (status, header, me)],
         "errors": status.get("errors"),

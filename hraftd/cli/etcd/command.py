@@ -13,6 +13,7 @@ from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.exit_codes import USAGE
 from hraftd.cli.unix import die_on_ctrl_c, stop_ignoring_ctrl_c
+from hraftd.common.etcd_version import DEFAULT_ETCD_VERSION
 from hraftd.common.printable import printable
 from hraftd.common.redaction import redact_setting
 
@@ -30,28 +31,24 @@ def main() -> None:
             if "true" in (given.get("help"), given.get("h")):
                 sys.stdout.write(_help())
             elif given.get("version") == "true":
-                sys.stdout.write(_version())
+                sys.stdout.write(_version(given))
             else:
                 given = complete(given, os.environ)
                 _run(given)
         except FlagError as error:
             text = f"hraftd-etcd: {printable(redact_setting(str(error)))}"
-            if given.get("log-format") == "json":
-                _log_as_json(text)
-            else:
-                sys.stderr.write(f"{text}\n")
+            sys.stderr.write(f"{_in_log_format(text, given)}\n")
             sys.exit(USAGE)
 
 
-def _log_as_json(error: str) -> None:
-    """Report a refusal to a log collector, which may drop any other kind of line."""
-    from twisted.logger import Logger
+def _in_log_format(refusal: str, given: dict[str, str]) -> str:
+    """Format a refusal for the log, whose format may not have been parsed yet."""
+    from hraftd.cli.node.options import asks_for_json
+    from hraftd.node.logs.log_lines import refusal_as_json
 
-    from hraftd.node.logs.log_lines import LogLines, as_json, output_named
-    from hraftd.node.logs.log_writer import LogWriter
-
-    writer = LogWriter(output_named("stderr", as_json))
-    Logger(observer=LogLines([writer], "info")).critical("{error}", error=error)
+    chosen = given.get("log-format") or os.environ.get("ETCD_LOG_FORMAT")
+    is_json = chosen == "json" if chosen else asks_for_json(sys.argv[1:])
+    return refusal_as_json(refusal) if is_json else refusal
 
 
 def _help() -> str:
@@ -67,10 +64,10 @@ def _help() -> str:
     return "\n".join([*lines, ""])
 
 
-def _version() -> str:
-    from hraftd.etcd_api.cluster import VERSION
-
-    return f"etcd Version: {VERSION}\nhraftd Version: {__version__}\n"
+def _version(given: dict[str, str]) -> str:
+    reported = given.get("etcd-version") or os.environ.get("ETCD_ETCD_VERSION")
+    version = printable(reported or DEFAULT_ETCD_VERSION)
+    return f"etcd Version: {version}\nhraftd Version: {__version__}\n"
 
 
 def _run(given: dict[str, str]) -> None:

@@ -126,6 +126,9 @@ def _replace_with_file(others: dict[str, str]) -> dict[str, str]:
         document = yaml.safe_load(Path(path).read_bytes())
     except (OSError, ValueError, RecursionError, yaml.YAMLError) as error:
         raise FlagError(f"--config-file: {' '.join(str(error).split())}") from error
+    if isinstance(document, dict) and "log-format" in document:
+        # The caller needs this to report a refusal of any other setting.
+        others["log-format"] = _as_text("log-format", document["log-format"])
     given = {}
     for section, key, value in _flatten(document):
         name = _SECTIONS.get(section, "") + key

@@ -109,6 +109,7 @@ def options_of(flags: Mapping[str, str]) -> list[str]:
         "quota": _clamped(flags, "quota-backend-bytes", LEAST_QUOTA_BYTES, most_data),
         "allow-origin": _origins(flags),
         "log-level": "critical" if level in ("panic", "fatal") else level,
+        "etcd-version": flags.get("etcd-version"),
         "log-format": _log_format(flags),
     }
     return [f"--{name}={value}" for name, value in options.items() if value]

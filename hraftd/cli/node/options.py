@@ -39,6 +39,7 @@ from hraftd.common.environment import (
     client_variables,
     is_known,
 )
+from hraftd.common.etcd_version import checked_etcd_version
 from hraftd.common.parsing import (
     format_size,
     parse_boolean,
@@ -53,7 +54,7 @@ from hraftd.common.spelling import NATIVE
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
-from hraftd.node.logs.log_lines import LogFormat, as_json, as_text
+from hraftd.node.logs.log_lines import LogFormat, as_json, as_text, refusal_as_json
 from hraftd.node.pid_file import remove_if_stale
 from hraftd.node.settings import Settings
 from hraftd.raft.configuration import Server, Suffrage, check_server_id
@@ -85,6 +86,12 @@ MAX_ELECTION_SECONDS = 60
 LEAST_QUOTA_BYTES = 50_000
 
 
+def asks_for_json(arguments: Sequence[str]) -> bool:
+    """Return whether a command line, which may be invalid, has a log in JSON."""
+    formats = re.findall(r"(?:^|\0)--?log-format[=\0]([^\0]*)", "\0".join(arguments))
+    return formats[-1:] == ["json"]
+
+
 class Exit(SystemExit, Exception):
     """
     Exits the process with status 1 and a message for the operator.
@@ -93,8 +100,12 @@ class Exit(SystemExit, Exception):
     and notifies the process that is waiting for the daemon to start.
     """
 
-    def __init__(self, line: str) -> None:
+    def __init__(self, line: str, log_format: LogFormat = as_text) -> None:
+        """Prepare the message; pass ``log_format`` if the log is not open yet."""
         super().__init__(printable(redact_setting(line)))
+        if log_format is as_json:
+            # Python prints this. A log collector may drop any other kind of line.
+            self.code = refusal_as_json(str(self))
 
 
 class Options(NodeUsage):
@@ -164,7 +175,8 @@ class Options(NodeUsage):
             self._typed = self.normalize_go_options(self._command_line)
             usage.Options.parseOptions(self, self._typed)
         except usage.UsageError as error:
-            raise Exit(f"hraftd: {error} (see hraftd --help)") from error
+            log_format = as_json if asks_for_json(self._command_line) else as_text
+            raise Exit(f"hraftd: {error} (see hraftd --help)", log_format) from error
 
     def normalize_go_options(self, options: Sequence[str]) -> list[str]:
         """
@@ -211,6 +223,8 @@ class Options(NodeUsage):
             origins = tuple(map(parse_origin, self._origins))
         with _errors_for("--trust-proxy"):
             proxies = tuple(map(parse_proxy, self._proxies))
+        with _errors_for("--etcd-version"):
+            etcd_version = checked_etcd_version(self["etcd-version"])
         log_levels = {level.name: level for level in LogLevel.iterconstants()}
         self.log_level = self._choice("log-level", log_levels)
         self.log_format = self._choice("log-format", {"text": as_text, "json": as_json})
@@ -247,6 +261,7 @@ class Options(NodeUsage):
             insecure_too=bool(self["insecure-too"]),
             insecure=bool(self["insecure"]),
             audit_log=None if audit is None else self._path("--audit-log", audit),
+            etcd_version=etcd_version,
         )
         if self.parent is not None and self.parent.get("pidfile"):
             # Do this before twistd checks the file.

@@ -14,6 +14,7 @@ from twisted.python import usage
 
 from hraftd.cli.command_names import version_line
 from hraftd.cli.commands import COMMANDS
+from hraftd.common.etcd_version import DEFAULT_ETCD_VERSION
 from hraftd.common.parsing import READ_LEVELS
 
 
@@ -61,6 +62,7 @@ class NodeUsage(usage.Options):
         ["quota", None, None, "Memory for keys and values, or off [set by memory]"],
         ["max-key-bytes", None, None, "Maximum size of a key [1024]"],
         ["max-value-bytes", None, None, "Maximum size of a value [1048576]"],
+        ["etcd-version", None, DEFAULT_ETCD_VERSION, "Version that etcd's API reports"],
         ["audit-log", None, None, "File that records every write and denied request"],
         ["log-level", None, "info", "Minimum log level: debug|info|warn|..."],
         ["log-format", None, "text", "Format of the log: text|json"],

@@ -12,6 +12,7 @@ import json
 import os
 import sys
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, TypeAlias
 
@@ -78,6 +79,12 @@ def as_json(line: LogLine) -> str:
         "msg": line.text,
     }
     return json.dumps(fields, separators=(",", ":")) + "\n"
+
+
+def refusal_as_json(reason: str) -> str:
+    """Return the line, without a line break, for a start that fails before the log."""
+    line = LogLine(datetime.now(UTC).timestamp(), "critical", reason)
+    return as_json(line).rstrip()
 
 
 def output_for(twistd: Mapping[str, Any], log_format: LogFormat = as_text) -> LogOutput:

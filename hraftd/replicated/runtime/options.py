@@ -18,6 +18,7 @@ class MemberOptions(TypedDict, total=False):
     clock_drift: object
     dead_after: object
     election_timeout: object
+    etcd_version: object
     expect: object
     forget_after: object
     haddr: object
