@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import ssl
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -85,6 +85,27 @@ def test_unusable_pair_is_replaced(fault: str) -> None:
     second = certificate_after_start()
     assert second != first
     assert second.not_valid_after_utc > datetime.now(UTC)
+
+
+@pytest.mark.parametrize(
+    ("days", "verb"), [(334, None), (336, "expires"), (366, "expired")]
+)
+def test_restart_replaces_a_certificate_exactly_if_the_node_warns(
+    days: int, verb: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = certificate_after_start()
+    running = EtcdPorts(settings_for(CLIENTS).etcd, Clock())
+
+    class Later(datetime):
+        @classmethod
+        def now(cls, zone):
+            return datetime.now(zone) + timedelta(days)
+
+    monkeypatch.setattr("hraftd.security.certificates.datetime", Later)
+    advice = [f"{verb} on" in it and "restart" in it for it in running.weaknesses()]
+    assert advice == ([True] if verb else [])
+    assert (certificate_after_start() == first) == (verb is None)
+    assert EtcdPorts(settings_for(CLIENTS).etcd, Clock()).weaknesses() == []
 
 
 def test_new_host_keeps_the_certificate_until_the_advice_is_followed() -> None:
