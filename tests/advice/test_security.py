@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from hraftd.cli.client.authorities import missed_steps
 from hraftd.cli.client.members import _member_warnings
 from hraftd.security import certificates
 from hraftd.security.directory import make_directory
@@ -129,6 +130,36 @@ def test_copy_the_file_to_a_node_that_missed_a_step_in_replacing_the_authority(
         load(b, copy / name, for_b)
         assert status_warnings(a, b) == []
     hosts.until_healthy(a, b)
+
+
+def test_copy_the_file_if_every_node_missed_a_step_in_replacing_the_authority(
+    hosts: Hosts, secure: Path
+) -> None:
+    own = shutil.copytree(secure, hosts.directory / "own")
+    [node] = hosts.cluster("a", options=("--secure", str(secure)))
+    make_directory(new := hosts.directory / "new")
+    old_pem, new_pem = (each.joinpath("ca.pem").read_bytes() for each in (secure, new))
+
+    def warnings() -> list[str]:
+        return [*missed_steps(str(own), [{"status": node.status()}, {"status": None}])]
+
+    for name, content in (
+        ("ca.pem", old_pem + new_pem),
+        ("ca.key", (new / "ca.key").read_bytes()),
+    ):
+        assert warnings() == []
+        write(own / name, content)
+        [warning] = warnings()
+        assert f"copy the latest {name} to every node" in warning
+        node.log.clear()
+        write(secure / name, content)
+        node.logs("loaded new certificates")
+        hosts.log_in(secure)
+    assert warnings() == []
+    # A client's copy may trust fewer authorities.
+    (own / "ca.key").unlink()
+    write(own / "ca.pem", new_pem)
+    assert warnings() == []
 
 
 def test_nodes_may_have_certificates_from_two_authorities_of_your_own(
