@@ -5,9 +5,6 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any
 
-from hraftd.client.errors import HraftdError, Refused, Unavailable
-from hraftd.common.causes import Cause
-
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -39,13 +36,6 @@ _FIELDS = {
 def ttl_to_rewrite(remaining: float | None) -> float | None:
     """Return the TTL with which to rewrite a key, if ``keep_ttl`` is refused."""
     return None if remaining is None else max(remaining, _SHORTEST_TTL)
-
-
-def lacks_expire(error: HraftdError) -> bool:
-    """Return whether ``Expire`` is refused because a member may be older than 0.4.0."""
-    if isinstance(error, Refused):
-        return error.status in CANNOT_KEEP_TTL
-    return isinstance(error, Unavailable) and error.cause is Cause.MEMBER_OUTDATED
 
 
 def requires_tls(code: str | None, message: str) -> bool:
