@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hraftd.common.tuning import Tuning
 from hraftd.encoding.entries import encode_payload
 from hraftd.raft.messages import Entry
 from hraftd.storage import log_table
@@ -54,3 +55,25 @@ def test_compaction_keeps_the_latest_entries_within_the_count_and_byte_limits(
     while sum(len(encode_payload(entry.payload)) for entry in kept) > trailing_bytes:
         del kept[0]
     assert first == (kept[0].index if kept else last_index + 1)
+
+
+@pytest.mark.parametrize("stops_at_zero", [False, True])
+def test_rows_are_read_together_whatever_sqlite_does_with_zero_bytes(stops_at_zero):
+    entries = tuple(Entry(it, 1, b"\xff\0\n" * it) for it in range(1, 7))
+    with closing(sqlite3.connect(":memory:")) as connection:
+        for statement in create_tables(Meta("node0")):
+            connection.execute(*statement)
+        for statement in log_table.insert_entries(entries, row_bytes=8):
+            connection.execute(*statement)
+        if stops_at_zero:
+            connection.create_aggregate("group_concat", 2, OldGroupConcat)
+        assert log_table.read_entries(connection, 2, 6, 999, Tuning()) == entries[1:]
+
+
+class OldGroupConcat(list):
+    def step(self, part, separator):
+        self.append(part.encode() + separator if isinstance(part, str) else part)
+
+    def finalize(self):
+        joined = b"".join(self)
+        return joined.partition(b"\0")[0] if b"\0" in joined else joined[:-1].decode()
