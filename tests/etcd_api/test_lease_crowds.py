@@ -1,0 +1,123 @@
+"""Leases that expire together end in revisions that fit into a message."""
+
+from collections import Counter
+from random import Random
+
+import pytest
+
+from hraftd.common.tuning import Tuning
+from hraftd.gateway.etcd import lease_crowds
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Expire, RenewLeases, Timestamped, Transaction
+from hraftd.kv.etcd.batches import EtcdBatch
+from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.requests import Grant, KeepAlive, Put
+from tests.laws.nodes import etcd, running
+from tests.tools.etcd_json import prefix
+from tests.tools.seeds import SEED
+
+pytestmark = pytest.mark.medium
+
+TTL, LEASES, VALUE_BYTES, MESSAGE_BYTES = 3, range(11, 31), 1000, 3500
+
+
+def register(cluster, value):
+    """Give each lease a key and the same deadline; return when that was renewed."""
+    for lease in LEASES:
+        cluster.succeed(*etcd("lease/grant", ID=lease, TTL=TTL))
+        cluster.succeed(*etcd("kv/put", key=f"k{lease}", value=value, lease=lease))
+    renewed_at = cluster.world.now
+    for exchange in [renew(cluster, lease) for lease in LEASES]:
+        assert cluster.finish(exchange).content["result"]["TTL"]
+    return renewed_at
+
+
+def renew(cluster, lease):
+    return cluster.begin(*etcd("lease/keepalive", ID=lease), name="a")
+
+
+def holders(cluster):
+    pairs = cluster.succeed(*etcd("kv/range", **prefix("k"))).content.get("kvs", ())
+    return {int(pair["lease"]) for pair in pairs}
+
+
+def deletions_by_revision(cluster):
+    history = cluster.nodes["a"].gateway.store.history
+    changes, _ = history.read(history.first, "etcd/key/", 0, 10**6, 10**9)
+    return Counter(index for (index, _, record, _), _ in changes if record is None)
+
+
+@pytest.mark.parametrize("value_bytes", [10, VALUE_BYTES])
+def test_only_large_leases_end_separately(tmp_path, value_bytes):
+    with running(tmp_path, "a", Tuning(fragment_bytes=MESSAGE_BYTES)) as cluster:
+        renewed_at = register(cluster, "v" * value_bytes)
+        cluster.world.run_until(renewed_at + TTL - 0.05)
+        assert holders(cluster) == set(LEASES)
+        cluster.wait(0.4)
+        assert not holders(cluster)
+        largest = max(deletions_by_revision(cluster).values())
+    assert largest * value_bytes <= MESSAGE_BYTES
+    assert value_bytes == VALUE_BYTES or largest > len(LEASES) / 2
+
+
+def test_lease_survives_exactly_if_its_last_renewal_succeeds(tmp_path, monkeypatch):
+    rng, in_log, outcomes = Random(SEED), set(), set()
+    renewed_in_log = lease_crowds._renewed_in_log
+
+    def probe(server):
+        in_log.update(found := [*renewed_in_log(server)])
+        return found
+
+    monkeypatch.setattr(lease_crowds, "_renewed_in_log", probe)
+    with running(tmp_path, "abc", Tuning(fragment_bytes=MESSAGE_BYTES)) as cluster:
+        for _ in range(3):
+            renewed_at = register(cluster, "v" * VALUE_BYTES)
+            # Entries now stay unapplied for a while.
+            cluster.network.latency = 0.01
+            cluster.world.run_until(renewed_at + TTL - 0.04)
+            renewals = {}
+            for lease in rng.sample(LEASES, len(LEASES) * 2 // 3):
+                renewals[lease] = renew(cluster, lease)
+                cluster.wait(rng.choice((0, 0, 0.02)))
+            has_ttl = {
+                lease: "TTL" in cluster.finish(exchange).content["result"]
+                for lease, exchange in renewals.items()
+            }
+            cluster.wait(1)
+            assert holders(cluster) == set(filter(has_ttl.get, has_ttl))
+            outcomes.update(has_ttl.values())
+            cluster.network.latency = 0.0001
+            cluster.wait(TTL)
+        assert (
+            max(deletions_by_revision(cluster).values()) * VALUE_BYTES < MESSAGE_BYTES
+        )
+    assert in_log
+    assert outcomes == {False, True}
+
+
+def test_outage_extends_a_crowd_of_leases(tmp_path):
+    with running(tmp_path, "a", Tuning(fragment_bytes=MESSAGE_BYTES)) as cluster:
+        register(cluster, "v" * VALUE_BYTES)
+        process = cluster.program("a").process
+        cluster.world.pause(process)
+        cluster.wait(2 * TTL)
+        cluster.world.resume(process)
+        cluster.wait(1.5)
+        assert holders(cluster) == set(LEASES)
+        cluster.wait(TTL)
+        assert not holders(cluster)
+
+
+@pytest.mark.parametrize("lease", [7, -7, 2**63 - 1])
+def test_every_form_of_renewal_is_recognised(lease):
+    renewal = EtcdCommand.of(KeepAlive(lease))
+    # This TTL may be encoded as the digit 0.
+    expire = Expire(f"etcd/lease/{lease}", ord("0"))
+    for command in (
+        renewal,
+        EtcdCommand.of(Grant(lease, TTL)),
+        EtcdBatch((EtcdCommand.of(Put(b"k")), renewal), 0),
+        RenewLeases((1, lease)),
+        Transaction((), (expire,), ()),
+    ):
+        assert lease in lease_crowds._leases_in(encode_command(Timestamped(0, command)))
