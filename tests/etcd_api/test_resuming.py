@@ -180,28 +180,28 @@ class ResumingTests(WithNode):
             self.reload()
 
     def test_watch_that_falls_behind_inside_a_revision_gets_it_once(self) -> None:
-        history, keys = self.node.store.history, [f"a{it}" for it in range(6)]
-        self.node.site._watchers.tuning = Tuning(watch_turn_bytes=1)
-        encode_event = EtcdWatcher.encode_event
+        store, keys = self.node.store, [f"a{it}" for it in range(6)]
+        self.node.site._watchers.tuning = Tuning(watch_turn_bytes=1, catch_up_steps=1)
+        encode_event, pending = EtcdWatcher.encode_event, []
 
-        def pause_and_encode(watcher: EtcdWatcher, *event: Any) -> bytes:
-            watcher.pauseProducing()
-            return encode_event(watcher, *event)
+        def encode_and_fall_behind(*arguments: Any) -> bytes:
+            if pending:
+                self.clock.callLater(0, pending.pop())
+            return encode_event(*arguments)
 
         def overflow() -> None:
-            while history.first < history.position_after(revision):
-                self.response_to("kv/put", **kv("other", "x" * 1_000_000))
+            # This is more than the history and its backlog hold.
+            records = [bytes(1 << 20)] * 100
+            store.history.record(store.history.revisions.last, ["x"] * 100, records)
 
-        for fall_behind in self.reload, overflow:
-            stream = self.watch(key=b64("a"), range_end=b64("b"))
-            patch = self.patch(EtcdWatcher, "encode_event", pause_and_encode)
+        self.patch(EtcdWatcher, "encode_event", encode_and_fall_behind)
+        for fall_behind in overflow, lambda: load(store, [*store.snapshot()]):
             self.response_to("kv/txn", success=[{"request_put": kv(it)} for it in keys])
-            patch.restore()
-            revision, history._max_bytes = self.revision(), 100_000
-            fall_behind()
-            stream.pause()
-            stream.resume()
+            start = self.revision()
+            pending.append(fall_behind)
+            stream = self.watch(key=b64("a"), range_end=b64("b"), start_revision=start)
             assert self.seen(stream) == ["PUT"] * len(keys)
+            assert not pending
             stream.lose()
 
     def test_only_an_existing_key_resumes_from_a_snapshot_of_0_6_0(self) -> None:

@@ -372,7 +372,7 @@ class SlowTests(Watched):
     def test_watcher_that_falls_behind_the_history_is_notified_and_disconnected(
         self,
     ) -> None:
-        self.history._max_changes = 16
+        self.history._max_changes, self.history._max_backlog_bytes = 16, 1000
         resumed, silent, behind = (self.watch() for _ in range(3))
         for stream in (resumed, silent):
             stream.pause()

@@ -114,7 +114,7 @@ class HeartbeatWatcher(Watcher):
         #: Whether to send a heartbeat as soon as the watcher has no backlog.
         self._is_catching_up = True
         heartbeats.add(self)
-        super().__init__(heartbeats.watchers, request, prefix, after)
+        super().__init__(heartbeats.watchers, request, prefix, after, (prefix,))
 
     def greeting(self, after: int) -> bytes:
         return super().progress(after)
@@ -128,6 +128,9 @@ class HeartbeatWatcher(Watcher):
         if self._is_catching_up and self.position is None:
             self.send_heartbeat(self._heartbeats.staleness)
         return has_more
+
+    def _ends_in_own_way(self, *, is_last: bool) -> bool:
+        return self._is_catching_up
 
     def send_heartbeat(self, staleness: float | None) -> None:
         """Send a heartbeat, unless the client is not reading."""
