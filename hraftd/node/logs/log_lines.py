@@ -12,11 +12,10 @@ import json
 import os
 import sys
 from collections.abc import Callable
-from datetime import UTC, datetime
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, TypeAlias
+from typing import IO, TYPE_CHECKING, Any, TypeAlias, cast
 
-from twisted.logger import ILogObserver, LogLevel, eventAsText, formatTime
+from twisted.logger import ILogObserver, Logger, LogLevel, eventAsText, formatTime
 from zope.interface import implementer
 
 from hraftd.common.log_escaping import escape_event
@@ -83,7 +82,10 @@ def as_json(line: LogLine) -> str:
 
 def refusal_as_json(reason: str) -> str:
     """Return the line, without a line break, for a start that fails before the log."""
-    line = LogLine(datetime.now(UTC).timestamp(), "critical", reason)
+    # The event supplies the time, as it does for every other line.
+    events: list[LogEvent] = []
+    Logger(observer=cast("ILogObserver", events.append)).critical()
+    line = LogLine(events[0]["log_time"], "critical", reason)
     return as_json(line).rstrip()
 
 
