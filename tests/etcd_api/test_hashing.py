@@ -96,6 +96,19 @@ def test_revision_must_be_kept() -> None:
         assert (code, reason in text) == (Code.OUT_OF_RANGE, True)
 
 
+@pytest.mark.parametrize("tuning", [Tuning(history_changes=5), Tuning(undo_bytes=2000)])
+def test_compact_revision_is_the_oldest_that_can_be_hashed(tuning: Tuning) -> None:
+    client, rng = Client(OneNode(Clock(), tuning)), Random(1)
+    compacted_field = 3
+    for _ in range(30):
+        client.put(rng.choice([b"a", b"b", b"c"]))
+        [oldest] = client.call("Maintenance/HashKV").response[compacted_field]
+        accepted = client.call("Maintenance/HashKV", message((1, max(oldest, 1))))
+        assert accepted.status == (Code.OK, "")
+    refused = client.call("Maintenance/HashKV", message((1, oldest - 1)))
+    assert refused.status[0] == Code.OUT_OF_RANGE
+
+
 def test_user_must_be_allowed_to_read_everything() -> None:
     node = EtcdNode()
     node.add_user("ann", ("READ", "a", "b"))
