@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from hraftd.node.recovery import CannotRecover
-from hraftd.server.identity.lineage import LogSummary, are_apart, newest
+from hraftd.server.identity.comparison import Comparison, back_up_first
+from hraftd.server.identity.lineage import LogSummary, are_apart
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -34,16 +35,6 @@ class RunningMember:
         )
 
 
-def _logs(
-    node: StoppedNode, others: Mapping[str, RunningMember]
-) -> dict[str, LogSummary]:
-    return {
-        name: it.log
-        for name, it in others.items()
-        if it.log is not None and it.cluster_id == node.cluster_id
-    }
-
-
 def check_no_restored_leader(
     node: StoppedNode, others: Mapping[str, RunningMember]
 ) -> None:
@@ -60,20 +51,23 @@ def check_no_restored_leader(
                 "committed, as happens after a restore from old copies. Keep this data "
                 f"directory. To continue from the data of {node.id}, stop all other "
                 "nodes, and run this command again. That undoes the writes that only "
-                "they have, so first save those with `hraftd backup FILE`"
+                f"they have: {back_up_first([name], node.id)}"
             )
 
 
 def check_newest(node: StoppedNode, others: Mapping[str, RunningMember]) -> None:
-    """Raise :exc:`CannotRecover` if newer data exists, or is known to have."""
-    logs = {**_logs(node, others), node.id: node.log}
-    name = newest(logs)
-    is_newer = node.log.is_behind(logs[name]) or are_apart(logs[name], node.log)
-    if name != node.id and is_newer:
-        raise CannotRecover(
-            f"{name} has newer data than {node.id}; stop {name}, and recover it "
-            f"instead. To give up the writes that {node.id} lacks, add --despite-newer"
-        )
+    """Raise :exc:`CannotRecover` if another node may have writes that this lacks."""
+    logs = {name: it.log for name, it in others.items() if it.log is not None}
+    comparison = Comparison({**logs, node.id: node.log})
+    best = comparison.best()
+    if at_risk := comparison.at_risk(node.id):
+        advice = f"{back_up_first(at_risk, node.id)}. Then add --despite-newer"
+        if not comparison.at_risk(best):
+            advice = (
+                f"{best} has newer data than {node.id}; stop {best}, and recover it "
+                f"instead. If you want to give up that data: {advice}"
+            )
+        raise CannotRecover(advice)
     if node.log.is_old:
         raise CannotRecover(
             f"{node.id} lacks entries that are known to be committed, so another "

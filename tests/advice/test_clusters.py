@@ -9,9 +9,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.node.joining.joiner import SHORTEST_PAUSE
+from hraftd.node.joining.other_clusters import CHECK_SECONDS
 from hraftd.node.joining.survey import NotJoined, Survey
 from hraftd.node.recovery import stopped_node
 from hraftd.raft.configuration import Server
+from hraftd.server.identity.bootstrap import GRACE_SECONDS
+from tests.advice.test_old_directories import let_pass
 
 if TYPE_CHECKING:
     from tests.advice.hosts import Host, Hosts
@@ -52,6 +55,73 @@ def test_recover_a_cluster_whose_majority_has_formed_a_second(hosts: Hosts) -> N
     with stopped_node(a.data_dir) as node:
         node.replace_members([Server(a.id, a.raft, a.http)], now=0)
     hosts.until_healthy(a.start(), b.start(), c.start())
+
+
+def recover_from_a_nonvoter(hosts: Hosts) -> tuple[Host, list[Host]]:
+    """Return the recovered node, and empty voters whose ``--join`` does not list it."""
+    voters = hosts.cluster()
+    nonvoter = hosts.new("n", *voters, options=["--nonvoter"]).start()
+    hosts.until(lambda: nonvoter.status().get("keys"), "n has the data")
+    for voter in voters:
+        voter.empty().join, voter.options = voters, ["--expect", "3"]
+    nonvoter.kill()
+    with stopped_node(nonvoter.data_dir) as node:
+        node.replace_members(node.as_only_member(), now=0)
+    return nonvoter, voters
+
+
+@pytest.mark.parametrize("delay", [0, 0.1, 0.3, 5.2, 100])
+@pytest.mark.parametrize("known", [slice(3), slice(2, 3)])
+def test_empty_nodes_wait_for_a_recovered_node_that_knows_any_of_them(
+    hosts: Hosts, delay: float, known: slice
+) -> None:
+    source, voters = recover_from_a_nonvoter(hosts)
+    source.join = voters[known]
+    source.start()
+    let_pass(hosts, delay)
+    for voter in voters:
+        voter.start()
+    let_pass(hosts, 2 * GRACE_SECONDS)
+    assert not any(voter.status()["cluster"] for voter in voters)
+    voters[2].logs(f"Start this node with --join {source.http}")
+    voters[2].join = [source]
+    hosts.until_healthy(source, *voters[:2], voters[2].start())
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_form_a_new_cluster_in_spite_of_a_recovered_node(
+    hosts: Hosts, is_stopped: bool
+) -> None:
+    source, voters = recover_from_a_nonvoter(hosts)
+    source.start()
+    for voter in voters:
+        voter.start().logs("stop that node or remove this address from its --join")
+    source.kill()
+    if not is_stopped:
+        source.join = source.options = ()
+        source.start()
+    hosts.until_members(*(voter.start() for voter in voters))
+
+
+def test_recovered_node_stops_announcing_itself_often_once_it_has_company(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, (voter, *_) = recover_from_a_nonvoter(hosts)
+    voter.join = [source.start()]
+    hosts.until_members(source, voter.start())
+    let_pass(hosts, CHECK_SECONDS)
+    polls, poll = [], Survey.poll
+    monkeypatch.setattr(Survey, "poll", lambda *it: polls.append(it) or poll(*it))
+    let_pass(hosts, 3 * CHECK_SECONDS)
+    assert 1 <= len(polls) <= 3
+
+
+@pytest.mark.parametrize("address", ["", "no port", "\x1b[2J:1", "0.0.0.0:1"])
+def test_announcement_needs_an_address(hosts: Hosts, address: str) -> None:
+    node = hosts.new("a").start()
+    response = node.ask("GET", "/status", **{"Hraftd-Recovered": address})
+    assert "me" not in response
+    assert node.node.server.health.recovered_at is None
 
 
 def test_keep_the_addresses_of_two_clusters_apart(hosts: Hosts) -> None:

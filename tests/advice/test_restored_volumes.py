@@ -174,7 +174,7 @@ def compact(hosts: Hosts, a: Host, b: Host) -> None:
 
 def assert_withdrawn(c: Host) -> None:
     c.logs("entries that c knows to be committed are missing on a, b")
-    assert "c has the newest data" in c.ask("GET", "/key/late")["error"]
+    assert "Then, to continue from c:" in c.ask("GET", "/key/late")["error"]
     assert c.ask("GET", "/key/late?level=none") == {"late": "acknowledged"}
 
 
@@ -191,7 +191,7 @@ def test_survivor_keeps_its_data_from_a_leader_that_lacks_it(
     assert_withdrawn(c.start())
     hosts.write(a, still="available")
     b.kill()
-    assert "c has newer data than a" in recover(a)
+    assert "c may have writes that a lacks, so first back up c" in recover(a)
     follow_steps(hosts, c, recover)
 
 
@@ -199,7 +199,7 @@ def test_replace_the_survivor_of_a_deliberate_rollback(hosts: Hosts) -> None:
     fork(hosts)
     a, b, c = hosts.all
     advice = c.start().logs("the restored data instead, stop c, run `hraftd remove c`")
-    assert "first save them with `hraftd backup FILE` on a" in advice
+    assert "a, b may have writes that c lacks, so first back up a, b" in advice
     assert "gives up the writes that only c has" in advice
     let_pass(hosts, LEADER_TIMEOUT + 2)
     assert not any("joined cluster" in line for line in c.log)

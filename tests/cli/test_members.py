@@ -99,19 +99,42 @@ def test_status_tells_an_old_version_from_an_unknown_one() -> None:
     assert [one["version"] for one in members] == [__version__, None, None]
 
 
-def test_status_shows_the_cluster_id_of_the_leader() -> None:
-    """The node that is asked first may be a former member of a recovered cluster."""
-    shell = Shell()
-    former = shell.group.servers["node2"].cluster_id
+def recover_node0(shell: Shell) -> str:
+    """Replace the leader with one that was recovered alone; return its cluster id."""
     status = json.loads(shell.run("status --json").out)["members"][0]["status"]
-    status |= {"cluster": f"{former}.1.5.1000.aa", "members": status["members"][:1]}
+    cluster = f"{status['cluster']}.1.5.1000.aa"
+    status |= {"cluster": cluster, "members": status["members"][:1], "term": 10**12}
+    shell.lose(0)
     shell.network.sites["localhost:11000"] = site = Site(_Stale(status))
     site.timeOut = None
+    return cluster
+
+
+def test_status_follows_a_former_member_to_the_recovered_cluster() -> None:
+    shell = Shell()
+    former, recovered = shell.group.servers["node2"].cluster_id, recover_node0(shell)
+    shell.lose(1)
+    shell.group.ticks(200)
     document = json.loads(shell.run("status --json --endpoint localhost:11002").out)
-    assert document["cluster"] == status["cluster"]
+    assert (document["cluster"], document["leader"]) == (recovered, "node0")
     assert document["other_clusters"] == [
-        {"cluster": former, "addresses": ["localhost:11001", "localhost:11002"]}
+        {"cluster": former, "addresses": ["localhost:11002"]}
     ]
+
+
+@pytest.mark.parametrize("ports", [[11002], [11000, 11001, 11002]])
+def test_stray_recovery_does_not_hide_a_majority_with_a_leader(
+    ports: list[int],
+) -> None:
+    shell = Shell()
+    cluster = shell.group.servers["node2"].cluster_id
+    recover_node0(shell)
+    shell.group.ticks(200)
+    endpoints = ",".join(f"localhost:{port}" for port in ports)
+    said = shell.run(f"status --endpoint {endpoints}").out
+    assert re.match(rf"Cluster {cluster}\nLeader: node[12], .*; 2 of 3 members", said)
+    assert "first back up node0:" in said
+    assert "out of date" not in said
 
 
 def test_status_does_not_take_the_leader_of_a_new_cluster_for_its_own() -> None:

@@ -207,6 +207,24 @@ def test_yes_option_skips_the_prompt_but_still_warns(
     assert "--initial-cluster-state existing" in next_steps
 
 
+def test_recovered_copy_leaves_the_other_nodes_alone(
+    operator: _Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
+    operator.writes(Configuration(NEW.servers[:1]))
+    assert operator.recovers("--yes", "--despite-leader") == DONE
+    said = capsys.readouterr().out
+    assert "leave their data as it is" in said
+    assert "aside" not in said
+
+
+def test_directory_of_etcd_is_sent_to_the_command_that_imports_it(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "member" / "snap").mkdir(parents=True)
+    assert run_command("recover", [str(tmp_path)]) == FAILED
+    assert "start hraftd-etcd there, without --force" in capsys.readouterr().err
+
+
 #: The status and the JSON with which a member responds, by path.
 Responses = dict[str, tuple[int, object]]
 
@@ -218,7 +236,12 @@ def _status(leader: str | None, responder: str = "node1") -> Responses:
     return {
         "/status": (
             200,
-            {"me": {"id": responder}, "cluster": CLUSTER, "leader": named},
+            {
+                "me": {"id": responder},
+                "cluster": CLUSTER,
+                "leader": named,
+                "last_log_index": 0,
+            },
         ),
         "/readyz": (503, {"code": "stale"}),
     }

@@ -47,13 +47,13 @@ def refusal(ours: str, theirs: str, sender: str = "source") -> str:
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [*permutations(HISTORIES, 2)])
-def test_different_histories_refuse_each_other_and_name_the_outdated_node(
+def test_different_histories_refuse_each_other_and_name_the_node_that_was_left_out(
     ours: str, theirs: str
 ) -> None:
-    outdated = "me" if HISTORIES.index(ours) < HISTORIES.index(theirs) else "peer"
+    left_out = "me" if HISTORIES.index(ours) < HISTORIES.index(theirs) else "peer"
     reason = refusal(ours, theirs, "peer")
     assert reason.startswith(f"me belongs to cluster {ours}, not to {theirs}: ")
-    assert f"stop {outdated}, move its data directory aside" in reason
+    assert f"recovered without {left_out}; to compare their data" in reason
 
 
 def test_only_an_earlier_history_of_the_same_cluster_has_missed_a_recovery() -> None:

@@ -29,14 +29,9 @@ from hraftd.raft.messages import (
     Snapshot,
 )
 from hraftd.raft.snapshot_digest import SnapshotDigest
+from hraftd.server.identity.comparison import Comparison
 from hraftd.server.identity.floor_table import LED_ALONE
-from hraftd.server.identity.lineage import (
-    FORKED,
-    MAX_TERMS,
-    LogSummary,
-    are_apart,
-    newest,
-)
+from hraftd.server.identity.lineage import FORKED, MAX_TERMS, LogSummary, are_apart
 from hraftd.server.raft_server import POLL_TICKS, RaftServer
 from hraftd.server.timers import TICK
 from hraftd.storage.memory_storage import MemoryStorage
@@ -78,6 +73,10 @@ def summary_of(history: str, **flags: bool) -> LogSummary:
     return LogSummary(end, end, starts_of(history), **flags)
 
 
+def best_of(logs: dict[str, LogSummary]) -> str:
+    return Comparison(logs).best()
+
+
 def test_logs_have_forked_exactly_if_neither_is_a_prefix_of_the_other() -> None:
     terms = product(["a", "aa"], ["", "b", "bb", "B"], ["", "c", "cc", "C"])
     logs = {history: summary_of(history) for history in map("".join, terms)}
@@ -100,16 +99,16 @@ def test_logs_have_forked_exactly_if_neither_is_a_prefix_of_the_other() -> None:
         (summary_of(OURS, is_withdrawn=True), ["aBBBBB"]),
     ],
 )
-def test_newest_log_is_the_longest_on_the_side_that_was_not_restored(
+def test_best_log_is_the_longest_on_the_side_that_was_not_restored(
     best: LogSummary, others: list[str]
 ) -> None:
     logs = {history: summary_of(history) for history in others}
     for name in ("0", "z"):
-        assert newest({**logs, name: best}) == name
+        assert best_of({**logs, name: best}) == name
 
 
 @pytest.mark.medium
-def test_survivor_is_newest_whatever_either_side_has_done_since_the_fork() -> None:
+def test_survivor_is_best_whatever_either_side_has_done_since_the_fork() -> None:
     terms = product(*(["", letter, letter * 3] for letter in "bcd"))
     _, *sequels = map("".join, terms)
     for common, ours, theirs in product(["a", "aa"], sequels, sequels):
@@ -117,24 +116,24 @@ def test_survivor_is_newest_whatever_either_side_has_done_since_the_fork() -> No
             "survivor": summary_of(f"aa{ours}", is_withdrawn=True),
             "copy": summary_of(common + theirs.upper()),
         }
-        assert newest(logs) == "survivor", (common, ours, theirs)
+        assert best_of(logs) == "survivor", (common, ours, theirs)
         if common == "a":
             # The copy lacks part of a common term, which is evidence enough.
             logs["survivor"] = summary_of(f"aa{ours}")
-            assert newest(logs) == "survivor", (ours, theirs)
+            assert best_of(logs) == "survivor", (ours, theirs)
 
 
-def test_withdrawn_log_is_newest_unless_another_provably_continues_it() -> None:
+def test_withdrawn_log_is_best_unless_another_provably_continues_it() -> None:
     ours, later = summary_of(OURS, is_withdrawn=True), summary_of("abbbc")
-    assert newest({"ours": ours, "later": later}) == "later"
+    assert best_of({"ours": ours, "later": later}) == "later"
     without_records = LogSummary(later.end, later.committed)
-    assert newest({"ours": ours, "later": without_records}) == "ours"
+    assert best_of({"ours": ours, "later": without_records}) == "ours"
 
 
 def test_summary_is_read_from_the_status_of_any_release() -> None:
-    ours = summary_of(OURS, is_withdrawn=True)
+    ours = summary_of(OURS, is_withdrawn=True, is_voter=True)
     assert LogSummary.from_status({"log": msgspec.to_builtins(ours)}) == ours
-    assert LogSummary.from_status({}) is None
+    assert LogSummary.from_status({}).is_opaque
     for index in (3, 4, 5):
         theirs = LogSummary.from_status({"last_log_index": index})
         assert ours.is_behind(theirs) == (index > len(OURS))

@@ -106,6 +106,10 @@ class StatusTests(ScriptedServerTestCase):
                 "starts": [],
                 "is_old": False,
                 "is_withdrawn": False,
+                "is_opaque": False,
+                "cluster_id": "",
+                "is_voter": False,
+                "recovered_from": [],
             },
         }
 

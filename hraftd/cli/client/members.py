@@ -9,18 +9,17 @@ from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, CommandError
 from hraftd.cli.output import count_keys
 from hraftd.client.transport.auth import UNTRUSTED_AUTHORITY
 from hraftd.common.spelling import EITHER
+from hraftd.server.identity.other_clusters import is_another
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from hraftd.cli.output import Screen
     from hraftd.client import Client
 
 #: Milliseconds without a response after which a voter is reported as silent.
 _SILENT_MS = 500
-
-_FEW_VOTERS = "the cluster has only"
 
 #: The fields of a status on which all members must agree, and the warning otherwise.
 _DIFFERENCES = {
@@ -47,13 +46,22 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
     survey = await Survey.of_endpoints(client, options)
     endpoints = [survey.statuses[address] for address in survey.ranked()]
     seen = endpoints[0]
-    members = await _query_all(survey, seen["members"], endpoints)
+    # Members of other recoveries may have data that must be compared, or a leader.
+    related = [
+        it for it in endpoints if not are_unrelated(seen["cluster"], it["cluster"])
+    ]
+    await survey.query(
+        one["http"] for it in related for one in it["members"] if one["http"]
+    )
+    if not seen["leader"]:
+        seen = _serving_relative(survey, seen) or seen
+    members = await _query_all(survey, seen["members"], seen["cluster"], endpoints)
     leader = _leader(members)
     if leader is not None:
         # The leader has the latest list of members.
-        members = await _query_all(survey, leader["members"], endpoints)
-        # The endpoints may all be former members, from before a recovery.
-        seen = {**seen, "cluster": leader["cluster"]}
+        members = await _query_all(
+            survey, leader["members"], seen["cluster"], endpoints
+        )
     elif not members:
         # The node itself is not a member: it was removed, or has not joined yet.
         me = {"id": seen["me"]["id"], "http": "", "suffrage": ""}
@@ -73,6 +81,13 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
         warnings += _leaderless_nodes(survey, seen["cluster"])
     for other in others:
         warnings.append(f"second cluster: {other.describe(seen['cluster'], EITHER)}")
+    notes = []
+    if leader is not None and leader.get("failures_tolerated") == 0:
+        explanation, is_fault = _explain_no_tolerance(leader)
+        if is_fault:
+            warnings.insert(0, explanation)
+        else:
+            notes.append(explanation)
     if options.json:
         document = {
             "cluster": seen["cluster"],
@@ -85,36 +100,69 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
         screen.json(document)
     else:
         _show(screen, seen, leader, term, named, rows)
-        if named is None and (name := _newest_member(members, seen["cluster"])):
-            screen.line(f"Newest data: {name}, of the members that respond")
-        for warning in warnings:
+        if named is None or others:
+            for line in _compare_data(survey, seen["cluster"], has_leader=bool(named)):
+                screen.line(line)
+        for warning in (*notes, *warnings):
             screen.line(warning)
     if named is None:
         raise CommandError(
             UNAVAILABLE, seen.get("leaderless") or _leaderless_advice(members)
         )
-    # The number of voters is the operator's choice, not a fault.
-    faults = [warning for warning in warnings if _FEW_VOTERS not in warning]
-    if options.check and faults:
-        more = f" (and {len(faults) - 1} more)" if len(faults) > 1 else ""
-        raise CommandError(FAILED, f"the check failed: {faults[0]}{more}")
+    if options.check and warnings:
+        more = f" (and {len(warnings) - 1} more)" if len(warnings) > 1 else ""
+        raise CommandError(FAILED, f"the check failed: {warnings[0]}{more}")
     return DONE
 
 
-def _newest_member(
-    members: Iterable[Mapping[str, Any]], cluster_id: str | None
-) -> str | None:
-    """Return the member from which to recover, unless none shows this cluster's log."""
-    # Imported here because only a cluster without a leader needs it.
-    from hraftd.server.identity.lineage import LogSummary, newest
+def _serving_relative(
+    survey: Survey, seen: Mapping[str, Any]
+) -> Mapping[str, Any] | None:
+    """
+    Return the status of a node that has a leader, in the cluster or a recovery of it.
 
-    logs = {
-        member["id"]: log
-        for member in members
-        if (own := member["status"]) and own["cluster"] == cluster_id
-        if member["suffrage"] and (log := LogSummary.from_status(own))
-    }
-    return newest(logs) if logs else None
+    The endpoints may all be former members, or a node that was recovered by mistake.
+    """
+    statuses = map(survey.statuses.__getitem__, survey.ranked())
+    serving = [
+        own
+        for own in statuses
+        if own["leader"] and not are_unrelated(seen["cluster"], own["cluster"])
+    ]
+    if any(own["cluster"] == seen["cluster"] for own in serving):
+        return None
+    return serving[0] if serving and seen["cluster"] else None
+
+
+def _compare_data(
+    survey: Survey, cluster_id: str | None, *, has_leader: bool
+) -> Iterator[str]:
+    """Say which node to continue from, and whose writes that could lose."""
+    # Imported here because a healthy cluster does not need it.
+    from hraftd.server.identity.comparison import Comparison, back_up_first
+    from hraftd.server.identity.lineage import LogSummary
+
+    logs: dict[str, LogSummary] = {}
+    candidates = []
+    for address in survey.ranked():
+        own = survey.statuses[address]
+        name, log = own["me"]["id"], LogSummary.from_status(own)
+        is_member = any(one["id"] == name for one in own["members"])
+        if logs.get(name, log) != log:
+            name = f"{name} at {address}"
+        logs[name] = log
+        is_related = own["cluster"] and not are_unrelated(cluster_id, own["cluster"])
+        is_serving = own["leader"] and own["cluster"] == cluster_id
+        if is_member and (is_serving if has_leader else is_related):
+            candidates.append(name)
+    if not candidates:
+        return
+    comparison = Comparison(logs)
+    best = comparison.best(candidates)
+    if at_risk := comparison.at_risk(best):
+        yield f"To continue from {best}: {back_up_first(at_risk, best)}"
+    elif not has_leader:
+        yield f"Newest data: {best}, of the members that respond"
 
 
 def _leaderless_advice(members: Sequence[Mapping[str, Any]]) -> str:
@@ -134,6 +182,7 @@ def _leaderless_advice(members: Sequence[Mapping[str, Any]]) -> str:
 async def _query_all(
     survey: Survey,
     named: Sequence[Mapping[str, Any]],
+    cluster_id: str | None,
     endpoints: Sequence[Mapping[str, Any]],
 ) -> list[dict[str, Any]]:
     """
@@ -144,7 +193,6 @@ async def _query_all(
         it may be reachable only at the address that the user gave.
     """
     await survey.query(one["http"] for one in named if one["http"])
-    cluster_id = endpoints[0]["cluster"]
     given = {
         own["me"]["id"]: {"reachable": True, "error": None, "status": own}
         for own in reversed(endpoints)
@@ -171,7 +219,7 @@ def _member(
             None,
             f"a different node ({found}) is running at this member's address",
         )
-    if status is not None and are_unrelated(cluster_id, status["cluster"]):
+    if status is not None and is_another(cluster_id or "", status["cluster"] or ""):
         # Its term and its role mean nothing in this cluster.
         status, error = None, "the node at this address belongs to another cluster"
     if status is not None and not status["cluster"]:
@@ -265,10 +313,7 @@ def _warnings(
     members: Sequence[Mapping[str, Any]],
 ) -> list[str]:
     """Return the warnings about the cluster's members."""
-    lines = []
-    if leader is not None and leader.get("failures_tolerated") == 0:
-        lines.append(_explain_no_tolerance(leader))
-    lines += _slow_parts(members, leader) + _member_warnings(members)
+    lines = _slow_parts(members, leader) + _member_warnings(members)
     if any(one["id"] == named and not one["reachable"] for one in members):
         by = [
             one["id"]
@@ -357,8 +402,12 @@ def _differing(members: Iterable[Mapping[str, Any]], field: str) -> str:
     return f"{', '.join(name for names in few for name in names)} and {', '.join(most)}"
 
 
-def _explain_no_tolerance(leader: Mapping[str, Any]) -> str:
-    """Explain why the cluster cannot tolerate another failure."""
+def _explain_no_tolerance(leader: Mapping[str, Any]) -> tuple[str, bool]:
+    """
+    Explain why the cluster cannot tolerate another failure, and whether it is a fault.
+
+    The number of voters is the operator's choice.
+    """
     voters = [one for one in leader["members"] if one["suffrage"] == "voter"]
     hung = [
         one["id"] for one in leader.get("slow", ()) if one["problem"] == "hung_disk"
@@ -375,8 +424,9 @@ def _explain_no_tolerance(leader: Mapping[str, Any]) -> str:
         why = "some voters are lagging behind the leader"
     else:
         plural = "" if len(voters) == 1 else "s"
-        why = f"{_FEW_VOTERS} {len(voters)} voter{plural}"
-    return f"no further failures can be tolerated, because {why}"
+        why = f"the cluster has only {len(voters)} voter{plural}"
+    is_fault = bool(silent) or len(voters) > 2
+    return f"no further failures can be tolerated, because {why}", is_fault
 
 
 def _ago(milliseconds: int) -> str:

@@ -96,23 +96,35 @@ class Survey:
         """
         Return the addresses that have responded, the most authoritative first.
 
-        The cluster with the most members comes first, or else the one with the most of
-        them here. Within a cluster, the latest recovery comes first, and then the
-        members that know the latest leader.
+        Of unrelated clusters, the one with the most members comes first. Among equals,
+        and among the recoveries of one cluster, it is one that has a leader, and then
+        the one with the most members here. Within a cluster, the members that know the
+        latest leader come first. None of this says whose data is the newest.
         """
         sizes: Counter[str] = Counter()
         present: Counter[str] = Counter()
+        # For each cluster with a leader, how many of these nodes know of it.
+        led: Counter[str] = Counter()
         for address, status in self.statuses.items():
             original, members = _cluster_of(status).original, status["members"]
             sizes[original] = max(sizes[original], len(members))
             present[original] += any(one["http"] == address for one in members)
+            led[str(_cluster_of(status))] += bool(status["leader"])
+        with_leader = {ClusterId.parse(one).original for one in led if led[one]}
 
         def authority(address: str) -> tuple[object, ...]:
             status = self.statuses[address]
-            original, _, start, _ = _cluster_of(status)
+            cluster = _cluster_of(status)
+            original = cluster.original
             is_member = bool(status["members"]) and status["role"] != "removed"
             return (
-                *(sizes[original], present[original], original, start, is_member),
+                *(
+                    sizes[original],
+                    original in with_leader,
+                    present[original],
+                    original,
+                ),
+                *(led[str(cluster)], cluster.start, is_member),
                 *(bool(status["leader"]), status["term"], status["role"] == "leader"),
             )
 

@@ -11,24 +11,38 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hraftd.server.identity.comparison import Comparison, back_up_first
 from hraftd.server.identity.floors import describe_lone_copy, describe_old_directory
-from hraftd.server.identity.lineage import are_apart, newest
+from hraftd.server.identity.lineage import are_apart
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from hraftd.node.joining.survey import NodeStatus
+    from hraftd.server.identity.lineage import LogSummary
     from hraftd.server.raft_server import RaftServer
 
 
 class RestoreAdvice:
     """The advice of a node without a leader, given the statuses of the others."""
 
-    def __init__(self, server: RaftServer, answers: Mapping[str, NodeStatus]) -> None:
+    def __init__(
+        self,
+        server: RaftServer,
+        answers: Mapping[str, NodeStatus],
+        all_logs: Mapping[str, LogSummary],
+    ) -> None:
+        """
+        Compare this node's data with that of the others.
+
+        :param answers: the statuses of the members that are in this node's cluster.
+        :param all_logs: the logs at all members' addresses, whatever their cluster.
+        """
         self._server, self._me = server, server.server_id
-        self._logs = {name: it.log for name, it in answers.items() if it.log}
+        self._logs = {name: it.log for name, it in answers.items()}
         self._logs[self._me] = server.lineage.summary()
-        self._source = newest(self._logs)
+        self._comparison = Comparison({**all_logs, **self._logs})
+        self._source = self._comparison.best(self._logs)
         self._with_leader = {name for name, it in answers.items() if it.leader}
         #: Whether a cluster with a leader has this node as a member.
         self._is_listed = any(
@@ -57,8 +71,9 @@ class RestoreAdvice:
             if me not in others:
                 return None
             return (
-                f"{me} has another history than {source}, which has the newest data "
-                f"and a leader. To give up the writes that only {me} has, {rejoin}"
+                f"{me} has another history than {source}, which has a leader. "
+                f"{back_up_first([me], source)}. To give up the writes that only {me} "
+                f"has, {rejoin}"
             )
         advice = (
             f"entries that {source} knows to be committed are missing on "
@@ -70,9 +85,9 @@ class RestoreAdvice:
             return advice
         if serving := self._with_leader & others.keys():
             return (
-                f"{advice}, so first save them with `hraftd backup FILE` on "
-                f"{min(serving)}. To keep the restored data instead, {rejoin}. That "
-                f"gives up the writes that only {me} has"
+                f"{advice}. Conversely, "
+                f"{back_up_first([me], min(serving))}. To keep the restored data "
+                f"instead, {rejoin}. That gives up the writes that only {me} has"
             )
         return f"{advice}. {self._keeping_copies(others)}"
 
@@ -115,13 +130,13 @@ class RestoreAdvice:
             )
         if server.consensus.has_client_urls:
             advice += (
-                ". If you meant to go back to a snapshot, stop all members, and "
-                "restore it with a new --initial-cluster-token"
+                ". If you meant to go back to a snapshot, back up every member, stop "
+                "them all, and restore it with a new --initial-cluster-token"
             )
         return advice
 
     def _steps(self) -> str:
-        """Name the node with the newest data, and say how to recover from it."""
+        """Name the node to continue from, and say how to recover from it."""
         source, first = self._source, ""
         if self._silent:
             first = (
@@ -129,6 +144,9 @@ class RestoreAdvice:
                 "status there: a node that does not respond may have newer data. "
             )
         steps = "; ".join(self._server.spelling.recovery_steps(source))
+        if at_risk := self._comparison.at_risk(source):
+            backup = back_up_first(at_risk, source)
+            return f"{first}{backup}. Then, to continue from {source}: {steps}"
         return (
             f"{first}Of the nodes that respond, {source} has the newest data. To "
             f"continue from it: {steps}"
@@ -148,9 +166,11 @@ class RestoreAdvice:
 
     def _keeping_copies(self, copies: Iterable[str]) -> str:
         """Say how to finish a deliberate rollback, given the restored nodes."""
-        copy = newest({name: self._logs[name] for name in copies})
-        return (
+        copy = self._comparison.best(copies)
+        advice = (
             f"To keep the restored data instead, follow those steps with {copy} in "
-            f"place of {self._source}, and add --despite-newer. That gives up the "
-            f"writes that {copy} lacks"
+            f"place of {self._source}, and add --despite-newer"
         )
+        if at_risk := self._comparison.at_risk(copy):
+            advice += f". In that case, {back_up_first(at_risk, copy)}"
+        return advice

@@ -40,6 +40,8 @@ MAX_ANSWER_BYTES = 1 << 20
 #: The statuses with which a node may refuse ``GET /status``.
 _REFUSALS = (400, 401, 403, 429, 503)
 
+_UNKNOWN_LOG = LogSummary(is_opaque=True)
+
 _WRONG_PASSWORD = (
     "the member rejected this node's admin.password, which may be outdated; copy "
     "that file from a member's --secure directory"
@@ -108,7 +110,7 @@ class NodeStatus:
     has_quota: bool = False
     term: int = 0
     version: str | None = None
-    log: LogSummary | None = None
+    log: LogSummary = _UNKNOWN_LOG
 
     @classmethod
     def parse(cls, status: Mapping[str, object]) -> NodeStatus:
@@ -153,8 +155,14 @@ class Survey:
     """Sends this node's HTTP requests to other nodes."""
 
     def __init__(
-        self, reactor: IReactorTime, agent: IAgent, spelling: Spelling = NATIVE
+        self,
+        reactor: IReactorTime,
+        agent: IAgent,
+        spelling: Spelling = NATIVE,
+        recovered_at: str = "",
     ) -> None:
+        """:param recovered_at: this node's address, if its cluster was recovered."""
+        self._headers = {"Hraftd-Recovered": recovered_at} if recovered_at else {}
         self._reactor = reactor
         self._spelling = spelling
         #: The targets that :meth:`find_running` found the last time.
@@ -179,7 +187,7 @@ class Survey:
 
         :raises NotJoined: if the node is unreachable, refuses, or does not run hraftd.
         """
-        request = Request(RequestKind.LOCAL, "GET", "/status")
+        request = Request(RequestKind.LOCAL, "GET", "/status", headers=self._headers)
         reply = await self.send(target, request, STATUS_TIMEOUT)
         if reply.is_error and reply.status in _REFUSALS:
             raise refused(reply, self._spelling)

@@ -6,4 +6,5 @@ Which cluster a server belongs to, and whether a peer is the member it claims to
 :mod:`.pending_recovery` completes a recovery. :mod:`.other_clusters` explains a second
 cluster. :mod:`.floors` and :mod:`.floor_raising` recognise an old data directory, and
 :mod:`.lineage` a restored history; :mod:`.floor_table` stores what they need.
+:mod:`.comparison` decides whose data an operator may safely give up.
 """

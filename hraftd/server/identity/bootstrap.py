@@ -24,7 +24,8 @@ A node that finds an existing cluster joins it instead. An address that does not
 may belong to such a cluster, so while there is one, a node applies the rules only after
 a grace period. If that cluster takes even longer to come back, there are two clusters,
 which :mod:`hraftd.node.joining.other_clusters` reports. For an address that accepts
-connections but does not report its status, the joiner waits without a limit.
+connections but does not report its status, the joiner waits without a limit. It also
+waits if a recovered node has announced itself, since that node has the cluster's data.
 
 A node reveals its promise only after writing it to disk. Two clusters cannot form as
 long as fewer than twice the expected number of nodes are started, because both founders
@@ -63,6 +64,10 @@ UNDECIDED = ""
 
 #: Seconds for which nodes that could form a cluster wait for a silent address.
 GRACE_SECONDS = 10.0
+
+#: Seconds between a recovered node's attempts to reach its ``--join`` addresses, and
+#: for which a new node listens for such an attempt before it applies the rules.
+ANNOUNCE_SECONDS, LISTEN_SECONDS = 0.5, 0.75
 
 
 def node_of(promise: str) -> str:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from hraftd.common.spelling import NATIVE, Spelling
 from hraftd.errors import WrongCluster
-from hraftd.server.identity.cluster_ids import ClusterId, missed_recovery, rejoin_advice
+from hraftd.server.identity.cluster_ids import ClusterId, missed_recovery
 from hraftd.server.identity.pending_recovery import PendingRecovery
 
 if TYPE_CHECKING:
@@ -122,10 +122,15 @@ class ClusterIdentity:
             raise WrongCluster(f"{reason}: {advice}" if advice else reason)
 
     def _recovery_advice(self, cluster_id: str, sender: str) -> str:
-        """Return what to do if either side has missed a recovery; otherwise ``""``."""
+        """Say which side has missed a recovery, if any. Ids do not compare the data."""
         ours = self.cluster_id or ""
         if missed_recovery(cluster_id, ours):
-            return rejoin_advice(sender, self.spelling)
-        if missed_recovery(ours, cluster_id):
-            return rejoin_advice(self._server_id, self.spelling)
-        return ""
+            left_out = sender
+        elif missed_recovery(ours, cluster_id):
+            left_out = self._server_id
+        else:
+            return ""
+        return (
+            f"the cluster was recovered without {left_out}; to compare their data and "
+            "see what to do, run `hraftd status` with both nodes as --endpoint"
+        )

@@ -84,6 +84,10 @@ class FloorTable:
                 entry=str(stored.lineage.anchor),
             )
 
+    @property
+    def cluster_id(self) -> str:
+        return self._identity.cluster_id or ""
+
     def floor_of(self, name: str) -> Position:
         return self.floors.get(name, NO_POSITION)
 

@@ -33,8 +33,9 @@ class OtherCluster:
         return (
             f"cluster {self.cluster_id} responds at {', '.join(self.addresses)} "
             f"instead of cluster {expected}, and the two do not share their data. "
-            "Decide which one to keep, and back up the other if it has writes that you "
-            "need. Then stop all of the other cluster's nodes, move their data "
+            "The one that you give up may lose writes, so first back up the nodes of "
+            "both, with `hraftd backup FILE --level none`, and decide which one to "
+            "keep. Then stop all of the other cluster's nodes, move their data "
             f"directories aside, and start them with {spelling.joining()}. If the "
             "cluster that you keep still lists one of them as a member, remove that "
             "member first, with hraftd remove. If it has no majority without them, it "
@@ -53,13 +54,14 @@ def find_other_clusters(
     """
     addresses: dict[str, list[str]] = {}
     for address, theirs in sorted(reported.items()):
-        if ours and isinstance(theirs, str) and _is_another(ours, theirs):
+        if isinstance(theirs, str) and is_another(ours or "", theirs):
             addresses.setdefault(theirs, []).append(address)
     return tuple(OtherCluster(one, tuple(addresses[one])) for one in sorted(addresses))
 
 
-def _is_another(ours: str, theirs: str) -> bool:
-    if theirs in ("", ours) or len(theirs) > _MAX_ID_LENGTH:
+def is_another(ours: str, theirs: str) -> bool:
+    """Whether two ids belong to separate clusters. An empty id belongs to none."""
+    if not ours or theirs in ("", ours) or len(theirs) > _MAX_ID_LENGTH:
         return False
     one, other = ClusterId.parse(ours), ClusterId.parse(theirs)
     # A member of a joint recovery does not know its cluster's new id yet.

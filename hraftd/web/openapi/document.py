@@ -247,6 +247,12 @@ _PARAMETERS = {
         "Sent by a node that asks for itself, so that it keeps its voting status.",
         {"type": "string", "enum": ["new", "member"]},
     ),
+    "recovered": _parameter(
+        "header",
+        "Hraftd-Recovered",
+        "Sent by a recovered node, with its address, so that an empty node waits.",
+        _STRING,
+    ),
     "force": _parameter(
         "query",
         "force",
@@ -567,6 +573,7 @@ _PATHS: Json = {
             operation_id="status",
             summary="Get the status of this node and its cluster",
             response=_success("Status"),
+            parameters=("recovered",),
         ),
     },
     "/nodes": {

@@ -47,7 +47,7 @@ class AdviceFollower:
         self._reactions: dict[str, Callable[[Machine, str], str | None]] = {
             r"(\w+) was recovered, and waits for its data": self._waits,
             r"(\w+) has later entries": self._has_later_entries,
-            r"the cluster was recovered without (s\d+)": self._was_left_out,
+            r"the cluster was recovered without (s\d+),": self._was_left_out,
             r"(\w+) is running but .*: it has none of": self._has_no_data,
             r"(\w+) is already a voter in that cluster": self._is_still_listed,
             r"cluster \S+ responds at ([\w.:]+)": self._is_in_another_cluster,

@@ -1,0 +1,127 @@
+"""Data counts as older only if the kept data has all of its committed entries."""
+
+from __future__ import annotations
+
+from itertools import permutations
+from random import Random
+
+import pytest
+from attrs import evolve, frozen
+from msgspec.structs import replace
+
+from hraftd.interfaces import TermStart
+from hraftd.raft.messages import Position
+from hraftd.server.identity.comparison import (
+    Comparison,
+    decode_recovery,
+    encode_recovery,
+)
+from hraftd.server.identity.lineage import LogSummary
+from tests.tools.seeds import SEED
+
+
+@frozen
+class Disk:
+    """A node's data, and for the judge, a random number for each committed entry."""
+
+    log: LogSummary
+    entries: frozenset[float] = frozenset()
+
+    def write(self, rng: Random) -> Disk:
+        """Commit an entry in a new term, as any copy of this disk might."""
+        term, index = self.log.end
+        start = TermStart(term + 1, index + 1, term, rng.getrandbits(31))
+        starts = *self.log.starts, start
+        log = replace(self.log, end=start.first, committed=start.first, starts=starts)
+        return Disk(log, self.entries | {rng.random()})
+
+    def recover(self, rng: Random, *, is_source: bool = True) -> Disk:
+        """Recover with any clock and bump."""
+        end = self.log.end
+        cluster = f"id.{end.term}.{end.last_index}"
+        if is_source:
+            end = Position(*(it + rng.randrange(1, 10**6) for it in end))
+            cluster += f".{end.last_index}.{rng.getrandbits(32):x}"
+        recovery = decode_recovery(encode_recovery(cluster, self.log))
+        log = LogSummary(end, end).of_node(cluster, is_voter=True, recovery=recovery)
+        return evolve(self, log=log)
+
+
+FIRST = Disk(LogSummary(Position(1, 1), Position(1, 1), cluster_id="id"))
+
+
+def compare(**disks: Disk) -> Comparison:
+    return Comparison({name: disk.log for name, disk in disks.items()})
+
+
+@pytest.mark.medium
+def test_node_that_is_not_at_risk_has_no_entry_of_its_own() -> None:
+    rng = Random(SEED)
+    for _ in range(150):
+        disks = [FIRST]
+        for _ in range(8):
+            disk = rng.choice(disks)
+            is_pending = disk.log.cluster_id.count(".") == 2
+            if rng.random() < 0.6 and not is_pending:
+                disks.append(disk.write(rng))
+            else:
+                disks.append(disk.recover(rng, is_source=rng.random() < 0.7))
+        named = {str(number): it for number, it in enumerate(rng.sample(disks, 5))}
+        comparison = compare(**named)
+        for kept, other in permutations(named, 2):
+            is_safe = named[other].entries <= named[kept].entries
+            assert is_safe or other in comparison.at_risk(kept), (kept, other, named)
+        if any(not comparison.at_risk(name) for name in named):
+            assert not comparison.at_risk(comparison.best()), named
+
+
+def test_recovered_cluster_provably_has_what_its_source_had() -> None:
+    rng = Random(0)
+    latest = FIRST.write(rng).write(rng)
+    source = latest.recover(rng).write(rng).recover(rng).write(rng)
+    # A member that has joined since knows nothing of the recoveries.
+    ahead = source.write(rng)
+    joined = evolve(ahead, log=replace(ahead.log, recovered_from=()))
+    comparison = compare(a=FIRST, b=latest, source=source, joined=joined)
+    assert (comparison.best(), comparison.at_risk("joined")) == ("joined", [])
+    assert compare(b=latest, joined=joined).at_risk("joined") == ["b"]
+
+
+def test_unused_recovery_of_a_lagging_node_is_older_than_its_waiting_member() -> None:
+    rng = Random(0)
+    lagging = FIRST.write(rng)
+    waiting = lagging.write(rng).recover(rng, is_source=False)
+    comparison = compare(a=lagging.recover(rng).recover(rng), b=waiting)
+    assert (comparison.best(), comparison.at_risk("b")) == ("b", [])
+
+
+def test_higher_term_of_an_uncommitted_entry_proves_nothing() -> None:
+    original = FIRST.write(Random(0))
+    copy = evolve(FIRST, log=replace(FIRST.log, end=Position(9, 2)))
+    comparison = compare(copy=copy, original=original)
+    assert comparison.best() == "original"
+    assert comparison.at_risk("copy") == ["original"]
+
+
+def test_voter_is_preferred_only_among_equals() -> None:
+    voter = evolve(FIRST, log=replace(FIRST.log, is_voter=True))
+    assert compare(a=FIRST, voter=voter).best() == "voter"
+    assert compare(z=FIRST.write(Random(0)), voter=voter).best() == "z"
+
+
+def test_empty_log_is_never_at_risk_but_an_unreadable_one_is() -> None:
+    logs = {"a": FIRST.log, "empty": LogSummary(), "b": LogSummary.from_status({})}
+    assert Comparison(logs).at_risk("a") == ["b"]
+
+
+def test_node_remembers_a_bounded_number_of_recoveries() -> None:
+    rng, disk, sizes = Random(0), FIRST, []
+    for _ in range(100):
+        disk = disk.write(rng).recover(rng)
+        sizes.append(len(disk.log.recovered_from))
+    assert max(sizes) == sizes[10]
+
+
+@pytest.mark.parametrize("data", [None, b"", b"[", b'["\xff", []]', b"[1, 2]", b"{}"])
+def test_damaged_record_of_a_recovery_proves_nothing(data: bytes | None) -> None:
+    assert decode_recovery(data) == ("", ())
