@@ -49,7 +49,7 @@ SETTLING = 12
 
 #: The steps that discard data. The group names the node that is kept or discarded.
 STEPS = {
-    "continue from": r"(?:Newest data:|copy the data directory of|To continue from) (\w)",
+    "continue": r"(?:Newest data:|copy the data directory of|To continue from) (\w)",
     "rejoin": r"stop (\w)(?:,| and) (?:run `hraftd remove|move its data)",
     "remove": r"remove (\w)\b[^.]*join with an empty",
     "give up a cluster": r"responds at ([\d.:, ]+) instead of .*?directories aside",
@@ -276,7 +276,7 @@ class Operator:
         site = self.site
         if kind == "start over":
             subject = self.rng.choice(sorted(site.nodes))
-        if kind in ("start over", "continue from"):
+        if kind in ("start over", "continue"):
             site.stop(site.names)
             words = "--yes", "--despite-newer", site.directory / subject
             is_done, said = site.hraftd("recover", *words)
@@ -308,7 +308,7 @@ class Operator:
         kind = self.rng.choice(sorted(choices))
         found, responding = self.rng.choice(choices[kind])
         held = {name: site.keys_of(name) for name in site.nodes}
-        if kind == "continue from" and "Newest data" in found[0]:
+        if kind == "continue" and "Newest data" in found[0]:
             # Later lines cannot make up for this claim.
             self.backups = b""
         else:
