@@ -34,10 +34,11 @@ if TYPE_CHECKING:
 _LINES = Path(__file__).with_name("etcd_flags.txt").read_text().splitlines()[1:]
 DEFAULTS = {line.partition("=")[0]: line.partition("=")[2] for line in _LINES}
 
-#: The flags that the help of etcd 3.5 omits, and those of 3.6.
+#: The flags that the help of etcd 3.5 omits, those of 3.6, and one of hraftd's.
 OTHERS = [
     "config-file",
     "discovery-endpoints",
+    "etcd-version",
     "experimental-max-learners",
     "experimental-snapshot-catchup-entries",
     "experimental-warning-unary-request-duration",
@@ -186,6 +187,30 @@ def test_refused_flags_are_reported_in_the_format_of_the_log(
     [line] = capsys.readouterr().err.splitlines()
     text = json.loads(line)["msg"] if log_format == "json" else line
     assert text.startswith("hraftd-etcd: --discovery is not supported")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "--unknown --log-format json",
+        "-log-format=json --debug=maybe",
+        "--log-format=json --etcd-version=3.6",
+        "--config-file=etcd.yaml",
+    ],
+)
+def test_refusal_is_json_even_before_that_flag_is_read(
+    line: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("etcd.yaml").write_text("{ca-file: x, log-format: json}")
+    monkeypatch.setattr(command, "stop_ignoring_ctrl_c", lambda: None)
+    monkeypatch.setattr(command, "_run", lambda it: EtcdOptions(it).parseOptions())
+    monkeypatch.setitem(sys.modules, "OpenSSL", None)
+    monkeypatch.setattr("sys.argv", ["etcd", *line.split()])
+    with pytest.raises(SystemExit):
+        command.main()
+    record = json.loads(capsys.readouterr().err)
+    assert (record["level"], record["msg"][:13]) == ("fatal", "hraftd-etcd: ")
 
 
 def test_defaults_are_those_of_etcd() -> None:
@@ -466,3 +491,11 @@ def test_reachable_port_is_a_weakness_unless_it_requires_a_certificate() -> None
     [warning] = weaknesses(settings_for(TLS), None)
     assert "--listen-client-urls" in warning
     assert weaknesses(settings_for(f"{TLS} --trusted-ca-file ca"), None) == []
+
+
+def test_reported_version_can_be_set() -> None:
+    assert settings_for().etcd_version == "3.6.5"
+    assert settings_for("--etcd-version=3.5.30").etcd_version == "3.5.30"
+    for wrong in "3.6", "v3.6.0", "2.3.8", "3.06.0", "3.6.0-rc.1":
+        with pytest.raises(FlagError, match="--etcd-version: expected"):
+            settings_for(f"--etcd-version={wrong}")

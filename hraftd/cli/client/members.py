@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from hraftd.cli.client.authorities import missed_steps
 from hraftd.cli.client.survey import Survey, are_unrelated
 from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, CommandError
 from hraftd.cli.output import count_keys
@@ -77,6 +78,7 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
     rows = [_row(member, leader) for member in members]
     others = survey.other_clusters(seen["cluster"])
     warnings = _warnings(leader, term, named, rows)
+    warnings += missed_steps(options.secure, rows)
     if named is not None:
         warnings += _leaderless_nodes(survey, seen["cluster"])
     for other in others:
