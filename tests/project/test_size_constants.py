@@ -110,6 +110,7 @@ NOT_TUNED = {
         gateway.etcd.roster.MAX_REMOVED
         gateway.timeline.KEPT
         server.membership.address_book.MAX_REPORTS
+        server.identity.comparison._MAX_RECOVERIES
         server.identity.floor_table.MAX_FORMER server.identity.lineage.MAX_TERMS
         server.timers.MAX_PAUSES
     """,

@@ -141,7 +141,8 @@ def _compare_data(
 ) -> Iterator[str]:
     """Say which node to continue from, and whose writes that could lose."""
     # Imported here because a healthy cluster does not need it.
-    from hraftd.server.identity.comparison import Comparison, back_up_first
+    from hraftd.server.identity.cluster_ids import back_up_first
+    from hraftd.server.identity.comparison import Comparison
     from hraftd.server.identity.lineage import LogSummary
 
     logs: dict[str, LogSummary] = {}

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.server.identity.comparison import Comparison, back_up_first
+from hraftd.server.identity.cluster_ids import back_up_first
+from hraftd.server.identity.comparison import Comparison
 from hraftd.server.identity.floors import describe_lone_copy, describe_old_directory
 from hraftd.server.identity.lineage import are_apart
 
