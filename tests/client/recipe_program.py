@@ -6,7 +6,9 @@ the blocking client adapts this file and the recipes as the manual says to.
 """
 
 import json
+import os
 from contextlib import suppress
+from types import SimpleNamespace
 
 #: The recipes, as attributes. Set by the appended code, like ``sleep``.
 RECIPES = sleep = None
@@ -98,3 +100,29 @@ async def campaign(client):
 
 def campaign_in_steps(client):
     RECIPES.work_in_steps(client, "worker", step)
+
+
+def do_jobs(client):
+    def do(job):
+        print("doing", job, flush=True)
+        while not client.get(f"finish/{os.getpid()}"):
+            sleep(0.02)
+        print("did", job, flush=True)
+
+    RECIPES.try_job(client, "queue/jobs/missing", do)
+    RECIPES.work_on_jobs(client, do)
+
+
+def do_partitions(client):
+    def step(partition, token):
+        client.set(f"steps/{partition}/{token:09}", str(os.getpid()))
+
+    RECIPES.work_on_partitions(client, os.getpid(), 6, step)
+
+
+def call_at_a_limited_rate(client):
+    while True:
+        window = client.value("window")
+        RECIPES.time = SimpleNamespace(time=lambda window=window: int(window) * 60)
+        print("allowed" if RECIPES.is_allowed(client, "anna", 20) else "denied", window)
+        sleep(0.02)

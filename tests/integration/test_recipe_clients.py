@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from contextlib import ExitStack, contextmanager
 from threading import Event
 from typing import TYPE_CHECKING
 
@@ -68,7 +69,8 @@ def program(folder: Path, endpoint: str, client: str, main: str) -> Program:
     recipes = "\n".join(blocks("reference/recipes.rst"))
     source = text_of("tests/client/recipe_program.py")
     # The tests wait for these times to pass.
-    recipes = recipes.replace("me, ttl=10", "me, ttl=3").replace("wait=5", "wait=0.1")
+    recipes = re.sub(r"(me|name|\"\"|}\"), ttl=10", r"\1, ttl=3", recipes)
+    recipes = recipes.replace("wait=5", "wait=0.1")
     if client == "blocking":
         recipes, source = as_blocking(recipes), as_blocking(source)
     folder.mkdir()
@@ -129,3 +131,79 @@ def test_slow_first_configuration_does_not_overwrite_a_newer_one(endpoint: str) 
     with Client(endpoint) as client:
         recipes["configuration"](client, lambda: until(lambda: applied[1:]), apply)
     assert applied == [{}, 2]
+
+
+@contextmanager
+def workers(folder: Path, endpoint: str, main: str) -> Iterator[list[Program]]:
+    """Run three processes with the blocking client."""
+    three = [program(folder / name, endpoint, "blocking", main) for name in "abc"]
+    with ExitStack() as stack:
+        yield [stack.enter_context(each.running()) for each in three]
+
+
+def test_job_outlasts_a_killed_and_a_paused_worker(tmp_path, endpoint) -> None:
+    def next_to_start() -> Program:
+        worker = until(lambda: next((it for it in idle if "doing" in it.log), None))
+        idle.remove(worker)
+        return worker
+
+    with Client(endpoint) as client, workers(tmp_path, endpoint, "do_jobs") as idle:
+        client.set("queue/jobs/1", "first")
+        next_to_start().kill()
+        paused = next_to_start()
+        with paused.suspended():
+            last = next_to_start()
+        client.set(f"finish/{paused.pid}", "")
+        until(lambda: "did first" in paused.log, "the paused worker finishes")
+        client.set("queue/jobs/2", "second")
+        until(lambda: not client.get("queue/jobs/2"), "it takes the next job")
+        assert client.get("queue/jobs/1"), "only the current claim removes a job"
+        client.set(f"finish/{last.pid}", "")
+        until(lambda: not client.list("queue/").items, "the queue is empty")
+        assert last.log.splitlines() == ["doing first", "did first"]
+
+
+def test_partitions_move_to_the_live_workers(tmp_path, endpoint) -> None:
+    def wait_until_shared(*live: Program) -> None:
+        def owners() -> list[str]:
+            steps = {it.key.split("/")[1]: it.value for it in client.items("steps/")}
+            return sorted(steps.values())
+
+        even = sorted([str(worker.pid) for worker in live] * (6 // len(live)))
+        until(lambda: owners() == even, "the partitions are shared evenly")
+
+    with (
+        Client(endpoint) as client,
+        workers(tmp_path, endpoint, "do_partitions") as three,
+    ):
+        killed, paused, steady = three
+        wait_until_shared(*three)
+        killed.kill()
+        wait_until_shared(paused, steady)
+        with paused.suspended():
+            wait_until_shared(steady)
+        wait_until_shared(paused, steady)
+
+
+def test_rate_limit_holds_with_a_killed_and_a_paused_worker(tmp_path, endpoint) -> None:
+    def count(line: str) -> int:
+        return sum(worker.log.splitlines().count(line) for worker in three)
+
+    def until_denied(window: int, *live: Program) -> None:
+        until(lambda: all(f"denied {window}" in it.log for it in live), "a denial")
+
+    with Client(endpoint) as client:
+        client.set("window", "1")
+        with workers(tmp_path, endpoint, "call_at_a_limited_rate") as three:
+            killed, paused, steady = three
+            until_denied(1, *three)
+            client.set("window", "2")
+            until(lambda: count("allowed 2"), "the next window begins")
+            killed.kill()
+            with paused.suspended():
+                until_denied(2, steady)
+            until_denied(2, paused)
+            assert count("allowed 1") == 20
+            # The killed worker may have died before it used its permission.
+            assert count("allowed 2") in (19, 20)
+            assert all(client.get(it.key).ttl for it in client.items("rates/"))
