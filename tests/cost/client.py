@@ -1,4 +1,4 @@
-"""The Python client's locks, with the node's share of the work."""
+"""The Python client's locks and semaphores, with the node's share of the work."""
 
 from __future__ import annotations
 
@@ -7,11 +7,21 @@ from tests.client.test_locks import RealWorld, take
 
 
 def hand_over_a_lock_ahead_of_waiters(size, meter):
+    _hand_over(RealWorld(), lambda client: client.lock("job", 60), size, meter)
+
+
+def hand_over_a_slot_ahead_of_waiters(size, meter):
     world = RealWorld()
-    holder, waiters = take(world, world.client.lock("job", 60)), []
+    for _ in range(2):
+        take(world, world.client.semaphore("job", 3, 60))
+    _hand_over(world, lambda client: client.semaphore("job", 3, 60), size, meter)
+
+
+def _hand_over(world, new_lock, size, meter):
+    holder, waiters = take(world, new_lock(world.client)), []
     # Waiters of the same client take a different path from the others.
     for client in world.other, world.other, world.new_client((A,)), world.other:
-        lock = client.lock("job", 60)
+        lock = new_lock(client)
         waiters.append((lock, lock.acquire()))
         world.pass_time(0.05, step=0.01)
     later = {f"job/waiting/{1000 + place:016x}-0": "" for place in range(size)}

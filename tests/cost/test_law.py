@@ -33,6 +33,7 @@ OPERATIONS = [
     (watches.resume_from_before_the_history, 10, LINEAR),
     (watches.notify_beside_resuming_watches, 20, CONSTANT),
     (client.hand_over_a_lock_ahead_of_waiters, 100, CONSTANT),
+    (client.hand_over_a_slot_ahead_of_waiters, 100, CONSTANT),
     (client.find_a_lock_free_behind_waiters, 40, CONSTANT),
     (users.log_in_and_write_beside_users, 10, CONSTANT),
     (keys.put_and_get_beside_keys, 500, CONSTANT),
