@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.task import deferLater
 
-from hraftd.cli.exit_codes import LOCK_LOST, NOT_ACQUIRED, CommandError
+from hraftd.cli.exit_codes import LOCK_LOST, NOT_ACQUIRED, USAGE, CommandError
 from hraftd.cli.programs.channel import now
 from hraftd.cli.programs.supervisor import Supervisor
-from hraftd.client import LockLost, NotAcquired
-from hraftd.common.environment import FENCING_TOKEN, FRESH_READS, LOCK
+from hraftd.client import LockLost, NotAcquired, Semaphore
+from hraftd.common.environment import FENCING_TOKEN, FRESH_READS, LOCK, SLOT
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -45,7 +45,8 @@ async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
         be started.
     """
     getLogger("hraftd.client").addHandler(_EndlessWaits(screen))
-    if options.wait is None and os.environ.get(LOCK) == options.name:
+    is_nested = os.environ.get(LOCK) == options.name
+    if is_nested and options.wait is None and options.limit in (None, 1):
         screen.error(
             f"hraftd lock: this command runs under the lock {options.name!r}, which is "
             "not reentrant, so it waits until the outer command has ended"
@@ -65,9 +66,24 @@ class _EndlessWaits(Handler):
             self._screen.error(f"hraftd lock: {text}")
 
 
-async def _acquire_and_run(client: Client, options: Namespace, screen: Screen) -> int:
+def _new_lock(client: Client, options: Namespace) -> Lock:
     holder = f"process {os.getpid()} on {platform.node()}"
-    lock = client.lock(options.name, options.ttl, holder=holder, wait=options.wait)
+    if options.limit is not None:
+        return client.semaphore(
+            options.name,
+            options.limit,
+            options.ttl,
+            holder=holder,
+            wait=options.wait,
+            previous_limit=options.previous_limit,
+        )
+    if options.previous_limit is not None:
+        raise CommandError(USAGE, "--previous-limit requires --limit")
+    return client.lock(options.name, options.ttl, holder=holder, wait=options.wait)
+
+
+async def _acquire_and_run(client: Client, options: Namespace, screen: Screen) -> int:
+    lock = _new_lock(client, options)
     try:
         await options.signals.interruptible(lock.__aenter__())
     except NotAcquired as error:
@@ -108,6 +124,8 @@ async def _run(lock: Lock, options: Namespace, screen: Screen) -> int:
     lock._on_renewal = extend_deadline
     lock.lost().addCallback(kill_if_lost)
     variables = {FENCING_TOKEN: str(lock.token), LOCK: lock.name, **FRESH_READS}
+    if isinstance(lock, Semaphore):
+        variables[SLOT] = str(lock.slot)
     outcome = await supervisor.start(options.command, {**os.environ, **variables})
     if not outcome.expired:
         return outcome.exit_status(options.command[0])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from typing import TYPE_CHECKING
 
 import pytest
@@ -85,6 +86,28 @@ def test_lock_command_and_python_client_locks_are_mutually_exclusive(
         client.lock(key, 60, wait=0),
     ):
         pass
+
+
+@slow
+def test_lock_with_a_limit_shares_a_semaphore_with_python_clients(
+    hraftd: Hraftd, client: Client, key: str
+) -> None:
+    def run(*options: str) -> tuple[int, str]:
+        code = "import os; print('slot', os.environ['HRAFTD_SLOT'])"
+        ran = hraftd(
+            "lock", key, "--wait", "0", *options, "--", sys.executable, "-c", code
+        )
+        return ran.ended(), ran.text.strip()
+
+    with client.semaphore(key, 2, 60) as first:
+        assert run("--limit", "2") == (0, f"slot {1 - first.slot}")
+        with client.semaphore(key, 2, 60):
+            assert run("--limit", "2")[0] == 124
+            status, text = run("--limit", "3")
+            assert (status, "--previous-limit 2" in text) == (125, True)
+            assert run("--limit", "3", "--previous-limit", "2") == (0, "slot 2")
+        assert run()[0] == 125
+    assert [run("--limit", "1001")[0], run("--previous-limit", "2")[0]] == [2, 2]
 
 
 @slow
