@@ -356,3 +356,13 @@ def test_recovery_behind_client_certificates(cluster: Cluster) -> None:
         lambda: ask(cluster.client["a"], cluster.tls("client"), *RANGE)[0] == 200,
         "a leads",
     )
+
+
+def test_reported_version_follows_its_flag(cluster: Cluster) -> None:
+    node = cluster.start("a", "--etcd-version=3.5.30", members="a", scheme="http")
+    until_logged(READY, node)
+    port = cluster.client["a"]
+    versions = json.loads(ask(port, None, "/version")[1])
+    assert versions == {"etcdserver": "3.5.30", "etcdcluster": "3.5.0"}
+    status = json.loads(ask(port, None, "/v3/maintenance/status", "{}")[1])
+    assert (status["version"], status.get("storageVersion")) == ("3.5.30", None)
