@@ -74,10 +74,11 @@ class Promise(Enum):
     #: is never outvoted. Once the faults have ended, all members complete a comparison.
     COMPARISONS = "comparing replicas raises no false alarm"
     #: No program counts on a lock for longer than its key lives, and a free lock is not
-    #: refused.
+    #: refused. The same holds for each slot of a semaphore, which never has more
+    #: holders than its limit.
     LOCKS = "a lock has one holder"
     #: Whatever the faults, a request that can still wait never passes a waiter that has
-    #: been in the queue since before it began.
+    #: been in the queue since before it began. This includes semaphores.
     LOCK_ORDER = "waiters get a lock in order"
     #: This holds for each way of reading, without a level, through a load balancer.
     HOLDERS = "a lock's holder sees the writes of earlier holders"

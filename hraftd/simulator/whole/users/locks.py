@@ -1,9 +1,11 @@
-"""A task that competes for locks through the real client."""
+"""A task that competes for locks and semaphores through the real client."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd.client import Get
 from hraftd.client.errors import HraftdError, LockLost, NotAcquired
@@ -20,14 +22,19 @@ if TYPE_CHECKING:
 #: The part of a wait that has not run out, even on a fast clock.
 _SURELY_WAITING = 0.9
 
+#: The semaphore, its limit, and how many slots a user asks for at once.
+_POOL, _LIMIT, _CLAIMS = "pool", 2, 3
+
 
 class Locks:
     """The lock tasks of all users."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        #: For each lock, its last holder and what was known when that one asked for it.
+        #: For each lock or slot, its last holder and what was known at its request.
         self._holders: dict[str, tuple[Lock, Start]] = {}
+        #: The semaphore's holders, as far as they know.
+        self._claims: dict[Lock, Start] = {}
         #: The conditions with which the holders so far have guarded their writes.
         self._conditions: set[object] = set()
         cluster.listeners.append(lambda *_: self._check_holders())
@@ -53,6 +60,9 @@ class Locks:
         lock: Lock | None = None
         asks_again = False
         while asks_again or await user.continues():
+            if not asks_again and rng.random() < 0.2:
+                claims = (self._claim_slot(user, f"{who}{n}") for n in range(_CLAIMS))
+                await gatherResults(map(Deferred.fromCoroutine, claims))
             # The requests of an object's earlier use may still be on their way.
             if lock is None or (not asks_again and rng.random() < 0.5):
                 name = LOCKS + rng.choice(("shared", "shared", who))
@@ -75,10 +85,43 @@ class Locks:
                 # A request right after a release races with the first waiter's.
                 asks_again = wait > 0 and not (is_repeat or user.is_done)
 
+    async def _claim_slot(self, user: User, who: str) -> None:
+        await user.sleep(user.rng.choice((0, 0.3)))
+        ttl, wait = user.rng.choice((2, 6)), user.rng.choice((0, 2, 8))
+        slot = user.client.semaphore(_POOL, _LIMIT, ttl, holder=who, wait=wait)
+        start = user.history.start()
+        try:
+            with user.calling(who, "lock", may_wait=True):
+                await slot.__aenter__()
+        except NotAcquired:
+            self._check_was_taken(user, who, f"{_POOL}/slots/", start, _LIMIT)
+        except HraftdError:
+            return
+        else:
+            user.say(who, f"holds slot {slot.slot} with token {slot.token}")
+            user.cluster.transcript.seen["Judged a semaphore's holder"] += 1
+            if user.now - start.time < wait * _SURELY_WAITING:
+                self._check_order(user, who, slot, start)
+            self._claims[slot] = start
+            self._check_limit(user)
+            await self._hold(user, who, slot, start)
+            del self._claims[slot]
+
+    def _check_limit(self, user: User) -> None:
+        holders = sum(
+            slot.is_held and not user.history.is_undone_since(start)
+            for slot, start in self._claims.items()
+        )
+        if holders > _LIMIT:
+            details = f"a semaphore with a limit of {_LIMIT} has {holders} holders"
+            user.verdict.fail(Promise.LOCKS, details)
+
     @staticmethod
-    def _check_was_taken(user: User, who: str, name: str, start: Start) -> None:
+    def _check_was_taken(
+        user: User, who: str, name: str, start: Start, limit: int = 1
+    ) -> None:
         steps = start.timeline.since(start.time)
-        was_free = not any(step.state.values(name) for step in steps)
+        was_free = all(len(step.state.values(name)) < limit for step in steps)
         if was_free and not user.history.is_undone_since(start):
             details = f"{who} did not get {name}, although it was free"
             user.verdict.fail(Promise.LOCKS, details)
@@ -96,21 +139,21 @@ class Locks:
             user.verdict.fail(Promise.LOCK_ORDER, details)
 
     async def _hold(self, user: User, who: str, lock: Lock, start: Start) -> None:
-        history = user.history
+        history, key = user.history, lock.condition.key
         history.record_new_index(f"the lock of {who}", lock.token, start)
         if lock.condition in self._conditions:
             details = f"a late write of an earlier holder would pass for one by {who}"
             user.verdict.fail(Promise.LOCKS, details)
         self._conditions.add(lock.condition)
         if lock.is_held and not history.is_undone_since(start):
-            other, other_start = self._holders.get(lock.name, (lock, start))
+            other, other_start = self._holders.get(key, (lock, start))
             if other is not lock and not history.is_undone_since(other_start):
                 self._check_successor(user, who, lock, other)
-            self._holders[lock.name] = lock, start
+            self._holders[key] = lock, start
         acquired = user.now
         await user.sleep(user.rng.choice((0.01, 0.5, 3.0)))
         with suppress(HraftdError):
-            ran = await user.client.transact([lock.condition], [Get(lock.name)])
+            ran = await user.client.transact([lock.condition], [Get(key)])
             if (
                 lock.is_held
                 and not ran.succeeded
