@@ -68,6 +68,7 @@ NOT_TUNED = {
         kv.codec.weights._OPERATIONS_PER_UNIT
         kv.codec.weights._WRITES_PER_UNIT
         kv.etcd.deletions._OVERHEAD
+        kv.etcd.leases._EVENT_BYTES
         kv.etcd.leases._SEEK_WORK
         kv.etcd.read_view._KEY_OVERHEAD
         kv.etcd.undo._OVERHEAD
