@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
     from hraftd.server.raft_server import RaftServer
     from hraftd.web.connections.request import Request
+    from hraftd.web.watching.sharing import Sent
     from hraftd.web.watching.watchers import Watchers
 
 #: The maximum number of seconds between two heartbeats of a watcher.
@@ -129,8 +130,9 @@ class HeartbeatWatcher(Watcher):
             self.send_heartbeat(self._heartbeats.staleness)
         return has_more
 
-    def _ends_in_own_way(self, *, is_last: bool) -> bool:
-        return self._is_catching_up
+    def send_same(self, sent: Sent) -> bool:
+        is_heartbeat_due = self._is_catching_up and sent.was_last
+        return not is_heartbeat_due and Watcher.send_same(self, sent)
 
     def send_heartbeat(self, staleness: float | None) -> None:
         """Send a heartbeat, unless the client is not reading."""

@@ -26,8 +26,9 @@ class Sent(msgspec.Struct, frozen=True, gc=False):
     #: The index of the change at that position.
     index: int
     chunks: tuple[bytes, ...]
-    #: The bytes in those chunks.
+    #: The bytes in those chunks, and whether they need no room in the output budget.
     size: int
+    is_small: bool
     #: The watcher's next position, and whether the history ended there at the time.
     rest: int
     was_last: bool
