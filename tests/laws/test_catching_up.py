@@ -237,8 +237,10 @@ def test_watch_sees_each_change_once(tmp_path, reached, keys):
     assert all(reached.values()), reached
 
 
-def test_resyncing_client_needs_one_listing(tmp_path):
-    rng, keys, seen, allowance = Random(SEED), 4 * HISTORY_CHANGES, [], 0
+def test_resyncing_client_needs_one_listing(tmp_path, monkeypatch):
+    # Otherwise any stream would buffer all the changes that this test makes.
+    monkeypatch.setattr("hraftd.client.transport.bodies.READ_AHEAD", VALUE_BYTES)
+    rng, keys, seen, allowance = Random(SEED), 5 * HISTORY_CHANGES, [], 0
     with running(tmp_path, "a", TUNING) as cluster:
         cluster.network.window = 2 * VALUE_BYTES
         writer = Writer(cluster, rng, keys)
@@ -255,9 +257,14 @@ def test_resyncing_client_needs_one_listing(tmp_path):
             consuming = Deferred.fromCoroutine(consume())
         cluster.wait(1)
         listed = len(writer.changes)
+        history = cluster.nodes["a"].gateway.store.history
+        is_outlasted = False
         while len(writer.changes) < listed + 1.2 * keys:
             allowance += 2 * writer.write()
             cluster.wait(0.02)
+            is_dropped = history.index_at(history.first) > writer.changes[listed][0]
+            is_outlasted |= is_dropped and len(seen) < keys
+        assert is_outlasted, "the history still had what followed the listing"
         assert not consuming.called
     assert [event.kind for event in seen].count("resync") == 1
     changes = [(it.index, it.key.rpartition("/")[2]) for it in seen if it.kind == "set"]
