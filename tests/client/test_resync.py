@@ -23,7 +23,9 @@ class BusyWorld(RealWorld):
 
     def __init__(self):
         super().__init__()
-        self.node = OneNode(self.clock, Tuning(history_changes=KEYS // 10))
+        self.node = OneNode(
+            self.clock, Tuning(history_changes=KEYS // 10, backlog_bytes=0)
+        )
         self.open_gate()
         self.written = []
         for _ in range(KEYS):
