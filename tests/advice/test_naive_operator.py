@@ -42,6 +42,8 @@ from tests.tools.seeds import SEED
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from tests.advice.hosts import Hosts
+
 pytestmark = pytest.mark.slow
 
 #: Seconds in which nodes elect a leader, find other clusters and renew their advice.
@@ -49,7 +51,7 @@ SETTLING = 12
 
 #: The steps that discard data. The group names the node that is kept or discarded.
 STEPS = {
-    "continue": r"(?:Newest data:|copy the data directory of|To continue from) (\w)",
+    "continue": r"(?:Newest data:|copy the data directory of|To continue from) (\w)\b",
     "rejoin": r"stop (\w)(?:,| and) (?:run `hraftd remove|move its data)",
     "remove": r"remove (\w)\b[^.]*join with an empty",
     "give up a cluster": r"responds at ([\d.:, ]+) instead of .*?directories aside",
@@ -339,8 +341,9 @@ def run_story(directory: Path, seed: str) -> list[str]:
     return steps
 
 
-def test_operator_who_knows_nothing_loses_nothing(tmp_path: Path) -> None:
+def test_operator_who_knows_nothing_loses_nothing(hosts: Hosts) -> None:
     steps = Counter()
     for number in range(25):
-        steps.update(run_story(tmp_path / str(number), f"{SEED} {number}"))
+        # That directory is in memory, where syncing takes no time.
+        steps.update(run_story(hosts.directory / str(number), f"{SEED} {number}"))
     assert len(steps) >= 3, steps

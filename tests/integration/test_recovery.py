@@ -233,7 +233,7 @@ def test_member_with_later_entries_than_the_first_keeps_them_and_says_what_to_do
         assert node.ask("GET", "/key/late?level=none").status == 200
     assert behind.set(more="1").status == 503
 
-    # The advice works.
+    # A recovery from the newest node corrects the mistake.
     for node in nodes:
         node.stop()
     members = members_file(tmp_path, sorted(nodes, key=last_entry, reverse=True))
@@ -246,8 +246,8 @@ def test_member_with_later_entries_than_the_first_keeps_them_and_says_what_to_do
 
 
 def until_refused(recovered_node: Node, former: Node) -> None:
-    """Wait until both sides have logged what to do with a former member."""
-    advice = f"stop {former.id}, move its data directory aside"
+    """Wait until both sides have logged their refusal of a former member."""
+    advice = f"the cluster was recovered without {former.id}"
     until_logged(advice, recovered_node, former)
 
 
