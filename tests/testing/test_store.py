@@ -52,7 +52,8 @@ def test_block_replaces_the_variables_and_leaves_other_stores_alone(
             inner.clear()
             assert own.list().items == ()
         index = client.list().index
-        until(lambda: client.get("here").index > index, "the key is renewed")
+        # Each renewal is an entry in the log, and four of them outlast the TTL.
+        until(lambda: client.list().index >= index + 4, "the key is renewed")
         assert mirror == {"here": "1"}
     assert dict(os.environ) == before
     assert not is_listening(inner.endpoint)
