@@ -6,6 +6,7 @@ import pytest
 
 from hraftd.etcd_api.grpc import messages
 from hraftd.server.requests.refusals import Refusal
+from tests.etcd_api.grpc import message
 
 #: Opens a group, in a field that no message has.
 GROUP = b"\x7b"
@@ -21,3 +22,13 @@ def test_bad_message_is_refused(kind: str, data: bytes) -> None:
         messages.decode_at_once(kind, data, 128)
     with pytest.raises(Refusal, match="not a valid protocol buffer"):
         list(messages.decode(kind, data, 128))
+
+
+@pytest.mark.parametrize("revisions", [[7, 7, 7], [7, 7, 77], [77, 7], [7]])
+def test_response_to_many_puts_has_each_revision(revisions: list[int]) -> None:
+    puts = [
+        f'{{"response_put":{{"header":{{"revision":"{it}"}}}}}}' for it in revisions
+    ]
+    json = f'{{"succeeded":true,"responses":[{",".join(puts)}]}}'
+    responses = [(3, message((2, message((1, message((3, it))))))) for it in revisions]
+    assert messages.encode("TxnResponse", json) == message((2, 1), *responses)
