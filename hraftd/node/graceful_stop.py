@@ -80,7 +80,12 @@ class GracefulStop(Service):
         await self._wait_for_followers(end)
         if (hosted := self._hosted()) is not None:
             await hosted.prepare_to_stop()
-        drains = self._server.drain(COMMIT_SECONDS), self._gateway.drain(COMMIT_SECONDS)
+        # A former leader's last commands are committed, but may be behind a long one.
+        left = 0.0 if self._server.leads else end - self._clock.seconds()
+        drains = (
+            self._server.drain(max(left, COMMIT_SECONDS)),
+            self._gateway.drain(COMMIT_SECONDS),
+        )
         # They fail only if a stop that takes too long is cancelled.
         await DeferredList(drains, consumeErrors=True)
 

@@ -13,7 +13,7 @@ GRACE_TICKS = 3
 def test_abandoned_request_is_cancelled_so_that_nothing_waits_for_a_frozen_leader():
     core = SimpleNamespace(leader_id="a", now=0)
     round_trips = SimpleNamespace(response_ticks=lambda _: GRACE_TICKS)
-    requests = ForwardedRequests(core, round_trips)
+    requests = ForwardedRequests(core, round_trips, probe=lambda _: Deferred())
     requests.poll()
     cancelled, failures = [], []
     response = Deferred(cancelled.append)

@@ -39,8 +39,12 @@ if TYPE_CHECKING:
 HAND_OVER_SECONDS = 1.0
 
 #: The shortest and the longest wait for a successor to settle in. The latter is below
-#: the time after which followers give up on a former leader's responses.
+#: the time after which followers of earlier releases give up on a former leader.
 _MIN_SETTLE_TICKS, _MAX_SETTLE_TICKS = 4, 12
+
+#: How many seconds a former leader may take to apply the commands that it has accepted,
+#: before its rank is changed. The change itself must fit into its timeout too.
+_APPLY_SECONDS = 7.0
 
 
 @frozen(eq=False)
@@ -51,6 +55,8 @@ class Handover:
 
     _core: ConsensusModule
     _transfers: Transfers
+    #: Fires once no command that this server has proposed is pending.
+    _when_answered: Callable[[], Deferred[None]]
     _clock: IReactorTime
     #: Begins a transfer to the given server.
     _transfer: Callable[[str], Deferred[int]]
@@ -96,6 +102,9 @@ class Handover:
         """Hand over, and wait until the successor can change this server's rank."""
         core = self._core
         await self.run(HAND_OVER_SECONDS)
+        if core.led_term is None:
+            applied = self._when_answered()
+            await applied.addTimeout(_APPLY_SECONDS, self._clock, lambda *_: None)
         # Meanwhile, the requests that were on their way to this server are answered.
         for ticks in range(_MAX_SETTLE_TICKS):
             has_committed = core.log.matches(core.commit_index, core.current_term)
