@@ -49,8 +49,8 @@ class TestSettings:
         settings = settings_of()
         assert settings == Settings(
             me=Server("localhost:12000", "localhost:12000", "localhost:11000"),
-            raft_endpoint="tcp:12000:interface=127.0.0.1:backlog=1024",
-            http_endpoint="tcp:11000:interface=127.0.0.1:backlog=1024",
+            raft_endpoint="tcp:12000:interface=127.0.0.1:backlog=4096",
+            http_endpoint="tcp:11000:interface=127.0.0.1:backlog=4096",
             data_dir=Path("localhost_12000"),
         )
         assert settings.join == ()
@@ -106,8 +106,8 @@ class TestSettings:
         assert settings.me == Server(
             "node1", "[2001:db8::1]:4", "db1.example.org:3", Suffrage.NONVOTER
         )
-        assert settings.http_endpoint == "tcp:1:interface=0.0.0.0:backlog=1024"
-        assert settings.raft_endpoint == r"tcp6:2:interface=\:\::backlog=1024"
+        assert settings.http_endpoint == "tcp:1:interface=0.0.0.0:backlog=4096"
+        assert settings.raft_endpoint == r"tcp6:2:interface=\:\::backlog=4096"
         assert settings.join == ("a:5", "b:6", "localhost:7")
         assert settings.on_follower is OnFollower.REDIRECT
         assert settings.read_level is ReadLevel.LINEARIZABLE
