@@ -80,6 +80,17 @@ def test_long_read_does_not_wait_for_a_hash() -> None:
     assert finished == [("kv/range", 200), (HASH, 200)]
 
 
+def test_read_of_one_run_does_not_wait_for_a_long_read() -> None:
+    node, finished = CostNode(Tuning(etcd_step_keys=20)), []
+    node.put(f"k{number:03}" for number in range(500))
+    for limit in 0, 0, 20:
+        body = json.dumps({"key": b64("k"), "range_end": b64("l"), "limit": limit})
+        call = node.browser.start("POST", "/v3/kv/range", body.encode())
+        call.addCallback(lambda _, limit: finished.append(limit), limit)
+    node.browser.finish_steps()
+    assert finished == [20, 0, 0]
+
+
 def test_revision_must_be_kept() -> None:
     hash_field, compacted_field, revision_field = 2, 3, 4
     client = Client(OneNode(Clock()))
