@@ -167,6 +167,14 @@ groups:
         annotations:
           summary: "{{ $value }} writes wait at {{ $labels.instance }}; at 10,000 it declines"
 
+      - alert: HraftdOverloaded
+        expr: rate(hraftd_requests_shed_total[2m]) > 1
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is overloaded, and sheds requests"
+          description: Find the clients that send the most, and limit their concurrency.
+
       - alert: HraftdResponsesWait
         expr: hraftd_output_waiting > 0
         for: 5m

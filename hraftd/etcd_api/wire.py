@@ -50,7 +50,7 @@ _FIELDS_PER_OPERATION = 16
 #: How many objects are normalised before yielding to the reactor, and the body size
 #: above which decoding yields at all.
 _AT_ONCE = 300
-_LONG_BYTES = 1 << 15
+LONG_BYTES = 1 << 15
 
 _WORD_BREAK = re.compile(r"(?<=[a-z])[A-Z](?=[a-z]|$)")
 
@@ -164,7 +164,7 @@ def decode(body: bytes, kind: type[_Fields], max_operations: int) -> Steps[_Fiel
         or body.count(b",") > _FIELDS_PER_OPERATION * max_operations
     ):
         raise etcd_refusal(400, TOO_MANY_OPERATIONS)
-    is_long = len(body) > _LONG_BYTES
+    is_long = len(body) > LONG_BYTES
     if is_long:
         yield
     try:

@@ -38,6 +38,10 @@ if TYPE_CHECKING:
 MAX_COMMITTED = 1024
 MAX_COMMITTED_BYTES = 1 << 20
 
+#: Without a backlog, that weight is handed out in this many steps. New entries then get
+#: committed between them, and the servers need not take turns to wait for each other.
+_STEPS = 8
+
 
 class Outbox(ServerState):
     """A server's state, plus what is waiting to be saved, sent or applied."""
@@ -162,7 +166,8 @@ class Outbox(ServerState):
         if self.to_restore is not None:
             return ()
         applied = self.handed_out if applied is None else applied
-        fitting = self.log.weights.last_within(applied, MAX_COMMITTED)
+        most = MAX_COMMITTED if self.has_backlog else MAX_COMMITTED // _STEPS
+        fitting = self.log.weights.last_within(applied, most)
         last = min(self.commit_index, max(fitting, applied + 1))
         if last > self.stable_index and not self._may_apply_unsynced:
             last = self.stable_index

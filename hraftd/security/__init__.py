@@ -13,9 +13,9 @@ Read the modules in this order:
 - :mod:`hraftd.security.credentials`: all of the above for one node, reloaded when the
   files change.
 - :mod:`hraftd.security.access`: what a client needs to talk to a secure cluster.
-- :mod:`hraftd.security.fairness`: protects a node from a flood of clients.
 
 :mod:`~hraftd.security.contexts` has the TLS settings,
+:mod:`~hraftd.security.closing` closes connections,
 :mod:`~hraftd.security.private_files` reads and writes secrets, and
 :mod:`~hraftd.security.errors` has the package's exception.
 :mod:`~hraftd.security.own_certificates`, :mod:`~hraftd.security.diagnosis` and

@@ -44,7 +44,7 @@ LIMITS = {
         forwarding_window.MAX_FORWARDED_BYTES,
     ],
     "Partly received request bodies": [TUNING.arriving_bytes],
-    "Large bodies yet to be parsed": [TUNING.unparsed_bytes],
+    "Bodies of queued HTTP writes": [TUNING.unparsed_bytes],
     "Unsent responses": [TUNING.output_bytes],
     "Watchers": [watchers.MAX_WATCHERS],
     "etcd key": [REQUEST.max_key_bytes - len("etcd/key/")],

@@ -3,27 +3,19 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.steps import PAUSE_SECONDS
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.errors import Overloaded
 from hraftd.gateway.limits import Limits
 from hraftd.web.parsing.bodies import pairs, pairs_in_steps
-from hraftd.web.parsing.long_bodies import LongBodies
 from hraftd.web.responses import Refusal
 from tests.web import Browser, OneNode
-
-if TYPE_CHECKING:
-    from collections.abc import Generator
-
 
 LIMITS = Limits(max_pairs=9, max_key_bytes=6)
 LARGE_BYTES = 4
@@ -89,59 +81,6 @@ def test_each_step_parses_only_a_small_part_of_the_body() -> None:
         assert sum(1 for _ in steps) > len(body) / DEFAULT_TUNING.large_body_bytes / 4
 
 
-class QueueTests(SynchronousTestCase):
-    def setUp(self) -> None:
-        self.clock = Clock()
-        self.bodies = LongBodies(DEFAULT_TUNING.unparsed_bytes)
-        self.read: list[str] = []
-
-    def steps(self, name: str, count: int) -> Generator[None, None, str]:
-        for _ in range(count):
-            self.read.append(name)
-            yield
-        return name
-
-    def advance(self, steps: int) -> None:
-        for _ in range(steps):
-            self.clock.advance(PAUSE_SECONDS)
-
-    def test_short_body_does_not_wait_for_a_long_one(self) -> None:
-        long = self.bodies.read(b"", self.steps("long", 5), self.clock.callLater)
-        short = self.bodies.read(b"", self.steps("short", 0), self.clock.callLater)
-        assert self.successResultOf(short) == "short"
-        self.assertNoResult(long)
-
-    def test_long_bodies_are_parsed_in_order_and_skipped_if_cancelled(self) -> None:
-        reading = [
-            self.bodies.read(b"", self.steps(name, 3), self.clock.callLater)
-            for name in "abcd"
-        ]
-        self.advance(1)
-        reading[0].cancel()
-        reading[2].cancel()
-        self.failureResultOf(reading[0], CancelledError)
-        self.failureResultOf(reading[2], CancelledError)
-        self.advance(6)
-        assert [self.successResultOf(reading[number]) for number in (1, 3)] == [
-            "b",
-            "d",
-        ]
-        # The first step for each body only discovers that it is long.
-        assert self.read == [*"abcd", "a", *"bbdd"]
-        assert not self.clock.getDelayedCalls()
-
-    def test_total_size_of_queued_bodies_is_limited(self) -> None:
-        self.bodies = LongBodies(10)
-        first = self.bodies.read(b"123456", self.steps("a", 1), self.clock.callLater)
-        with pytest.raises(Overloaded):
-            self.bodies.read(b"12345", self.steps("b", 1), self.clock.callLater)
-        self.advance(1)
-        self.successResultOf(first)
-        second = self.bodies.read(b"12345", self.steps("b", 1), self.clock.callLater)
-        self.advance(1)
-        self.successResultOf(second)
-
-
 class RouteTests(SynchronousTestCase):
     @pytest.mark.medium
     def test_other_requests_are_served_while_a_long_body_is_parsed(self) -> None:
@@ -171,7 +110,9 @@ class RouteTests(SynchronousTestCase):
 
     def test_long_body_gets_503_when_the_queue_is_full(self) -> None:
         clock = Clock()
-        browser = Browser(OneNode(clock, tuning=Tuning(unparsed_bytes=1)).site, clock)
+        node = OneNode(clock, tuning=Tuning(unparsed_bytes=1))
+        browser = Browser(node.site, clock)
+        node.site.write_queue.is_open = False
         body = json.dumps({f"{number:06}": "v" for number in range(20_000)}).encode()
         answer = self.successResultOf(browser.start("POST", "/key", body))
         assert answer.code == 503

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.writes.batches import PendingWrite, WriteBatch
 from hraftd.gateway.writes.outcomes import Written, undecodable_result
+from hraftd.kv.codec.weights import weight_of_etcd
 from hraftd.kv.commands import ETCD_BATCH_VERSION, Timestamped
 from hraftd.kv.etcd.batches import EtcdBatch, batched_parts, decode_results
 from hraftd.kv.etcd.requests import Compare, Put
@@ -73,7 +74,7 @@ class SharedEntries:
         batch.writes.append(pending)
         batch.size += size
         batch.keys += len(parts)
-        batcher.count_write()
+        batcher.count_write(weight_of_etcd(command), size)
         return pending
 
 

@@ -8,6 +8,8 @@ keys under a prefix, does not count: that work is done in steps.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import msgspec
 
 from hraftd.kv.codec.fields import COUNT
@@ -25,6 +27,9 @@ from hraftd.kv.commands import Batch, RenewLeases
 from hraftd.kv.declarations import letter_of
 from hraftd.kv.etcd.batches import EtcdBatch
 from hraftd.kv.etcd.commands import EtcdCommand
+
+if TYPE_CHECKING:
+    from hraftd.kv.etcd.requests import Txn
 
 #: How many of each are applied in about the time of a put: keys in a ``Set``, writes in
 #: a ``Batch``, and operations in a transaction.
@@ -61,10 +66,7 @@ class _EtcdCommand(msgspec.Struct):
 
     @property
     def weight(self) -> int:
-        if (txn := self.txn) is None:
-            return 1
-        parts = len(txn.compare) + max(len(txn.success), len(txn.failure))
-        return 1 + parts // _OPERATIONS_PER_UNIT
+        return 1 if self.txn is None else _weight_of_txn(self.txn)
 
 
 class _EtcdBatch(msgspec.Struct, array_like=True):
@@ -93,6 +95,21 @@ def weight_of(command: bytes) -> int:
         return 1
     # A count that is malformed may be huge.
     return min(weight, len(command))
+
+
+def share_of_batch(keys: int) -> float:
+    """Return about what a write of hraftd's keys adds to the weight of its batch."""
+    return 1 / _WRITES_PER_UNIT + keys / _KEYS_PER_UNIT
+
+
+def weight_of_etcd(command: EtcdCommand) -> int:
+    """Return the weight of an etcd command that has not been encoded yet."""
+    return 1 if command.txn is None else _weight_of_txn(command.txn)
+
+
+def _weight_of_txn(txn: Txn | _Txn) -> int:
+    parts = len(txn.compare) + max(len(txn.success), len(txn.failure))
+    return 1 + parts // _OPERATIONS_PER_UNIT
 
 
 def _weight_of_fields(letter: bytes, fields: memoryview) -> int:

@@ -16,11 +16,11 @@ from hraftd.gateway import availability
 from hraftd.gateway.availability import Need
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.pending import Pending
+from hraftd.overload.time_slicer import TimeSlicer
 from hraftd.raft.errors import NotLeader
 from hraftd.replicated.code.guards import read_only
 from hraftd.replicated.journal.outcomes import RESULT, encode_outcome
 from hraftd.replicated.journal.remote_calls import KeyReused, tag_of
-from hraftd.security.fairness import TimeSlicer
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal, invalid, unavailable, unknown
 

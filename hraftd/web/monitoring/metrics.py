@@ -135,6 +135,7 @@ _TEXTS = {
     "hraftd_output_bytes": "Memory that is used or reserved for unsent responses.",
     "hraftd_output_limit_bytes": "The limit for hraftd_output_bytes.",
     "hraftd_output_waiting": "Large responses that are waiting for memory.",
+    "hraftd_requests_queued": "Requests that wait because the node is busy.",
     "hraftd_watchers": "Clients that are watching for changes.",
     "hraftd_certificate_expires_seconds": (
         "Time until the earliest expiry among the node's certificates."
@@ -451,6 +452,16 @@ def traffic_metrics(
     for reason, count in watchers.dropped.items():
         dropped.add_metric((reason,), count)
     yield dropped
+
+
+def overload_metrics(queued: int, shed: int) -> Iterator[Metric]:
+    """Yield the metrics of :mod:`hraftd.overload`."""
+    yield from gauges(hraftd_requests_queued=queued)
+    yield CounterMetricFamily(
+        "hraftd_requests_shed",
+        "Queued requests that were refused, or whose clients gave up.",
+        value=shed,
+    )
 
 
 def output_metrics(budget: OutputBudget) -> Iterator[Metric]:

@@ -1,0 +1,78 @@
+"""Writes that wait in the node's write queue, with or without a shortcut."""
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from hraftd.etcd_api.grpc import connection
+from tests.etcd_api.grpc import WithClient, framed, message
+
+pytestmark = pytest.mark.medium
+
+REFUSED = 14, "too many requests are already waiting; try again"
+
+
+class QueuedWriteTests(WithClient):
+    def setUp(self):
+        super().setUp()
+        self.client.put(b"first")
+        #: A command that fills the window until it is given a result.
+        self.large = self.node.gateway._window.track(10**6, 0, Deferred())
+
+    def begin(self, key, method="KV/Put", **metadata):
+        call = self.client.begin(method, **metadata)
+        self.client.h2.send_data(call.id, framed(message((1, key))), end_stream=True)
+        return call
+
+    def test_writes_keep_their_order_whichever_way_they_take(self):
+        methods = ["KV/Put", "KV/DeleteRange", "KV/Put", "KV/DeleteRange", "KV/Put"]
+        calls = [self.begin(b"k", method) for method in methods]
+        self.client.wait(1)
+        assert self.client.call("KV/Range", message((1, b"first"))).response
+        assert not any(call.status for call in calls)
+        self.large.callback(None)
+        self.client.wait(1)
+        deleted = 2
+        assert [call.response[deleted] for call in calls[1::2]] == [[1], [1]]
+        assert self.node.store.get("etcd/key/k") is not None
+        self.assert_released()
+
+    def test_late_writes_are_refused_only_after_a_call_has_timed_out(self):
+        expired = self.begin(b"expired", grpc_timeout="2S")
+        self.client.settle()
+        self.client.wait(0.5)
+        late = self.begin(b"late", grpc_timeout="2S")
+        long_way = self.begin(b"first", "KV/DeleteRange", grpc_timeout="2S")
+        patient = self.begin(b"patient", grpc_timeout="9S")
+        self.client.settle()
+        self.client.wait(1.6)
+        fresh = self.begin(b"fresh", grpc_timeout="2S")
+        self.client.settle()
+        self.large.callback(None)
+        self.client.wait(0.2)
+        assert expired.status == (4, "context deadline exceeded")
+        assert late.status == long_way.status == REFUSED
+        assert patient.response
+        assert fresh.response
+        stored = [name for name, _ in self.node.store.records("etcd/key/", "")]
+        assert stored == ["etcd/key/first", "etcd/key/fresh", "etcd/key/patient"]
+        self.assert_released()
+
+    def test_client_may_cancel_all_of_its_queued_calls_at_once(self):
+        self.patch(connection, "MAX_CONTROL_FRAMES", 10)
+        self.client.connection.channel._grpc._allowance = 10
+        calls = [self.begin(b"k", it) for it in ["KV/Put", "KV/DeleteRange"] * 50]
+        self.client.settle()
+        for call in calls:
+            self.client.h2.reset_stream(call.id)
+        self.client.settle()
+        assert (self.client.goodbye, self.site.write_queue.waiting) == (None, 0)
+        self.assert_released()
+
+    def test_burst_beyond_the_nodes_memory_waits_at_the_client(self):
+        self.site.max_arriving_bytes = 400 * 5000
+        calls = [self.begin(b"%d" % number) for number in range(800)]
+        self.client.settle()
+        assert 0 < self.site.write_queue.waiting < 400
+        self.large.callback(None)
+        self.client.wait(2)
+        assert all(call.response for call in calls)
