@@ -256,6 +256,9 @@ func (given *settings) key(call uint64) string {
 // The range that contains every key.
 var firstKey, endOfKeys = []byte("key"), []byte("kez")
 
+// The puts in a transaction of the kind "bulk".
+const bulkKeys = 100
+
 // What one client has seen.
 type outcome struct {
 	took                        []time.Duration
@@ -303,6 +306,15 @@ func send(ctx context.Context, connection *grpc.ClientConn, given *settings, key
 		return putIf(equal, createRevision)
 	case "transaction":
 		return putIf(greater, version)
+	case "bulk":
+		// The keys of a transaction differ in their last two digits.
+		request, response := &txnRequest{}, &txnResponse{}
+		for number := 0; number < bulkKeys; number++ {
+			name := fmt.Sprintf("%s%02d", key[:len(key)-2], number)
+			request.Success = append(request.Success, &operation{Put: &putRequest{Key: []byte(name), Value: []byte(given.Value)}})
+		}
+		err := connection.Invoke(ctx, "/etcdserverpb.KV/Txn", request, response)
+		return expect(err, response.Succeeded)
 	case "delete":
 		response := &deleteResponse{}
 		err := connection.Invoke(ctx, "/etcdserverpb.KV/DeleteRange", &deleteRequest{Key: key}, response)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
 
+from benchmarks import overload
 from benchmarks.clients import ClientCalls
 from benchmarks.distance import CatchUp, LargeWrites, Latency
 from benchmarks.failover import Failover
@@ -232,6 +233,7 @@ LOADS: dict[str, tuple[Load, ...]] = {
         _grpc(
             "grpc-update", "Txn as Kubernetes sends it", Kind.UPDATE, etcd_target=0.9
         ),
+        _grpc("grpc-bulk", "Txn of 100 puts", Kind.BULK, clients=16, etcd_target=0.5),
         _GRPC_GET,
         _with_etcd_user(_GRPC_GET, "Range with one of etcd's users"),
         _grpc(
@@ -329,6 +331,24 @@ HANDOVERS = tuple(
 #: Groups of scenarios, with a fault, a large store or a slow network.
 SCENARIOS: dict[str, tuple[Scenario, ...]] = {
     "crashes": (Failover("failover", "leader killed", _STORES),),
+    "overload": tuple(
+        overload.Overload(
+            f"overload-{load.__name__}-{factor}",
+            f"{title}, {factor} times the capacity",
+            systems,
+            load=load,
+            callers=callers,
+            factor=factor,
+        )
+        for title, load, systems, callers in (
+            ("puts", overload.puts, _DURABLE, 64),
+            ("Txn of 100 puts", overload.transactions, _DURABLE, 24),
+            ("POST of 1,000 keys", overload.posts, ("hraftd",), 24),
+            ("Range of 1,000 keys", overload.pages, _DURABLE, 24),
+            ("listing 1,000 keys", overload.listings, ("hraftd",), 24),
+        )
+        for factor in (2, 5)
+    ),
     "large-stores": (
         Recovery("recovery", "start with 1,000,000 entries", ("hraftd",)),
         Restart("restart", "start with 1,000,000 keys", _DURABLE),

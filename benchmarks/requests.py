@@ -74,6 +74,8 @@ class Kind(Enum):
     #: Kubernetes' transaction: sets a key if it has the revision that the client last
     #: saw, and otherwise reads it. Only for gRPC.
     UPDATE = "update"
+    #: Sets 100 keys in a transaction, as a bulk loader does. Only for gRPC.
+    BULK = "bulk"
     #: Each client sets a key, and all wait until many watches have these events. The
     #: events are counted instead of the requests. Only for gRPC.
     WATCH = "watch"

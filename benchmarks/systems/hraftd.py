@@ -272,7 +272,12 @@ def _request(kind: Kind, value: str) -> Request:
         case Kind.GATEWAY_PUT | Kind.GATEWAY_TRANSACTION | Kind.GATEWAY_READ:
             return gateway_request(kind, value)
         case (
-            Kind.UPDATE | Kind.WATCH | Kind.RENEW | Kind.PAGES | Kind.PAGES_WITH_WRITES
+            Kind.UPDATE
+            | Kind.BULK
+            | Kind.WATCH
+            | Kind.RENEW
+            | Kind.PAGES
+            | Kind.PAGES_WITH_WRITES
         ):
             raise NotImplementedError(kind)
         case _:
