@@ -160,6 +160,8 @@ def _real_clients(results: Results) -> Table:
 def _faster(ratio: Summary | None) -> str:
     if ratio is None:
         return "-"
+    if ratio.lowest <= 1 <= ratio.highest:
+        return "even"
     return "hraftd" if ratio.median > 1 else "**etcd**"
 
 

@@ -15,7 +15,7 @@ from benchmarks.locks import UNORDERED
 from benchmarks.report import as_rst, as_text, write_report
 from benchmarks.results import Results, Summary
 from benchmarks.systems.hraftd import OTHER_CHECKOUT
-from benchmarks.tables import number, tables
+from benchmarks.tables import _faster, number, tables
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -112,6 +112,11 @@ def test_comparison_row_names_the_faster_system_or_says_if_the_target_is_met(
     found = results(turn(name, "hraftd", rate=rate), turn(name, other, rate=1000.0))
     [table] = tables(found)
     assert table.rows[1][-1] == verdict
+
+
+def test_systems_are_even_if_each_was_faster_in_some_run() -> None:
+    assert _faster(Summary(0.93, 0.92, 1.2)) == "even"
+    assert _faster(Summary(1.01, 0.68, 1.12)) == "even"
 
 
 def test_rows_with_proxy_headers_are_not_compared_with_a_plain_request() -> None:
