@@ -60,6 +60,7 @@ TUNING = Tuning(
     sorted_leaves=2,
     history_changes=SIZE,
     undo_bytes=2000,
+    backlog_bytes=2000,
     deletion_bytes=200,
     deletion_prefixes=4,
     recent_entries=4,
