@@ -11,8 +11,10 @@ from __future__ import annotations
 import asyncio
 import heapq
 import re
+import socket
 import time
 from collections import OrderedDict, deque
+from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
@@ -149,21 +151,42 @@ class _GrpcNode(asyncio.Protocol):
         self._transport.abort()
 
 
-class _HttpConnection(asyncio.Protocol):
-    """A connection that is kept for the next request, unless its caller gives up."""
+class _HttpConnection:
+    """
+    A connection that is kept for the next request, unless its caller gives up.
+
+    Most carry one request, and asyncio's transports would cost more than the node's.
+    """
 
     def __init__(self, node: _HttpNode) -> None:
-        self._node = node
-
-    def connection_made(self, transport: Any) -> None:
-        self.transport = transport
+        self._node, self._loop = node, asyncio.get_running_loop()
+        self._socket = socket.socket()
+        self._socket.setblocking(False)
+        self._socket.connect_ex(("127.0.0.1", node.port))
+        self._loop.add_reader(self._socket.fileno(), self._read)
+        self._attempt: _Attempt | None = None
 
     def send(self, attempt: _Attempt, request: bytes) -> None:
         self._attempt, self._head, self._left = attempt, b"", None
-        attempt.cancel = self.transport.close
-        self.transport.write(request)
+        attempt.cancel = self.close
+        self._write(request)
 
-    def data_received(self, data: bytes) -> None:
+    def _write(self, data: bytes) -> None:
+        self._loop.remove_writer(self._socket.fileno())
+        # If the connection has failed, reading shows that.
+        with suppress(OSError):
+            data = data[self._socket.send(data) :]
+        if data:
+            self._loop.add_writer(self._socket.fileno(), self._write, data)
+
+    def _read(self) -> None:
+        data = b""
+        with suppress(OSError):
+            data = self._socket.recv(1 << 18)
+        if not data:
+            self.close()
+            self._end(has_succeeded=False)
+            return
         if self._left is None:
             self._head, found, data = (self._head + data).partition(b"\r\n\r\n")
             if not found or (length := _LENGTH.search(self._head)) is None:
@@ -171,39 +194,39 @@ class _HttpConnection(asyncio.Protocol):
             self._left = int(length[1])
         self._left -= len(data)
         if not self._left:
-            self._node.idle.append(self)
-            self._node.ended(self._attempt, self._head.startswith(b"HTTP/1.1 200"))
+            self._node.idle[self] = None
+            self._end(has_succeeded=self._head.startswith(b"HTTP/1.1 200"))
+
+    def _end(self, *, has_succeeded: bool) -> None:
+        attempt, self._attempt = self._attempt, None
+        if attempt is not None:
+            self._node.ended(attempt, has_succeeded)
+
+    def close(self) -> None:
+        self._node.idle.pop(self, None)
+        self._loop.remove_reader(self._socket.fileno())
+        self._loop.remove_writer(self._socket.fileno())
+        self._socket.close()
 
 
 @define(eq=False)
 class _HttpNode:
     """The connections to one node, which has as many as there are open requests."""
 
-    _port: int
+    port: int
     ended: Callable[[_Attempt, bool], None]
-    idle: list[_HttpConnection] = field(factory=list)
+    idle: dict[_HttpConnection, None] = field(factory=dict)
 
     def send(self, attempt: _Attempt, request: bytes) -> None:
-        if self.idle:
-            self.idle.pop().send(attempt, request)
-        else:
-            attempt.cancel = asyncio.create_task(self._connect(attempt, request)).cancel
-
-    async def _connect(self, attempt: _Attempt, request: bytes) -> None:
-        connection, loop = _HttpConnection(self), asyncio.get_running_loop()
-        try:
-            await loop.create_connection(lambda: connection, "127.0.0.1", self._port)
-        except OSError:
-            self.ended(attempt, False)
-        else:
-            connection.send(attempt, request)
+        connection = self.idle.popitem()[0] if self.idle else _HttpConnection(self)
+        connection.send(attempt, request)
 
     def flush(self) -> None:
         """Do nothing, because requests are sent at once."""
 
     def close(self) -> None:
-        for connection in self.idle:
-            connection.transport.abort()
+        for connection in list(self.idle):
+            connection.close()
 
 
 @define(eq=False)
