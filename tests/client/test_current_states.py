@@ -12,7 +12,7 @@ from hraftd.client import Closed, Unavailable, transactions
 from hraftd.client.streams.event_stream import HEARTBEAT_SECONDS
 from hraftd.kv.commands import Delete, Set
 from hraftd.web.routes import watch as watch_route
-from hraftd.web.watching.watchers import ALIVE_SECONDS, Watcher
+from hraftd.web.watching.watcher import ALIVE_SECONDS, Watcher
 from tests.client import HEAD, A, B, FakeResponse, World, chunk
 from tests.client.test_locks import RealWorld
 from tests.client.test_mirror_convergence import KEYS, Chaos, MirroredCluster

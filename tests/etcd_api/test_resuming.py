@@ -21,7 +21,8 @@ from hraftd.kv.etcd.requests import DeleteRange, Put
 from hraftd.kv.etcd.resuming import SharedWalks
 from hraftd.kv.etcd.undo import Forgotten, UndoLog
 from hraftd.kv.store import KeyValueStore
-from hraftd.web.watching.watchers import ALIVE_SECONDS, Watchers
+from hraftd.web.watching.watcher import ALIVE_SECONDS
+from hraftd.web.watching.watchers import Watchers
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.test_watching import results
 

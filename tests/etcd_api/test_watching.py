@@ -12,7 +12,8 @@ from zope.interface import alsoProvides
 
 from hraftd.etcd_api.execution import WAIT_SECONDS
 from hraftd.server.health import Health
-from hraftd.web.watching.watchers import ALIVE_SECONDS, MAX_WATCHERS, Watchers
+from hraftd.web.watching.watcher import ALIVE_SECONDS
+from hraftd.web.watching.watchers import MAX_WATCHERS, Watchers
 from tests.etcd_api import WithNode, b64, kv
 from tests.web.streams import Stream
 

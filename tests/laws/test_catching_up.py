@@ -24,7 +24,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.common.tuning import Tuning
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
-from hraftd.web.watching.watchers import Watcher
+from hraftd.web.watching.watcher import Watcher
 from tests.etcd_api.grpc import framed, message, parse
 from tests.laws.nodes import Cluster, etcd, running
 from tests.node.joining.test_founders import host_of

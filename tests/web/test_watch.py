@@ -13,12 +13,13 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.etcd_api.loading import load_etcd_api
+from hraftd.gateway.availability import CUT_OFF_SECONDS
 from hraftd.gateway.limits import Limits
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set, Timestamped
 from hraftd.raft.configuration import Configuration
 from hraftd.web.site import HttpSite
-from hraftd.web.watching.watchers import ALIVE_SECONDS, CUT_OFF_SECONDS, STALLED_TIMES
+from hraftd.web.watching.watcher import ALIVE_SECONDS, STALLED_TIMES
 from tests.tools.timers import assert_quiet
 from tests.web import LEADER, OTHER, OneNode, ScriptedServer
 from tests.web.streams import Event, Stream

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import asdict
 
 from hraftd.web.watching.leader_report import LeaderReport
-from hraftd.web.watching.watchers import Watcher
+from hraftd.web.watching.watcher import Watcher
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.web.http import toChunk
 
-from hraftd.web.watching.watchers import Watcher
+from hraftd.web.watching.watcher import Watcher
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
