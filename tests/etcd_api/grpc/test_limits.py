@@ -197,6 +197,25 @@ class ManyStreamsTests(WithClient):
             assert self.site.stream_bytes == 0
         assert served[0] > served[1] > 0
 
+    def test_burst_of_calls_on_one_connection_leaves_room_for_others(self):
+        budget = self.site.max_stream_bytes = 1_000_000
+        clients = [Client(self.node) for _ in range(3)]
+        for client in clients:
+            assert client.put(b"a").status == (Code.OK, "")
+        first, second, bystander = clients
+
+        def burst(client):
+            # Go's client sends the headers of all calls before their messages.
+            calls = [client.begin("KV/Put") for _ in range(500)]
+            client.settle()
+            assert calls[-1].status[0] == Code.RESOURCE_EXHAUSTED
+
+        burst(first)
+        assert 0.99 * budget < self.site.stream_bytes <= budget
+        assert bystander.put(b"a").status == (Code.OK, "")
+        burst(second)
+        assert budget < self.site.stream_bytes <= budget + budget // 8
+
     def test_silent_streams_leave_room_for_the_first_call(self):
         for options in ({}, {"security": Directory()}):
             self.start(**options)
