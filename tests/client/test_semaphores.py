@@ -198,6 +198,29 @@ def test_name_serves_either_a_lock_or_a_semaphore_at_a_time(wait):
     assert keys(world) == []
 
 
+def test_semaphore_works_like_a_lock_while_the_quota_is_full():
+    world = RealWorld()
+    world.result_of(world.client.set("data", "x" * 100_000))
+    world.node.gateway.quota.limit = lambda: 100_000
+    with pytest.raises(Refused, match="quota"):
+        world.result_of(world.client.set("more", ""))
+    holders = [take(world, semaphore(world))]
+    # A marker that could expire under its holders would admit a lock.
+    assert world.result_of(world.client.get("pool")).ttl is None
+    holders.append(take(world, semaphore(world)))
+    waiting = (waiter := semaphore(world)).acquire()
+    with pytest.raises(Refused, match="in use as a semaphore"):
+        take(world, world.other.lock("pool", 9))
+    leave(world, holders[0])
+    assert world.result_of(waiting, 0.5)
+    for each in holders[1], waiter:
+        leave(world, each)
+    assert keys(world) == []
+    world.node.gateway.quota.limit = lambda: 1000
+    with pytest.raises(Refused, match="quota"):
+        take(world, semaphore(world))
+
+
 def test_ordinary_key_is_not_overwritten():
     world = RealWorld()
     world.result_of(world.client.set("pool", "data"))
