@@ -330,6 +330,17 @@ def test_silent_nodes_do_not_hide_a_refusal(path):
     assert not path.exists()
 
 
+@pytest.mark.parametrize("is_silent", [True, False])
+def test_substitute_with_outdated_users_does_not_beat_a_healthy_node(path, is_silent):
+    world = World(A, B, C)
+    world[A].otherwise, world[B].otherwise = SILENT, WRONG_PASSWORD
+    world[C].otherwise = serve_one_key
+    if not is_silent:
+        del world.network.sites[A]
+    mirror = world.client.mirror("k", cache=path)
+    assert world.result_of(mirror.start(), 2) == {"k": "1"}
+
+
 def outcome_of_start(answers, **options):
     """Return a new mirror's keys or its error's type, given each address's answer."""
     addresses = (A, B, C)[: len(answers)]
