@@ -17,8 +17,8 @@ RACE_MUTANTS = (
     Mutant(
         "a leader gets its lease back when a transfer times out",
         "hraftd.raft.leader",
-        "            self.hand_over = None\n            is_due = True\n",
-        "            self.hand_over = None\n"
+        "            self.transfer = None\n            is_due = True\n",
+        "            self.transfer = None\n"
         "            server.told_to_campaign = 0\n"
         "            is_due = True\n",
         "dissertation 6.4.1",
@@ -26,9 +26,8 @@ RACE_MUTANTS = (
     Mutant(
         "a leader gets its lease back when its TimeoutNow fails",
         "hraftd.raft.leader",
-        "self.hand_over.call is call:\n",
-        "self.hand_over.call is call:\n"
-        "            self._server.told_to_campaign -= 1\n",
+        "self.transfer.call is call:\n",
+        "self.transfer.call is call:\n            self._server.told_to_campaign -= 1\n",
         "dissertation 6.4.1",
         test=_LEASES,
     ),

@@ -65,8 +65,8 @@ def following(log: tuple[int, ...] = (1, 2), leader: str = "a") -> ConsensusModu
     ("of_b", "of_c", "successor"),
     [
         (None, None, "c"),
-        (None, Unfitness.FULL_DISK, "b"),
-        (Unfitness.FULL_DISK, Unfitness.OUTVOTED, "b"),
+        (None, Unfitness.RELUCTANT, "b"),
+        (Unfitness.RELUCTANT, Unfitness.OUTVOTED, "b"),
     ],
 )
 def test_fittest_voter_is_the_successor(

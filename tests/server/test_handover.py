@@ -83,7 +83,7 @@ def test_successor_that_has_applied_its_log_is_preferred():
     for _ in range(2 * MAX_COMMITTED // 100 + 1):
         group.settled(group.leader().propose(encode_command(Set(pairs))))
     group.ticks(5)
-    assert group.servers["c"].health.reported_unfitness is Unfitness.BUSY
+    assert group.servers["c"].health.reported_unfitness is Unfitness.RELUCTANT
     outcome(group, group.leader().transfer_leadership(None))
     assert group.leader().server_id == "b"
 

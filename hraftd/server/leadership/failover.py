@@ -43,8 +43,9 @@ if TYPE_CHECKING:
 
 #: For each kind of unfitness, how the log describes it, and the seconds between
 #: attempts to hand over. Writes wait meanwhile, and a full disk still accepts some.
+#: Nothing else makes a leader reluctant; see ``Health.unfitness``.
 _UNFIT = {
-    Unfitness.FULL_DISK: ("its disk is full", 10.0),
+    Unfitness.RELUCTANT: ("its disk is full", 10.0),
     Unfitness.OUTVOTED: ("its data differs from the majority's", 1.0),
 }
 
