@@ -129,13 +129,11 @@ async def ask(
             return await action(cluster, options, screen)
     except HraftdError as error:
         status, line = _describe_error(error, options)
-        is_refused_backup = name == "backup" and error.code in ("no_leader", "stale")
-        # With etcd's users, the node has said that no level helps.
-        if is_refused_backup and options.level != "none" and "read level" not in line:
+        if name == "backup" and options.level != "none" and _is_level_too_strict(error):
             line += ". To back up one node's data as it is, add --level none"
         # A node that forwards holds a request while it waits for a leader, so the
         # client may give up before the node says why.
-        is_unexplained = "no response within" in line and "leader" not in line
+        is_unexplained = isinstance(error, OutcomeUnknown) and error.code is None
         is_change = name in ("remove", "transfer")
         if is_change and is_unexplained and await load(_LACKS_LEADER)(client, options):
             line += ". The cluster has no leader, which this needs; see hraftd status"
@@ -149,6 +147,13 @@ async def ask(
     finally:
         if waiting is not None and waiting.active():
             waiting.cancel()
+
+
+def _is_level_too_strict(error: HraftdError) -> bool:
+    """Return whether a read that was refused could succeed at the level ``none``."""
+    if isinstance(error, Unavailable) and error.cause is Cause.USERS_NEED_LEADER:
+        return False
+    return error.code in ("no_leader", "stale")
 
 
 def _action(name: str, options: Namespace) -> Action:

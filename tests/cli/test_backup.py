@@ -16,6 +16,8 @@ from hraftd.cli.exit_codes import FAILED, UNAVAILABLE, USAGE
 from hraftd.common.causes import Cause
 from hraftd.errors import SnapshotImpossible, Stopped
 from hraftd.server.monitoring.status import Leaderless
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import unavailable
 
 from . import Shell, Terminal
 
@@ -372,6 +374,20 @@ def test_backup_goes_on_whatever_the_reason_for_a_refusal(tmp_path: Path) -> Non
     shell = Shell()
     shell.group.servers["node0"].read_snapshot = lambda: fail(Stopped("stopping"))
     assert shell.run(f"backup {tmp_path / 'a'} --endpoint {THREE}").status == 0
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("cause", [None, Cause.USERS_NEED_LEADER])
+def test_backup_suggests_another_level_only_if_that_can_help(
+    tmp_path: Path, cause: Cause | None
+) -> None:
+    shell = Shell()
+    refusal = unavailable(ErrorCode.NO_LEADER, "reworded", cause)
+    for server in shell.group.servers.values():
+        server.read_snapshot = lambda: fail(refusal)
+    ran = shell.run(f"backup {tmp_path / 'a'}")
+    assert "reworded" in ran.err
+    assert ("add --level none" in ran.err) == (cause is None)
 
 
 @pytest.mark.medium

@@ -174,3 +174,15 @@ def test_node_that_has_missed_a_revocation_serves_no_key(condition: str) -> None
     store(node, replace(ACCOUNTS, revision=4, roles={"all": []}))
     outcomes = ask(node, "/kv/(range|put)")
     assert not [it for it in outcomes.items() if it[1] and it[1].status == 200]
+
+
+def test_refused_backup_says_that_the_users_need_a_leader() -> None:
+    name, cause, _ = CONDITIONS["cut off"]
+    node = Node(name, has_fast_paths=True)
+    store(node, Accounts(revision=2))
+    store(node, ACCOUNTS)
+    node.token = UserDirectory(ACCOUNTS).token_of("root").decode()
+    cause(node)
+    outcomes = list(ask(node, "GET /backup").values())
+    assert outcomes
+    assert all(it and '"cause": "users_need_leader"' in it.text for it in outcomes)

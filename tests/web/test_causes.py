@@ -24,6 +24,8 @@ from hraftd.web.responses import error_content
         # As releases up to 0.7.0 respond.
         (SnapshotImpossible("this node is busy sending"), Cause.SNAPSHOT_BUSY),
         (SnapshotImpossible("see: hraftd recover --help"), Cause.NO_MAJORITY),
+        # As 1.1.0 and 1.2.0 respond.
+        (SnapshotImpossible("a leader at every read level"), Cause.USERS_NEED_LEADER),
     ],
 )
 def test_cause_reaches_the_client(error: Exception, cause: Cause | None) -> None:

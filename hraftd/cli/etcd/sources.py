@@ -97,7 +97,7 @@ def complete(given: dict[str, str], environment: Mapping[str, str]) -> dict[str,
             if value != allowed:
                 unless = f" unless it is {allowed}" if allowed else ""
                 raise FlagError(f"--{name} is not supported{unless}; {advice}")
-    *automatic, validity = flags.SELF_SIGNING
+    automatic, validity = ("auto-tls", "peer-auto-tls"), "self-signed-cert-validity"
     if given.get(validity, "1") != "1" and "true" not in map(given.get, automatic):
         _log.warn("{note}", note=f"--{validity} is ignored: it needs --auto-tls")
     return given
