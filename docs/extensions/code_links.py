@@ -9,6 +9,8 @@ Sphinx-only markup. This extension turns ordinary markup into links:
   ``hraftd.raft.log.Log.truncate`` (see :mod:`docs.extensions.places`).
 - ``docs/learning/tour.rst`` and ``hraftd/server/raft_server.py`` become links to that
   document and that file, and so do relative links to ``.rst`` files and their sections.
+- A link to a source file leads to a definition in it, if the link's text is a name such
+  as ``Log.truncate``.
 - Names in docstrings that are not in the API reference link to the source.
 
 The extension also generates a source page for each module, with an anchor for each
@@ -36,6 +38,7 @@ from docs.extensions.places import (
     NotThere,
     Place,
     imports_of,
+    linked,
     module_file,
     module_of,
     place_of,
@@ -137,9 +140,18 @@ def _lead_to_document(app: Sphinx, docname: str, reference: nodes.reference) -> 
                 reference["classes"] = ["internal"]
                 return
         _log.warning("unknown document %s", path, location=reference)
-    elif re.fullmatch(r"hraftd/[\w/]+\.py", path):
-        shown = nodes.Text(reference.astext())
-        reference.replace_self(_to_file(app, docname, path, shown))
+    elif found := re.fullmatch(r"(?:\.\./)*(hraftd/[\w/]+\.py)", path):
+        try:
+            reference.replace_self(_to_source(app, docname, reference, found[1]))
+        except NotThere as error:
+            _log.warning("%s", error, location=reference)
+
+
+def _to_source(app: Sphinx, docname: str, link: nodes.Node, file: str) -> nodes.Node:
+    text = link.astext()
+    if place := linked(text, file):
+        return _to_place(app, docname, place, nodes.literal(text, text))
+    return _to_file(app, docname, file, nodes.Text(text))
 
 
 def _document(app: Sphinx, file: str) -> str | None:

@@ -28,6 +28,7 @@ __all__ = [
     "NotThere",
     "Place",
     "imports_of",
+    "linked",
     "module_file",
     "module_of",
     "place_of",
@@ -111,6 +112,16 @@ def place_of(name: str) -> Place:
                 return place_of(".".join((imported[inside[0]], *inside[1:])))
         return _inside(file, inside, name)
     raise NotThere(f"there is no module of the name {name}")
+
+
+def linked(text: str, file: str) -> Place | None:
+    """
+    Locate the text of a link to a file, if it is a name such as ``Log.truncate``.
+
+    :raises NotThere: if the file does not define that name.
+    """
+    is_name = all(part.isidentifier() for part in text.split("."))
+    return place_of(f"{module_of(file)}.{text}") if is_name else None
 
 
 def _inside(file: Path, parts: Sequence[str], name: str) -> Place:

@@ -11,7 +11,7 @@ import re
 
 import pytest
 
-from docs.extensions.places import NAME, NotThere, place_of, quoted
+from docs.extensions.places import NAME, NotThere, linked, place_of, quoted
 from tests.project.pages import PAGES, ROOT, text_of
 
 QUOTATION = re.compile(rf"``([^`]+)``\s+in\s+``({NAME.pattern})``")
@@ -27,6 +27,16 @@ def test_code_names_and_snippets_in_the_docs_exist_in_the_source(page: str) -> N
         quoted(words, name)
     for name in NAMED.findall(text):
         assert (ROOT / place_of(name).file).exists()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("page", ["README.rst", "docs/learning/tour.rst"])
+def test_short_names_are_defined_in_the_files_that_they_link_to(page: str) -> None:
+    targets = re.findall(r"^\.\. _(\S+): [./]*(hraftd/\S+)$", text_of(page), re.M)
+    assert targets
+    for name, file in targets:
+        assert (place := linked(name, file))
+        assert place.file == file
 
 
 def test_code_references_resolve_to_the_correct_line_numbers() -> None:
