@@ -52,6 +52,21 @@ def test_separate_clients_waste_few_attempts_and_none_is_starved(work):
     assert all(made[number] > 1 for number in range(clients))
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize(("work", "timeout"), [(2, 60), (3, 6.3)])
+def test_slow_function_that_loses_is_soon_called_again(work, timeout):
+    world = RealWorld()
+
+    async def change(old):
+        await sleep(world.clock, work)
+        return f"{old or ''}x"
+
+    clients = world.client, world.other
+    updates = [each.update("n", change, timeout=timeout) for each in clients]
+    world.result_of(gatherResults(updates, consumeErrors=True), 2 * work + 1)
+    assert world.get("n").value == "xx"
+
+
 def test_function_may_wait_for_another_update_of_its_key():
     world, seen = RealWorld(), []
 
