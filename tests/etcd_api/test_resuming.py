@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import random
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -21,10 +21,14 @@ from hraftd.kv.etcd.requests import DeleteRange, Put
 from hraftd.kv.etcd.resuming import SharedWalks
 from hraftd.kv.etcd.undo import Forgotten, UndoLog
 from hraftd.kv.store import KeyValueStore
+from hraftd.web.watching import watchers as scheduling
 from hraftd.web.watching.watcher import ALIVE_SECONDS
 from hraftd.web.watching.watchers import Watchers
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.test_watching import results
+
+if TYPE_CHECKING:
+    from tests.web.streams import Stream
 
 
 def load(store: KeyValueStore, chunks: list[bytes]) -> None:
@@ -229,6 +233,73 @@ class ResumingTests(WithNode):
         assert self.seen(self.watch(key=b64("a"), start_revision=start)) == [
             "cancelled"
         ]
+
+
+class InterruptedWatchTests(WithNode):
+    """Writes, pauses and snapshots come between any two steps of the watchers."""
+
+    def start(self, rng: random.Random) -> list[Stream]:
+        """Start a node whose watchers move only when the test calls ``step``."""
+        self.setUp()
+        self.changes: list[tuple[int, str]] = []
+        watchers = self.node.site._watchers
+        watchers.tuning = Tuning(watch_turn_bytes=rng.choice((1, 500)))
+        self.node.store.history._max_bytes = rng.choice((3000, 1 << 20))
+        self.step, watchers._take_turn = watchers._take_turn, lambda: None
+        options = {}, {}, {"prev_kv": True}, {"fragment": True}
+        return [self.watch(key=b64("a"), range_end=b64("b"), **it) for it in options]
+
+    def write(self, numbers: list[int]) -> None:
+        keys = [f"a{it:06}" for it in sorted(numbers)]
+        puts = [{"request_put": kv(key, "v" * 100)} for key in keys]
+        pending = self.begin("kv/txn", success=puts)
+        # Writes are throttled while they overtake the watchers.
+        self.browser.network.settle(*[0.05] * 10)
+        revision = int(self.successResultOf(pending).json["header"]["revision"])
+        self.changes += [(revision, b64(key)) for key in keys]
+
+    def interrupt(self, rng: random.Random, streams: list[Stream], keys: int) -> None:
+        luck, store = rng.random(), self.node.store
+        if luck < 0.4:
+            self.write(rng.sample(range(keys), rng.randint(1, 8)))
+        elif luck < 0.55:
+            rng.choice(streams).pause()
+        elif luck < 0.85:
+            rng.choice(streams).resume()
+        else:
+            load(store, list(store.snapshot()))
+
+    @pytest.mark.medium
+    def test_each_change_is_sent_once_unless_the_watch_is_cancelled(self) -> None:
+        drop_unsent, interrupted, survivors = EtcdWatcher.drop_unsent, set(), 0
+
+        def probe(watcher: EtcdWatcher) -> None:
+            if watcher.is_assembling:
+                interrupted.add(watcher.request.channel)
+            drop_unsent(watcher)
+
+        self.patch(EtcdWatcher, "drop_unsent", probe)
+        self.patch(scheduling, "_TURN_SECONDS", 0)
+        for seed in range(20):
+            rng = random.Random(seed)
+            streams, keys = self.start(rng), rng.choice((20, 10**6))
+            for _ in range(30):
+                self.interrupt(rng, streams, keys)
+                for _ in range(rng.randrange(12)):
+                    self.step()
+            for stream in streams:
+                stream.resume()
+            for _ in range(10 * len(streams) * len(self.changes)):
+                self.step()
+            for stream in streams:
+                lines = results(stream)
+                pairs = [it["kv"] for line in lines for it in line.get("events", ())]
+                seen = [(int(it["mod_revision"]), it["key"]) for it in pairs]
+                assert seen == self.changes[: len(seen)], seed
+                is_complete = seen == self.changes
+                assert is_complete or lines[-1].get("canceled"), seed
+                survivors += is_complete and stream.channel in interrupted
+        assert survivors >= 10, "too few watches lost their place inside a revision"
 
 
 @pytest.mark.medium
