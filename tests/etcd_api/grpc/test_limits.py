@@ -212,7 +212,8 @@ class ManyStreamsTests(WithClient):
 
         burst(first)
         assert 0.99 * budget < self.site.stream_bytes <= budget
-        assert bystander.put(b"a").status == (Code.OK, "")
+        grant = bystander.call("Lease/LeaseGrant", message((1, 60)))
+        assert grant.status == (Code.OK, "")
         burst(second)
         assert budget < self.site.stream_bytes <= budget + budget // 8
 
