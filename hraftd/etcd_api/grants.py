@@ -4,12 +4,12 @@ Grants and revokes etcd leases, even if the leader changes meanwhile.
 Renewals come before grants, since a node can renew only so many leases. A stream renews
 a few hundred in each round trip through the log, and every grant in flight lengthens
 that trip. So only as many grants are in flight as the distance to the other nodes calls
-for, and none starts while renewals are late.
+for, and none starts while renewals are late. The others wait in the same order as other
+writes do (:mod:`hraftd.overload.fair_queue`).
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -21,10 +21,13 @@ from hraftd.etcd_api.renewals import LATE_SECONDS
 from hraftd.kv.etcd.commands import Evaluated
 from hraftd.kv.etcd.layout import LEASES
 from hraftd.kv.etcd.requests import Grant, KeepAlive, Revoke
+from hraftd.overload.fair_queue import FairQueue
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import unavailable
 
 if TYPE_CHECKING:
+    from collections.abc import Hashable
+
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.etcd_api.execution import EtcdRequests
@@ -61,21 +64,22 @@ class Grants:
         self._gateway, self._etcd, self._clock = gateway, etcd, clock
         self._renewals = renewals
         self._in_flight = 0
-        #: The grants that wait for their turn, oldest first.
-        self._queue: OrderedDict[Deferred[None], None] = OrderedDict()
+        #: The grants that wait for their turn.
+        self._queue: FairQueue[Deferred[None]] = FairQueue()
 
     async def grant(
-        self, lease: int, seconds: int, writable: Prefixes
+        self, lease: int, seconds: int, writable: Prefixes, flow: Hashable
     ) -> tuple[Evaluated, int]:
         """
         Create a lease, with a new id if ``lease`` is 0.
 
+        :param flow: the grants of different flows take turns.
         :raises Refusal: a 503 if it has waited too long for its turn.
         """
         now = self._clock.seconds
         end = now() + TRY_SECONDS
-        turn: Deferred[None] = Deferred(self._queue.pop)
-        self._queue[turn] = None
+        turn: Deferred[None] = Deferred(self._queue.abandon)
+        self._queue.add(turn, flow)
         self._start_queued()
         await turn
         try:
@@ -106,7 +110,7 @@ class Grants:
             limit = max(limit, int(GRANTS_PER_SECOND * renewals.round_trip))
         while self._queue and self._in_flight < limit:
             self._in_flight += 1
-            turn, _ = self._queue.popitem(last=False)
+            turn, _ = self._queue.pop()
             turn.callback(None)
 
     async def _grant_with_new_id(

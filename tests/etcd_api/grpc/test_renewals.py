@@ -8,14 +8,14 @@ import pytest
 from attrs import evolve
 
 from hraftd.etcd_api import grants as granting
-from hraftd.etcd_api.execution import TRY_SECONDS
+from hraftd.etcd_api.execution import TRY_SECONDS, EtcdRequests
 from hraftd.etcd_api.grants import GRANTS_PER_SECOND, MAX_THROTTLED_GRANTS
 from hraftd.etcd_api.renewals import LATE_SECONDS
 from hraftd.gateway.expiry import Expiry
 from hraftd.gateway.pending import Pending
 from hraftd.kv.commands import ETCD_BATCH_VERSION
 from hraftd.security.users import basic_authorization
-from tests.etcd_api.grpc import WithClient, framed, message
+from tests.etcd_api.grpc import Client, WithClient, framed, message
 from tests.tools.grpc_codes import Code
 from tests.web.secure import SECRET, Directory
 
@@ -132,6 +132,37 @@ class RenewalTests(WithClient):
         # The others do not wait for ever.
         assert all(it.status[0] == Code.UNAVAILABLE for it in grants[len(in_flight) :])
         return len(in_flight)
+
+    def queue_grants(self, count):
+        """Ask for leases 1 to ``count``; also return the ids whose writes begin."""
+        begun = []
+
+        def hold_up(requests, grant, writable):
+            begun.append(grant.ID)
+            return Pending()
+
+        self.client.put(b"a")
+        self.patch(EtcdRequests, "write", hold_up)
+        grants = [self.queue("Grant", (1, 60), (2, it + 1)) for it in range(count)]
+        self.client.settle()
+        return grants, begun
+
+    def give_up(self, grants):
+        for grant in grants:
+            self.client.h2.reset_stream(grant.id)
+            self.client.settle()
+
+    def test_burst_of_grants_does_not_delay_the_grant_of_another_connection(self):
+        grants, begun = self.queue_grants(3 * MAX_THROTTLED_GRANTS)
+        Client(self.node).call("Lease/LeaseGrant", message((1, 60), (2, 999)))
+        self.give_up(grants[:2])
+        assert begun[MAX_THROTTLED_GRANTS:] == [MAX_THROTTLED_GRANTS + 1, 999]
+
+    def test_newest_grant_goes_first_once_a_waiting_caller_has_given_up(self):
+        count = 3 * MAX_THROTTLED_GRANTS
+        grants, begun = self.queue_grants(count)
+        self.give_up([grants[MAX_THROTTLED_GRANTS], *grants[:2]])
+        assert begun[MAX_THROTTLED_GRANTS:] == [count, MAX_THROTTLED_GRANTS + 2]
 
     def renew_many_in(self, seconds):
         client = self.client
