@@ -61,6 +61,7 @@ TUNING = Tuning(
     history_changes=SIZE,
     undo_bytes=2000,
     backlog_bytes=2000,
+    sent_bytes=10_000,
     deletion_bytes=200,
     deletion_prefixes=4,
     recent_entries=4,
