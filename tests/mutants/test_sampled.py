@@ -1,5 +1,6 @@
 """The sampled mutants do what their descriptions say, and their fates are right."""
 
+import shutil
 import subprocess
 import sys
 
@@ -8,6 +9,7 @@ import pytest
 from tests.mutants.sampled.mutations import (
     ROOT,
     SWITCH,
+    changed_lines,
     compile_with_switches,
     find_mutations,
 )
@@ -42,6 +44,27 @@ def test_each_switch_causes_only_its_own_slip():
         "f: a < 2 or not b -> not b": [5, 2, False, "end"],
         "f: a < 2 -> a <= 2": [5, 2, True, "end"],
         "f: results.append('end') -> pass": [5, 2, False],
+    }
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="install git")
+def test_changed_lines_are_the_new_ones_of_the_product(tmp_path):
+    def git(*arguments):
+        identity = "-c", "user.name=test", "-c", "user.email=test@example.org"
+        subprocess.run(["git", *identity, *arguments], cwd=tmp_path, check=True)
+
+    (tmp_path / "hraftd/simulator").mkdir(parents=True)
+    (edited := tmp_path / "hraftd/edited.py").write_text("a\nb\nc\nd\ne\n")
+    (moved := tmp_path / "hraftd/old.py").write_text(SOURCE)
+    git("init")
+    git("add", ".")
+    git("commit", "-m", "first")
+    edited.write_text("b\nC\nd\nx\ny\ne\n")
+    moved.rename(tmp_path / "hraftd/new.py")
+    (tmp_path / "hraftd/simulator/tool.py").write_text("tool\n")
+    git("add", ".")
+    assert changed_lines("HEAD", tmp_path) == {
+        ("hraftd/edited.py", number) for number in (2, 4, 5)
     }
 
 

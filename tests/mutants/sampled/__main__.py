@@ -12,8 +12,14 @@ import random
 from argparse import ArgumentParser
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
+from subprocess import CalledProcessError
 
-from tests.mutants.sampled.mutations import ROOT, SUBJECTS, shuffled_mutations
+from tests.mutants.sampled.mutations import (
+    ROOT,
+    SUBJECTS,
+    changed_lines,
+    shuffled_mutations,
+)
 from tests.mutants.sampled.runner import count_killed, measure_coverage
 
 
@@ -26,10 +32,10 @@ def _parser():
     add(
         "--within",
         nargs="+",
-        default=SUBJECTS,
         metavar="PATH",
         help="the folders or files of the package to mutate, such as etcd_api",
     )
+    add("--since", metavar="COMMIT", help="only the product's lines changed since then")
     add("--tests", nargs="+", default=[], metavar="PATH", help="only these tests")
     add(
         "--seconds",
@@ -46,10 +52,17 @@ def main():
     options = parser.parse_args()
     if min(options.count, options.jobs) < 1:
         parser.error("--count and --jobs must be at least 1")
-    for subject in options.within:
+    subjects = options.within or (["."] if options.since or options.ids else SUBJECTS)
+    for subject in subjects:
         if not (ROOT / "hraftd" / subject).exists():
             parser.error(f"hraftd/{subject} does not exist")
-    mutations = shuffled_mutations(options.seed, options.within)
+    mutations = shuffled_mutations(options.seed, subjects)
+    if options.since:
+        try:
+            changed = changed_lines(options.since)
+        except CalledProcessError:
+            parser.error(f"cannot compare the source with {options.since}")
+        mutations = [each for each in mutations if (each.path, each.line) in changed]
     possible = {each.id: each for each in mutations}
     if unknown := set(options.ids) - set(possible):
         parser.error(f"the source has no mutant {', '.join(sorted(unknown))}")

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ast
 import re
+import subprocess
 from collections import Counter
 from hashlib import sha256
 from importlib.abc import MetaPathFinder
@@ -27,6 +28,9 @@ SUBJECTS = (
     *("client/locks.py", "client/exclusive.py", "client/locking", "client/failover"),
 )
 
+#: The parts of the package that only test the product.
+_TOOLS = "hraftd/simulator/", "hraftd/testbed/"
+
 #: The global function that mutated code calls to learn whether a mutation is active.
 SWITCH = "__is_mutated__"
 
@@ -34,6 +38,9 @@ _OFF_BY_ONE = {ast.Lt: ast.LtE, ast.LtE: ast.Lt, ast.Gt: ast.GtE, ast.GtE: ast.G
 
 #: Statements that do not affect what a node does.
 _DIAGNOSTIC = re.compile(r"assert |assert_never\(|(self\.)?_?log\.(debug|info|warn)\(")
+
+#: The header of a hunk in a diff, with the first of its new lines and their number.
+_HUNK = re.compile(r"@@ -\S+ \+(\d+)(?:,(\d+))? @@")
 
 
 @frozen
@@ -143,6 +150,22 @@ def shuffled_mutations(seed, subjects):
             path = file.relative_to(ROOT).as_posix()
             mutations += find_mutations(file.read_text("utf-8"), path)
     return sorted(mutations, key=lambda mutation: _digest(seed, mutation.id))
+
+
+def changed_lines(commit, root=ROOT):
+    """Return the path and number of each line of the product that ``commit`` lacks."""
+    options = "--unified=0", "--find-renames", "--no-prefix", "--no-ext-diff"
+    command = "git", "diff", *options, "--no-color", commit, "--", "hraftd/*.py"
+    lines, path = set(), ""
+    for line in subprocess.check_output(command, cwd=root, encoding="utf-8").split(
+        "\n"
+    ):
+        if line.startswith("+++ "):
+            path = line.removeprefix("+++ ")
+        elif (hunk := _HUNK.match(line)) and not path.startswith(_TOOLS):
+            first, count = int(hunk[1]), int(hunk[2] or 1)
+            lines.update((path, number) for number in range(first, first + count))
+    return lines
 
 
 class Switches(MetaPathFinder):
