@@ -60,6 +60,20 @@ def test_only_large_leases_end_separately(tmp_path, value_bytes):
     assert value_bytes == VALUE_BYTES or largest > len(LEASES) / 2
 
 
+def test_crowd_of_leases_does_not_delay_the_expiry_of_a_lock(tmp_path):
+    """If each round trip ended one message's worth, the lock would wait for ten."""
+    round_trip = 0.1
+    with running(tmp_path, "abc", Tuning(fragment_bytes=2 * VALUE_BYTES)) as cluster:
+        register(cluster, "v" * VALUE_BYTES)
+        cluster.succeed(f"PUT /key/lock?forward&ttl={TTL}", b"holder")
+        cluster.network.latency = round_trip / 2
+        cluster.wait(TTL + 5 * round_trip)
+        store = cluster.nodes["a"].gateway.store
+        assert store.get("lock") is None
+        assert sum(deletions_by_revision(cluster).values()) == len(LEASES)
+        assert max(deletions_by_revision(cluster).values()) == 1
+
+
 def test_lease_survives_exactly_if_its_last_renewal_succeeds(tmp_path, monkeypatch):
     rng, in_log, outcomes = Random(SEED), set(), set()
     renewed_in_log = lease_crowds._renewed_in_log

@@ -2,8 +2,9 @@
 Finds the expired leases that must end in revisions of their own.
 
 One clock entry ends up to a thousand leases in one revision, which a watch receives as
-one message. If their keys are too large for that, the leader first revokes leases one
-by one, until the rest fits.
+one message. If their keys are too large for that, the leader first revokes each of
+these leases. It appends all the revocations together, because every other key that is
+due has to wait for them.
 
 Unlike a clock entry, a revocation does not check the deadline. So it is proposed only
 for a lease that has expired in the applied state, and that no later entry renews. The
@@ -21,7 +22,7 @@ from hraftd.kv.commands import RenewLeases, unwrap
 from hraftd.kv.etcd.batches import EtcdBatch
 from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.layout import LEASES
-from hraftd.kv.etcd.leases import first_to_revoke
+from hraftd.kv.etcd.leases import events_exceed, expired_ids
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -37,11 +38,11 @@ def leases_to_revoke(server: RaftServer, store: KeyValueStore, now: int) -> list
     """Return the ids of the leases to revoke before a clock entry may be proposed."""
     due = [name for name in store.peek_due(now) if name.startswith(LEASES)]
     state, max_bytes = store.etcd_state, store.tuning.fragment_bytes
-    if len(due) < 2 or not first_to_revoke(state, due, now, max_bytes):
+    expired = [*expired_ids(state, due, now)]
+    if len(expired) < 2 or not events_exceed(state, expired, max_bytes):
         return []
-    renewed = {f"{LEASES}{lease}" for lease in _renewed_in_log(server)}
-    ended = [name for name in due if name not in renewed]
-    return first_to_revoke(state, ended, now, max_bytes)
+    renewed = set(_renewed_in_log(server))
+    return [lease for lease in expired if lease not in renewed]
 
 
 def _renewed_in_log(server: RaftServer) -> Iterator[int]:
