@@ -267,6 +267,8 @@ def test_conflict_with_a_leader_of_1_0_0_is_remembered_until_its_snapshot_comes(
     a, b, c = hosts.all
     assert_withdrawn(c.start())
     c.kill()
+    # A leader keeps the entries that a member needs, until it has long been silent.
+    let_pass(hosts, 35)
     compact(hosts, a, b)
     c.start()
     let_pass(hosts, 5)

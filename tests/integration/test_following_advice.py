@@ -173,7 +173,7 @@ def test_advice_to_a_node_that_has_formed_its_own_cluster(
     node.stop()
     node.join = [first.http]
     start_until_logged(node, "move their data directories aside, and start them with")
-    assert "start the node with an empty data directory" in node.log
+    assert "back up node1, and start it with an empty data directory" in node.log
     node.stop()
     node.data_dir.rename(tmp_path / "aside")
     until_healthy(first, node.start())
