@@ -6,7 +6,8 @@ Then an operator who knows none of this asks ``hraftd status`` about some nodes,
 the logs and the clients' errors, and does what one of the messages says. Wherever a
 message leaves a choice, the operator takes the step that discards data.
 
-The judge reads only the nodes' keys and the bytes of the backups.
+The judge reads only the nodes' keys and the bytes of the backups. It also counts the
+acknowledged writes that a node has in its log, but does not know to be committed.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import json
 import re
 import shutil
 from collections import Counter, defaultdict
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from io import StringIO
 from itertools import product
 from random import Random
@@ -33,10 +34,12 @@ from hraftd.cli.dispatch import perform, prepare
 from hraftd.cli.exit_codes import CommandError
 from hraftd.cli.offline import recover
 from hraftd.cli.output import Screen
+from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.recovery_source import RunningMember
+from hraftd.server.identity.cluster_ids import START_OVER
 from tests.etcd_api.etcd_files import database, key_value, log, position, restore
 from tests.node.joining.test_founders import host_of
-from tests.node.test_history_start import Nodes
+from tests.node.test_history_start import Exchange, Nodes
 from tests.tools.seeds import SEED
 
 if TYPE_CHECKING:
@@ -54,7 +57,7 @@ STEPS = {
     "continue": r"(?:Newest data:|copy the data directory of|To continue from) (\w)\b",
     "rejoin": r"stop (\w)(?:,| and) (?:run `hraftd remove|move its data)",
     "remove": r"remove (\w)\b[^.]*join with an empty",
-    "give up a cluster": r"responds at ([\d.:, ]+) instead of .*?directories aside",
+    "give up a cluster": r"responds at ([\d.:, ]+) instead of .*?Keep those dir\w+",
     "start over": r"(recover the node whose data you want to keep)",
 }
 
@@ -69,6 +72,7 @@ class Site(Nodes):
     def __init__(self, directory: Path, names: str) -> None:
         super().__init__(directory, names)
         self.warnings: dict[str, list[str]] = defaultdict(list)
+        self.writes: dict[str, Exchange] = {}
 
     @contextmanager
     def running(self):
@@ -111,6 +115,23 @@ class Site(Nodes):
         reply = self.succeed("GET /key?level=none", name=name)
         return set(re.findall(r"write-\d+-", reply.body.decode()))
 
+    def stored_by(self, name: str) -> set[str]:
+        """Return the writes that a recovery would find in a copy of the directory."""
+        copy = self.directory / "copy"
+        shutil.rmtree(copy, ignore_errors=True)
+        shutil.copytree(self.directory / name, copy)
+        with suppress(CannotRecover), stopped_node(copy) as node:
+            content = b"".join(node.store.snapshot())
+            return {key for key in self.writes if key.encode() in content}
+        return set()
+
+    def held_by(self, name: str) -> set[str]:
+        """Return the writes that a node shows, or has stored and were acknowledged."""
+        return self.keys_of(name) | set(filter(self._succeeded, self.stored_by(name)))
+
+    def _succeeded(self, key: str) -> bool:
+        return self.writes[key].received.startswith(b"HTTP/1.1 200")
+
     def serves(self, name: str) -> bool:
         reply = self.request("GET /key/none?level=linearizable", name=name)
         return reply.status == 404
@@ -142,7 +163,7 @@ class Mishaps:
     """What happens to the cluster before the operator arrives."""
 
     def __init__(self, site: Site, rng: Random) -> None:
-        self.site, self.rng, self.writes = site, rng, 0
+        self.site, self.rng = site, rng
         self.token, self.bump = 0, rng.choice((0, 10**9))
 
     def some(self, names) -> list[str]:
@@ -150,10 +171,11 @@ class Mishaps:
         return self.rng.sample(names, self.rng.randint(min(1, len(names)), len(names)))
 
     def write(self) -> None:
-        for name in self.some(self.site.nodes):
-            self.writes += 1
-            self.site.begin(f"PUT /key/write-{self.writes}-?forward", b"", name=name)
-        self.site.wait(self.rng.choice((0.2, 2)))
+        site = self.site
+        for name in self.some(site.nodes):
+            key = f"write-{len(site.writes)}-"
+            site.writes[key] = site.begin(f"PUT /key/{key}?forward", b"", name=name)
+        site.wait(self.rng.choice((0.2, 2)))
 
     def kill(self) -> None:
         self.site.stop(self.some(self.site.names)[: self.rng.choice((1, 1, 2, 3))])
@@ -198,7 +220,7 @@ class Mishaps:
         site.stop(source)
         site.resume(self.some(others))
         site.wait(1)
-        held = {name: site.keys_of(name) for name in site.nodes}
+        held = {name: site.held_by(name) for name in site.nodes}
         words = "--yes", site.directory / source, file
         words += rng.choice(((), (), ("--bump-index", 10**13)))
         is_accepted, said = site.hraftd("recover", *words)
@@ -208,7 +230,7 @@ class Mishaps:
         if is_accepted:
             known = said.partition("They will be")[0]
             for name in held.keys() & re.findall(r"^  (\w): ", known, re.M):
-                assert held[name] <= site.keys_of(source), (name, said)
+                assert held[name] <= site.held_by(source), (name, said)
         site.wait(rng.choice((0, 4)))
 
     def happen(self) -> None:
@@ -272,6 +294,8 @@ class Operator:
             if is_done:
                 self.backups += file.read_bytes()
                 file.unlink()
+            if re.search(r"copy(ing)? its data directory|Keep those directories", text):
+                self.backups += " ".join(site.stored_by(name)).encode()
 
     def take_step(self, kind: str, subject: str) -> set[str]:
         """Take a step, and return the nodes that the message has told to discard."""
@@ -309,7 +333,7 @@ class Operator:
             return None
         kind = self.rng.choice(sorted(choices))
         found, responding = self.rng.choice(choices[kind])
-        held = {name: site.keys_of(name) for name in site.nodes}
+        held = {name: site.held_by(name) for name in site.nodes}
         if kind == "continue" and "Newest data" in found[0]:
             # Later lines cannot make up for this claim.
             self.backups = b""
@@ -319,7 +343,7 @@ class Operator:
             self.back_up(found.string[: end_of_line if is_heading else found.end()])
         responding = responding | self.take_step(kind, found[1])
         site.wait(5)
-        kept = set().union(*map(site.keys_of, site.nodes))
+        kept = set().union(*map(site.held_by, site.nodes))
         for name in responding & held.keys():
             lost = {it for it in held[name] - kept if it.encode() not in self.backups}
             assert not lost, (
@@ -347,3 +371,27 @@ def test_operator_who_knows_nothing_loses_nothing(hosts: Hosts) -> None:
         # That directory is in memory, where syncing takes no time.
         steps.update(run_story(hosts.directory / str(number), f"{SEED} {number}"))
     assert len(steps) >= 3, steps
+
+
+@pytest.mark.parametrize("kind", ["continue", "start over", "give up a cluster"])
+def test_advice_saves_a_write_that_a_node_does_not_know_to_be_committed(
+    hosts: Hosts, kind: str
+) -> None:
+    site = Site(hosts.directory, "abc")
+    with site.running():
+        site.boot()
+        site.stop("a")
+        site.wait(4)
+        site.writes["write-0-"] = site.begin("PUT /key/write-0-?forward", name="b")
+        site.finish(site.writes["write-0-"])
+        site.stop("bc")
+        site.hraftd("recover", "--yes", site.directory / "a")
+        site.resume("ab")
+        site.wait(SETTLING)
+        assert site.held_by("b") - site.keys_of("b") == {"write-0-"}
+        operator = Operator(site, Random(0))
+        _, said = site.hraftd("status", "--endpoint", ",".join(map(address_of, "ab")))
+        [line] = (it for it in said.splitlines() if re.search(STEPS[kind], it))
+        # Starting over is also advised on its own.
+        operator.back_up(START_OVER if kind == "start over" else line)
+        assert b"write-0-" in operator.backups

@@ -131,8 +131,8 @@ class RestoreAdvice:
             )
         if server.consensus.has_client_urls:
             advice += (
-                ". If you meant to go back to a snapshot, back up every member, stop "
-                "them all, and restore it with a new --initial-cluster-token"
+                ". If you meant to go back to a snapshot, stop all members, copy their "
+                "data directories, and restore it with a new --initial-cluster-token"
             )
         return advice
 
