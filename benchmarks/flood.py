@@ -195,6 +195,9 @@ class _HttpConnection:
         self._left -= len(data)
         if not self._left:
             self._node.idle[self] = None
+            if self._loop.remove_writer(self._socket.fileno()):
+                # It was refused before all of it had been sent.
+                self.close()
             self._end(has_succeeded=self._head.startswith(b"HTTP/1.1 200"))
 
     def _end(self, *, has_succeeded: bool) -> None:

@@ -10,6 +10,7 @@ writes have to wait before they get there, and before they are even parsed.
 - :mod:`.time_slicer` holds slow work that needs no log, such as listings, so that
   heartbeats and probes get their turns.
 - :mod:`.fair_queue` decides the order in both, and :mod:`.report` tells the operator.
+- :mod:`.flood` decides when even waiting costs too much, so that requests are refused.
 
 The limits on a leader's pending proposals remain, for what followers of earlier
 releases forward. Memory for responses is a separate matter: see

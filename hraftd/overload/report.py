@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from twisted.logger import Logger
 
 from hraftd.common.log_throttle import LogThrottle
+from hraftd.overload.flood import FloodDetector
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
@@ -26,12 +27,14 @@ class OverloadReport:
 
     def __init__(self, clock: IReactorTime) -> None:
         self.shed = 0
-        self._throttle = LogThrottle(clock)
+        self.flood = FloodDetector()
+        self._clock, self._throttle = clock, LogThrottle(clock)
 
     def record_abandoned(self, waited: float) -> None:
         """Record that a caller has given up after ``waited`` seconds in a queue."""
         if waited >= _NOTICEABLE_SECONDS:
             self.record_shed()
+            self.flood.record_abandoned(self._clock.seconds())
 
     def record_shed(self) -> None:
         self.shed += 1

@@ -56,7 +56,7 @@ def test_every_item_leaves_once_and_ordered_flows_keep_their_order():
         elif rng.random() < 0.9:
             served.append(queue.pop()[0])
             waiting.remove(served[-1])
-        assert queue.has_flow(flow) == any(it[0] == flow for it in waiting)
+        assert queue.count(flow) == sum(it[0] == flow for it in waiting)
     assert sorted(drain(queue)) == sorted(waiting)
     for flow in range(4):
         order = [it for it in served if it[0] == flow]
