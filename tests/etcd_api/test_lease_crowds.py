@@ -1,11 +1,14 @@
 """Leases that expire together end in revisions that fit into a message."""
 
 from collections import Counter
+from fractions import Fraction
+from itertools import product
 from random import Random
 
 import pytest
 
 from hraftd.common.tuning import Tuning
+from hraftd.gateway import expiry
 from hraftd.gateway.etcd import lease_crowds
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Expire, RenewLeases, Timestamped, Transaction
@@ -72,6 +75,27 @@ def test_crowd_of_leases_does_not_delay_the_expiry_of_a_lock(tmp_path):
         assert store.get("lock") is None
         assert sum(deletions_by_revision(cluster).values()) == len(LEASES)
         assert max(deletions_by_revision(cluster).values()) == 1
+
+
+def test_batch_of_revocations_has_a_limited_number_of_keys(tmp_path, monkeypatch):
+    batches, leases_to_revoke, keys_per_lease = [], expiry.leases_to_revoke, 4
+
+    def probe(*given):
+        batches.append(len(found := leases_to_revoke(*given)))
+        return found
+
+    monkeypatch.setattr(expiry, "leases_to_revoke", probe)
+    tuning = Tuning(fragment_bytes=1)
+    most_keys = 3 * keys_per_lease
+    factor = Fraction(most_keys, tuning.shared.expired_at_once)
+    monkeypatch.setattr(lease_crowds, "_BATCH_FACTOR", factor)
+    with running(tmp_path, "a", tuning) as cluster:
+        register(cluster, "v")
+        for lease, number in product(LEASES, range(1, keys_per_lease)):
+            cluster.succeed(*etcd("kv/put", key=f"k{lease}/{number}", lease=lease))
+        cluster.wait(TTL + 0.4)
+        assert not holders(cluster)
+    assert max(batches) * keys_per_lease == most_keys
 
 
 def test_lease_survives_exactly_if_its_last_renewal_succeeds(tmp_path, monkeypatch):

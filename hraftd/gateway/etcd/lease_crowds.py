@@ -3,8 +3,9 @@ Finds the expired leases that must end in revisions of their own.
 
 One clock entry ends up to a thousand leases in one revision, which a watch receives as
 one message. If their keys are too large for that, the leader first revokes each of
-these leases. It appends all the revocations together, because every other key that is
-due has to wait for them.
+these leases. It appends a large batch in each round trip, because every other key that
+is due has to wait for all of them. But a batch has a limited number of keys, because
+renewals have to wait for it in the log.
 
 Unlike a clock entry, a revocation does not check the deadline. So it is proposed only
 for a lease that has expired in the applied state, and that no later entry renews. The
@@ -22,13 +23,16 @@ from hraftd.kv.commands import RenewLeases, unwrap
 from hraftd.kv.etcd.batches import EtcdBatch
 from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.layout import LEASES
-from hraftd.kv.etcd.leases import events_exceed, expired_ids
+from hraftd.kv.etcd.leases import events_exceed, expired_ids, first_leases
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from hraftd.kv.store import KeyValueStore
     from hraftd.server.raft_server import RaftServer
+
+#: A batch deletes this many times as many keys as a clock entry may expire.
+_BATCH_FACTOR = 10
 
 #: Ordinary transactions renew leases too (``hraftd.etcd_api.renewals``).
 _STORED_LEASE = re.compile(LEASES.encode() + rb"(-?[0-9]{1,19})")
@@ -42,7 +46,9 @@ def leases_to_revoke(server: RaftServer, store: KeyValueStore, now: int) -> list
     if len(expired) < 2 or not events_exceed(state, expired, max_bytes):
         return []
     renewed = set(_renewed_in_log(server))
-    return [lease for lease in expired if lease not in renewed]
+    ended = (lease for lease in expired if lease not in renewed)
+    max_keys = _BATCH_FACTOR * store.tuning.shared.expired_at_once
+    return [*first_leases(state, ended, max_keys)]
 
 
 def _renewed_in_log(server: RaftServer) -> Iterator[int]:
