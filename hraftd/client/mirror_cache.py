@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.threads import deferToThreadPool
 
-from hraftd.client.mirror_snapshot import Snapshot
+from hraftd.client.mirror_state import MirrorState
 from hraftd.client.shielding import await_at_shutdown, shield
 from hraftd.client.transport.waiters import sleep
 from hraftd.common.log_escaping import escape_record
@@ -64,7 +64,7 @@ class MirrorCache:
         self._source: Path | None = None
         self._foreign: dict[Path, object] = {}
         #: The latest keys to save, their cluster, and when they were passed.
-        self._keys: Snapshot | None = None
+        self._keys: MirrorState | None = None
         self._cluster: str | None = None
         self._checked_at = -inf
         #: The next change to the files. A later one replaces it.
@@ -75,13 +75,13 @@ class MirrorCache:
         #: How many writes in a row have failed.
         self._failures = 0
 
-    def load(self) -> Snapshot | None:
+    def load(self) -> MirrorState | None:
         """Return the saved keys, or ``None`` if there is no usable file."""
         problems: dict[Path, object] = {}
         self._foreign = {}
         if found := next(self.files.usable(problems, self._foreign), None):
             self._source, keys = found
-            return Snapshot(keys)
+            return MirrorState(keys)
         self._source = None
         _log_ignored(problems)
         return None
@@ -94,7 +94,7 @@ class MirrorCache:
             text = "the mirror of %r starts from %s, and is not current: %s"
             _log.warning(text, self.files.prefix, self._source, reason)
 
-    def save(self, keys: Snapshot, cluster: str | None, index: int) -> None:
+    def save(self, keys: MirrorState, cluster: str | None, index: int) -> None:
         """Write new keys soon, or the same keys again if their file is missing."""
         now = self._reactor.seconds()
         is_new = keys is not self._keys or cluster != self._cluster

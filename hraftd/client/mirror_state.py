@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 
-class Snapshot(Mapping[str, str]):
+class MirrorState(Mapping[str, str]):
     """
     An immutable mapping, which any thread may read without a lock.
 
-    It consists of a dictionary that it shares with earlier snapshots, and the changes
+    It consists of a dictionary that it shares with earlier states, and the changes
     since. They are merged once copying the changes has cost as much as a merge does,
     or when a reader goes through all keys anyway.
     """
@@ -21,13 +21,13 @@ class Snapshot(Mapping[str, str]):
         self._layers = base, changes or {}
         self._length = len(base)
 
-    def updated(self, changes: Mapping[str, str | None]) -> Snapshot:
-        """Return a snapshot with some changes, or this one if they have no effect."""
+    def updated(self, changes: Mapping[str, str | None]) -> MirrorState:
+        """Return a state with some changes, or this one if they have no effect."""
         changes = {key: new for key, new in changes.items() if self.get(key) != new}
         if not changes:
             return self
         base, earlier = self._layers
-        result = Snapshot(base, earlier | changes)
+        result = MirrorState(base, earlier | changes)
         result._length = self._length + sum(
             (new is not None) - (key in self) for key, new in changes.items()
         )
