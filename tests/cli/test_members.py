@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import json
 import re
+from unittest.mock import Mock
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.protocol import Factory, Protocol
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
 from hraftd import __version__
 from hraftd.cli.client.members import _ago, _member_warnings
+from hraftd.cli.client.survey import Survey
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
-from hraftd.client.transport.auth import UNTRUSTED_AUTHORITY
+from hraftd.client import Unavailable
+from hraftd.client.transport.transport_errors import NotSent
 from hraftd.gateway.cluster_changes import ClusterChanges
 from hraftd.server.identity.other_clusters import OtherCluster
 
@@ -258,23 +261,28 @@ def test_status_does_not_compare_the_authorities_of_an_older_node(field: str) ->
 
 
 @pytest.mark.parametrize(
-    ("issuing_ca", "error", "is_advised"),
+    ("issuing_ca", "is_untrusted", "is_advised"),
     [
-        ("aa", f"b:1: {UNTRUSTED_AUTHORITY}", True),
-        ("aa", "b:1: connection refused", False),
+        ("aa", True, True),
+        ("aa", False, False),
         # Nodes with certificates from elsewhere have no ca.key.
-        (None, f"b:1: {UNTRUSTED_AUTHORITY}", False),
+        (None, True, False),
     ],
 )
 def test_status_suggests_that_an_untrusted_member_has_missed_a_new_authority(
-    issuing_ca: str | None, error: str, is_advised: bool
+    issuing_ca: str | None, is_untrusted: bool, is_advised: bool
 ) -> None:
+    error = Unavailable("reworded")
+    error.__cause__ = cause = NotSent()
+    cause.has_unknown_authority = is_untrusted
+    survey = Survey(Mock(status=lambda *_, **__: fail(error)), 1)
+    Deferred.fromCoroutine(survey.query(["b:1"]))
     members = [
         {"id": "a", "status": {"issuing_ca": issuing_ca}, "error": None},
-        {"id": "b", "status": None, "error": error},
+        {"id": "b", "http": "b:1", "status": None, "error": survey.errors["b:1"]},
     ]
-    [warning] = _member_warnings(members)
-    assert warning.startswith(f"b: {error}")
+    [warning] = _member_warnings(members, survey.untrusted)
+    assert warning.startswith("b: reworded")
     assert warning.endswith("copy the latest ca.pem and ca.key to b") == is_advised
 
 

@@ -8,13 +8,12 @@ from hraftd.cli.client.authorities import missed_steps
 from hraftd.cli.client.survey import Survey, are_unrelated
 from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, CommandError
 from hraftd.cli.output import count_keys
-from hraftd.client.transport.auth import UNTRUSTED_AUTHORITY
 from hraftd.common.spelling import EITHER
 from hraftd.server.identity.other_clusters import is_another
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
     from hraftd.cli.output import Screen
     from hraftd.client import Client
@@ -77,7 +76,7 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
     )
     rows = [_row(member, leader) for member in members]
     others = survey.other_clusters(seen["cluster"])
-    warnings = _warnings(leader, term, named, rows)
+    warnings = _warnings(leader, term, named, rows, survey.untrusted)
     warnings += missed_steps(options.secure, rows)
     if named is not None:
         warnings += _leaderless_nodes(survey, seen["cluster"])
@@ -314,9 +313,10 @@ def _warnings(
     term: int,
     named: str | None,
     members: Sequence[Mapping[str, Any]],
+    untrusted: Container[str],
 ) -> list[str]:
     """Return the warnings about the cluster's members."""
-    lines = _slow_parts(members, leader) + _member_warnings(members)
+    lines = _slow_parts(members, leader) + _member_warnings(members, untrusted)
     if any(one["id"] == named and not one["reachable"] for one in members):
         by = [
             one["id"]
@@ -368,18 +368,22 @@ def _slow_parts(
     return list(lines.values())
 
 
-def _member_warnings(members: Sequence[Mapping[str, Any]]) -> list[str]:
+def _member_warnings(
+    members: Sequence[Mapping[str, Any]], untrusted: Container[str] = ()
+) -> list[str]:
     """
     Return warnings about members that are unreachable or have insecure settings.
 
     Further warnings are added if the members' credentials differ.
+
+    :param untrusted: see :attr:`.Survey.untrusted`.
     """
     lines = []
     uses_ca_key = any((one["status"] or {}).get("issuing_ca") for one in members)
     for member in members:
         # Older nodes report neither weaknesses nor credentials.
         own, error = member["status"] or {}, member["error"]
-        if uses_ca_key and error and error.endswith(UNTRUSTED_AUTHORITY):
+        if uses_ca_key and error and member["http"] in untrusted:
             # It may have missed a step, and its status can no longer be compared.
             error += (
                 ". If you are replacing the authority, also copy the latest ca.pem and "

@@ -17,6 +17,7 @@ from twisted.internet.defer import DeferredList
 from hraftd.cli.exit_codes import FAILED, CommandError
 from hraftd.client import HraftdError, NotAuthenticated, Refused, Unavailable
 from hraftd.client.responses import NOT_HRAFTD
+from hraftd.client.transport.transport_errors import is_authority_untrusted
 from hraftd.common.addresses import split_https
 from hraftd.server.identity.cluster_ids import ClusterId
 from hraftd.server.identity.other_clusters import OtherCluster, find_other_clusters
@@ -47,6 +48,8 @@ class Survey:
     #: Each address that has been queried is in exactly one of these.
     statuses: dict[str, Mapping[str, Any]] = field(factory=dict)
     errors: dict[str, str] = field(factory=dict)
+    #: The addresses whose certificates come from an authority that is not trusted.
+    untrusted: set[str] = field(factory=set)
 
     @classmethod
     async def of_endpoints(cls, client: Client, options: Namespace) -> Survey:
@@ -85,6 +88,8 @@ class Survey:
             else:
                 outcome.trap(HraftdError)
                 self.errors[address] = str(outcome.value)
+                if is_authority_untrusted(outcome.value):
+                    self.untrusted.add(address)
 
     def _record(self, address: str, status: Mapping[str, Any]) -> None:
         if status.keys() >= _FIELDS:

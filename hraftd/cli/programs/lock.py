@@ -62,8 +62,8 @@ class _EndlessWaits(Handler):
         self._screen = screen
 
     def emit(self, record: LogRecord) -> None:
-        if (text := record.getMessage()).startswith("waiting for the lock"):
-            self._screen.error(f"hraftd lock: {text}")
+        if getattr(record, "is_endless_wait", False):
+            self._screen.error(f"hraftd lock: {record.getMessage()}")
 
 
 def _new_lock(client: Client, options: Namespace) -> Lock:
