@@ -3,6 +3,7 @@ Limits the forwarded requests that are in flight on one connection.
 
 A peer that holds too many requests stops reading from the connection, which would block
 our vote requests too. So further requests wait here, in order, until it has responded.
+The limits on a leader's pending proposals also bound those that wait.
 """
 
 from __future__ import annotations

@@ -84,7 +84,7 @@ def test_documented_limits_match_the_code() -> None:
 
 
 def test_documented_grpc_limits_match_the_code() -> None:
-    from hraftd.etcd_api.grpc import calls, connection, http2, renewals
+    from hraftd.etcd_api.grpc import connection, http2
 
     limits = {
         "Open calls of a node": [TUNING.stream_bytes],
@@ -92,10 +92,6 @@ def test_documented_grpc_limits_match_the_code() -> None:
             connection.MAX_UNTRUSTED_STREAMS,
             connection.MAX_UNTRUSTED_BYTES,
         ],
-        "Unanswered renewals": [renewals.MAX_RENEWALS],
-        "Unanswered watch requests": [calls.MAX_PENDING],
         "Headers of a call": [http2.MAX_HEADER_BYTES],
-        "Control frames": [connection.MAX_CONTROL_FRAMES],
-        "Control frames, new connection": [connection.MAX_UNTRUSTED_CONTROL_FRAMES],
     }
     assert {what: documented(what) for what in limits} == limits

@@ -10,7 +10,6 @@ import sqlite3
 import stat
 from contextlib import closing
 from ctypes import CDLL, CFUNCTYPE, byref, c_int, c_void_p
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -18,6 +17,7 @@ import pytest
 import hraftd.storage.database_file
 from hraftd.interfaces import PersistentState
 from hraftd.raft.messages import Entry, HardState
+from hraftd.storage import log_table
 from hraftd.storage.database import Database
 from hraftd.storage.database_file import connect, is_in_use, run_transaction
 from hraftd.storage.wal_pairing import is_merged
@@ -35,8 +35,8 @@ from tests.tools.disks import (
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
-DOCS = Path(__file__).parents[2] / "docs"
 
 POSIX = pytest.mark.skipif(os.name == "nt", reason="POSIX has modes and directories")
 
@@ -219,7 +219,7 @@ class TestReading:
     def test_documented_sqlite3_query_shows_payloads_as_text(
         self, data_dir: Path
     ) -> None:
-        documented = (DOCS / "reference/node.rst").read_text(encoding="utf-8")
+        documented = log_table.__doc__ or ""
         [query] = re.findall(r"SELECT log\.\"index\".*?;", documented, re.DOTALL)
         with closing(sqlite3.connect(data_dir / FILE)) as connection:
             # The last entry is not text.

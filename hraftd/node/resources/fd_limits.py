@@ -3,8 +3,9 @@ Limits a node's connections, so that it never runs out of file descriptors.
 
 Every connection uses a file descriptor, and so do the data files, the log and the links
 to peers. If clients could use up the last descriptor, the disk would appear to fail.
-The node therefore reserves some descriptors and divides the rest between its two ports.
-A port that is at its limit closes an idle connection to accept a new one.
+The node therefore reserves some descriptors and divides the rest between its two ports,
+with an eighth for the Raft port. A port that is at its limit closes an idle connection
+to accept a new one.
 
 Twisted's reactor on Windows and macOS can watch only a few hundred connections. Beyond
 that limit, the reactor stops serving any connection.

@@ -3,7 +3,8 @@ Decides whether a snapshot fits on the disk, and whether it is needed to free sp
 
 *Work that can wait never stops a node.* A write that fails is fatal, so no snapshot may
 use the space that the log needs. :class:`SnapshotRoom` refuses a snapshot that does not
-fit, whether this server takes it or receives it.
+fit, whether this server takes it or receives it. It checks before and while it writes,
+counts the free pages in the database, and leaves up to 29 MiB for the log.
 
 *Deleting data is enough to get its space back.* The usual thresholds count only what is
 written, and a delete writes little. :class:`Waste` notices when the stored snapshot and
