@@ -319,6 +319,12 @@ WHOLE_MUTANTS = (
         only="lock holders",
     ),
     _bug(
+        "a semaphore has one slot too many",
+        "client.locking.targets",
+        "for number in range(limit))",
+        "for number in range(limit + 1))",
+    ),
+    _bug(
         "a lock's holder reads at the node's default level",
         "client.failover.retry",
         '"linearizable" if self.locks else None',
