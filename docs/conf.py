@@ -46,8 +46,8 @@ nitpick_ignore += [
 ]
 # The types of decorators and callbacks, which the methods' docstrings describe.
 nitpick_ignore += [("py:class", name) for name in ("AsyncDecorator", "OnChange", "_P")]
-# Imported only for type checking, so autodoc does not know its module.
-nitpick_ignore += [("py:class", "PathLike")]
+# Imported only for type checking, so autodoc does not know their modules.
+nitpick_ignore += [("py:class", "PathLike"), ("py:class", "ClientOptions")]
 # Most examples are typed into a shell.
 highlight_language = "console"
 
