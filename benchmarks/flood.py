@@ -221,8 +221,13 @@ class _HttpNode:
     idle: dict[_HttpConnection, None] = field(factory=dict)
 
     def send(self, attempt: _Attempt, request: bytes) -> None:
-        connection = self.idle.popitem()[0] if self.idle else _HttpConnection(self)
-        connection.send(attempt, request)
+        try:
+            connection = self.idle.popitem()[0] if self.idle else _HttpConnection(self)
+        except OSError:
+            # This process has as many connections as the system allows.
+            self.ended(attempt, False)
+        else:
+            connection.send(attempt, request)
 
     def flush(self) -> None:
         """Do nothing, because requests are sent at once."""

@@ -341,7 +341,7 @@ SCENARIOS: dict[str, tuple[Scenario, ...]] = {
             factor=factor,
         )
         for title, load, systems, callers in (
-            ("puts", overload.puts, _DURABLE, 64),
+            ("puts", overload.puts, _DURABLE, 600),
             ("Txn of 100 puts", overload.transactions, _DURABLE, 24),
             ("POST of 1,000 keys", overload.posts, ("hraftd",), 24),
             ("Range of 1,000 keys", overload.pages, _DURABLE, 24),
