@@ -374,7 +374,8 @@ def test_cluster_that_has_only_used_grpc_rolls_back(
     etcdctl.run("lease", "keep-alive", "--once", kept)
     etcdctl.run("lease", "revoke", revoked)
     etcdctl.run("compaction", first)
-    assert etcdctl.run("lock", "released", "echo", "held") == ["held"]
+    # The lease outlives the command, and must not expire during the test.
+    assert etcdctl.run("lock", "--ttl=600", "released", "echo", "held") == ["held"]
     with background(tmp_path / "holder", etcdctl.line("lock", "lock", "--ttl=600")):
         [lock] = until(lambda: etcdctl.run("get", "lock/", "--prefix"), "it is locked")
 
