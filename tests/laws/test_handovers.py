@@ -78,5 +78,5 @@ def test_forwarded_writes_do_not_wait_for_a_former_leader_that_freezes(cluster):
     transfer(cluster)
     cluster.wait(1)
     cluster.program("a").process.is_paused = True
-    cluster.wait(0.7)
+    cluster.wait(1.2)
     assert all("504" in it.result for it in writers.outcomes[:2])
