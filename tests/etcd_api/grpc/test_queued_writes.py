@@ -10,6 +10,9 @@ pytestmark = pytest.mark.medium
 
 REFUSED = 14, "too many requests are already waiting; try again"
 
+#: A method with a shortcut, and one without.
+_WAYS = "KV/Put", "KV/DeleteRange"
+
 
 class QueuedWriteTests(WithClient):
     def setUp(self):
@@ -56,6 +59,20 @@ class QueuedWriteTests(WithClient):
         stored = [name for name, _ in self.node.store.records("etcd/key/", "")]
         assert stored == ["etcd/key/first", "etcd/key/fresh", "etcd/key/patient"]
         self.assert_released()
+
+    def test_call_is_late_if_its_message_came_long_after_its_headers(self):
+        self.begin(b"expired", grpc_timeout="2S")
+        self.client.settle()
+        self.client.wait(0.5)
+        calls = [self.client.begin(it, grpc_timeout="2S") for it in _WAYS]
+        self.client.settle()
+        self.client.wait(1.6)
+        for call in calls:
+            self.client.h2.send_data(call.id, framed(message((1, b"k"))), True)
+        self.client.settle()
+        self.large.callback(None)
+        self.client.wait(0.2)
+        assert [call.status for call in calls] == [REFUSED] * len(_WAYS)
 
     def test_client_may_cancel_all_of_its_queued_calls_at_once(self):
         self.patch(connection, "MAX_CONTROL_FRAMES", 10)
