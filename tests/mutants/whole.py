@@ -111,8 +111,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a forwarded write keeps waiting for a frozen leader",
         "server.requests.forwarded",
-        "if core.now != self._due:",
-        "if True:",
+        "if not unanswered or core.now >= due:",
+        "if not unanswered:",
         only="one bad node",
     ),
     _bug(

@@ -2,16 +2,24 @@
 
 from types import SimpleNamespace
 
+import pytest
 from twisted.internet.defer import Deferred
 
 from hraftd.errors import LeadershipLost
 from hraftd.server.requests.forwarded import ForwardedRequests
 
-GRACE_TICKS = 3
+GRACE_TICKS, ELECTION_TICKS = 3, 10
 
 
-def test_abandoned_request_is_cancelled_so_that_nothing_waits_for_a_frozen_leader():
-    core = SimpleNamespace(leader_id="a", now=0)
+@pytest.mark.parametrize(
+    ("silence", "ticks"), [(ELECTION_TICKS, GRACE_TICKS), (1, ELECTION_TICKS - 1)]
+)
+def test_request_is_cancelled_once_a_former_leader_seems_frozen(silence, ticks):
+    """A leader that has crashed was silent for longer than one that has handed over."""
+    timing = SimpleNamespace(election_timeout=ELECTION_TICKS)
+    core = SimpleNamespace(
+        leader_id="a", now=100, ticks_since_leader=silence, timing=timing
+    )
     round_trips = SimpleNamespace(response_ticks=lambda _: GRACE_TICKS)
     requests = ForwardedRequests(core, round_trips, probe=lambda _: Deferred())
     requests.poll()
@@ -19,8 +27,8 @@ def test_abandoned_request_is_cancelled_so_that_nothing_waits_for_a_frozen_leade
     response = Deferred(cancelled.append)
     requests.track("a", response).addErrback(failures.append)
 
-    core.leader_id = "b"
-    for _ in range(GRACE_TICKS):
+    core.leader_id, core.ticks_since_leader = "b", 0
+    for _ in range(ticks):
         requests.poll()
         core.now += 1
     assert cancelled == failures == []

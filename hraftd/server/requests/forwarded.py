@@ -8,7 +8,8 @@ a command before it went silent.
 
 A former leader that is healthy, as after a leadership transfer, responds once it has
 applied the command, which may be queued behind a long one. That response is definite,
-so this server waits while the former leader keeps saying that it does not lead.
+so this server waits while the former leader keeps saying that it does not lead. Like
+a leader, it may be silent for up to an election timeout.
 """
 
 from __future__ import annotations
@@ -46,6 +47,8 @@ class ForwardedRequests:
     #: has been silent for too long.
     _leader_id: str | None = field(default=None, init=False)
     _due: dict[str, int] = field(factory=dict, init=False)
+    #: The tick at which the latest known leader was last heard from.
+    _heard_at: int = field(default=0, init=False)
     #: The former leaders that have yet to answer a probe.
     _probed: set[str] = field(factory=set, init=False)
 
@@ -77,7 +80,9 @@ class ForwardedRequests:
             former, self._leader_id = self._leader_id, core.leader_id
             self._due.pop(self._leader_id or "", None)
             if former is not None:
-                self._allow_time(former)
+                self._allow_time(former, self._heard_at)
+        if core.leader_id is not None:
+            self._heard_at = core.now - (core.ticks_since_leader or 0)
         for former, due in list(self._due.items()):
             unanswered = [
                 outcome
@@ -91,14 +96,17 @@ class ForwardedRequests:
                 self._probed.add(former)
                 self._probe(former).addBoth(self._probe_ended, former)
 
-    def _allow_time(self, former: str) -> None:
-        self._due[former] = self._core.now + self._round_trips.response_ticks(former)
+    def _allow_time(self, former: str, heard_at: int) -> None:
+        self._due[former] = max(
+            self._core.now + self._round_trips.response_ticks(former),
+            heard_at + self._core.timing.election_timeout,
+        )
 
     def _probe_ended(self, result: object, former: str) -> None:
         self._probed.discard(former)
         has_stepped_down = isinstance(result, Failure) and result.check(NotLeader)
         if has_stepped_down and former in self._due:
-            self._allow_time(former)
+            self._allow_time(former, self._core.now)
 
     def _abandon(self, former: str, outcomes: list[Deferred[Any]]) -> None:
         for outcome in outcomes:
