@@ -11,6 +11,7 @@ from twisted.internet.protocol import ClientFactory, Protocol
 from hraftd.kv.store import KeyValueStore
 from hraftd.server.requests.proposals import Proposals
 from tests.etcd_api.grpc import frames
+from tests.laws.streams import header_block
 from tests.node.joining.test_founders import host_of
 
 #: Each key with this in its name costs every node some time.
@@ -180,14 +181,7 @@ class GrpcCallers(Callers):
         connection, message = self._connections[node], self._message(number)
         stream = next(connection.streams)
         connection.calls[stream] = end
-        fields = {
-            b":method": b"POST",
-            b":path": b"/etcdserverpb.KV/" + self._method,
-            b"content-type": b"application/grpc",
-            b"grpc-timeout": b"%dm" % (timeout * 1000),
-        }
-        literals = ((len(name), name, len(it), it) for name, it in fields.items())
-        block = b"".join(b"\0%c%b%c%b" % it for it in literals)
+        block = header_block(b"KV/" + self._method, timeout)
         data = len(message).to_bytes(5) + message
         write = connection.transport.write
         write(frames.frame(frames.HEADERS, frames.WHOLE, stream, block))

@@ -27,6 +27,7 @@ from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.web.watching.watcher import Watcher
 from tests.etcd_api.grpc import framed, message, parse
 from tests.laws.nodes import Cluster, etcd, running
+from tests.laws.probes import Probes
 from tests.node.joining.test_founders import host_of
 from tests.tools.etcd_json import encoded, prefix
 from tests.tools.seeds import SEED
@@ -167,27 +168,30 @@ class GrpcWatch(Watch):
 @pytest.fixture
 def reached(monkeypatch):
     """Count the rare situations that watchers get into."""
-    counts, send_next, send_same = Counter(), Watcher.send_next, Watcher.send_same
+    probes, send_next, send_same = Probes(), Watcher.send_next, Watcher.send_same
+    # This must be missed too if the method is never called.
+    probes.record("shares a large revision", False)
 
     def probe_next(watcher):
         history = watcher._watchers.history
         index = history.index_at(watcher.position or 0)
-        counts["reads the backlog"] += 0 < index <= history.overdue
-        counts["has fallen out"] += watcher.position is not None and not index
+        probes.record("reads the backlog", 0 < index <= history.overdue)
+        probes.record("has fallen out", watcher.position is not None and not index)
         has_more = send_next(watcher)
         is_inside = watcher.is_assembling
-        counts["slow inside a revision"] += is_inside and watcher._is_paused
-        counts["waits for another"] += any(watcher._watchers.waiting.values())
+        probes.record("slow inside a revision", is_inside and watcher._is_paused)
+        probes.record("waits for another", any(watcher._watchers.waiting.values()))
         return has_more
 
     def probe_same(watcher, sent):
         is_sent = send_same(watcher, sent)
-        counts["shares a large revision"] += is_sent and sent.size > 5 * VALUE_BYTES
+        is_large = sent.size > 5 * VALUE_BYTES
+        probes.record("shares a large revision", is_sent and is_large)
         return is_sent
 
     monkeypatch.setattr(Watcher, "send_next", probe_next)
     monkeypatch.setattr(Watcher, "send_same", probe_same)
-    return counts
+    return probes
 
 
 @pytest.mark.parametrize("keys", [2 * MOST_PUTS, 10**5], ids=["overwritten", "new"])
@@ -234,7 +238,7 @@ def test_watch_sees_each_change_once(tmp_path, reached, keys):
         assert any(watch.is_cancelled for watch in watches)
         history = cluster.nodes["a"].gateway.store.history
         assert history.index_at(history.first) > history.overdue, "the backlog is freed"
-    assert all(reached.values()), reached
+    assert not reached.missed()
 
 
 def test_resyncing_client_needs_one_listing(tmp_path, monkeypatch):

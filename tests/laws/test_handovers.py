@@ -2,12 +2,12 @@
 
 import pytest
 from attrs import evolve
-from twisted.internet.defer import Deferred
 
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.kv.store import KeyValueStore
 from tests.laws.crowd import HttpCallers
 from tests.laws.nodes import running
+from tests.laws.probes import probing
 
 pytestmark = pytest.mark.medium
 
@@ -49,6 +49,18 @@ def write_through_followers(cluster):
     return writers
 
 
+def probe(cluster):
+    """Check that the followers are waiting for a former leader that is busy."""
+    former = cluster.nodes["a"].server
+    with probing() as probes:
+        probes.record("a new leader", cluster.leader in ("b", "c"))
+        is_busy = former.last_applied < former.consensus.commit_index
+        probes.record("a busy former leader", is_busy)
+        for name in "bc":
+            forwarded = cluster.nodes[name].gateway._forwarding.count()
+            probes.record(f"a write that {name} has forwarded", forwarded)
+
+
 def transfer(cluster):
     cluster.begin("POST /leader", {}, name="a")
 
@@ -57,17 +69,20 @@ def remove(cluster):
     cluster.begin("DELETE /nodes/a?forward", name="a")
 
 
+def remove_by_force(cluster):
+    cluster.begin("DELETE /nodes/a?forward&force", name="a")
+
+
 def stop(cluster):
-    with cluster.program("a").running():
-        assert isinstance(cluster.nodes["a"].stopService(), Deferred)
+    assert not cluster.stop("a").called
 
 
-@pytest.mark.parametrize("hand_over", [transfer, remove, stop])
+@pytest.mark.parametrize("hand_over", [transfer, remove, remove_by_force, stop])
 def test_forwarded_writes_wait_for_a_former_leader_that_is_busy(cluster, hand_over):
     writers = write_through_followers(cluster)
     hand_over(cluster)
     cluster.wait(1)
-    assert not cluster.nodes["a"].server.leads
+    probe(cluster)
     assert not writers.count("ok")
     cluster.wait(4)
     assert {it.result for it in writers.outcomes} - {None} == {"ok"}
@@ -77,6 +92,7 @@ def test_forwarded_writes_do_not_wait_for_a_former_leader_that_freezes(cluster):
     writers = write_through_followers(cluster)
     transfer(cluster)
     cluster.wait(1)
+    probe(cluster)
     cluster.program("a").process.is_paused = True
     cluster.wait(1.2)
     assert all("504" in it.result for it in writers.outcomes[:2])

@@ -9,17 +9,29 @@ are far apart. A history names only indexes that it has been told.
 import json
 import re
 from bisect import bisect_right
+from functools import partial
 from random import Random
 
 import pytest
 
+from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
+from hraftd.gateway.writes.attempts import Attempts
 from tests.laws.nodes import etcd, running
+from tests.laws.probes import probing
+from tests.node.joining.test_founders import host_of
 from tests.tools.seeds import SEED
 
 pytestmark = pytest.mark.medium
 
 #: An index beyond 32 bits, and the seconds after which a response counts as delayed.
 FAR, PROMPT = 2**40, 0.3
+
+#: Limits under which a history fills the table of idempotency keys many times.
+RECENT, REMEMBERED = 4, 16
+SMALL = Tuning(
+    shared=SharedTuning(idempotency_keys=REMEMBERED, idempotency_chunk_keys=2),
+    recent_entries=RECENT,
+)
 
 #: An index in a response or in a stream of events.
 INDEX = re.compile(r'(?:(?<=index": )|(?<=^id: )|(?<=revision": "))\d+', re.MULTILINE)
@@ -89,6 +101,25 @@ class History:
     def retry(self):
         self.ask(*self.rng.choice(self.sent))
 
+    def write_with_a_late_attempt(self, later_writes):
+        """Hold up a forwarded attempt until its retry and some others have been run."""
+        cluster, value, leader = self.cluster, self.value(), self.cluster.leader
+        headers = {"Idempotency-Key": value, "Hraftd-Since": self.indexes[-1]}
+        attempt = "PUT /key/k/1?forward", value.encode(), headers
+        cluster.wait(0.2)
+        cluster.network.block(link := (host_of("c"), host_of(leader)))
+        late = cluster.begin(*attempt, name="c")
+        cluster.wait(0.01)
+        self.write(*attempt)
+        index = self.indexes[-1]
+        for _ in range(later_writes):
+            self.write_once()
+        cluster.network.unblock(link)
+        reply = cluster.finish(late)
+        assert reply.status != 200 or reply.content["index"] == index, "it ran twice"
+        self.transcript.append((str(reply.status), reply.body.decode()))
+        self.ask("GET /key?prefix=k/&level=linearizable")
+
     def write_from_the_future(self):
         headers = {"Idempotency-Key": "x", "Hraftd-Since": self.indexes[-1] + 1000}
         reply = self.cluster.request("PUT /key/k/1?forward", b"", headers)
@@ -134,6 +165,10 @@ class History:
             self.write_once_after_another_node,
         ] * 3
         steps += [self.elect, self.elect, self.restart]
+        steps += [
+            partial(self.write_with_a_late_attempt, later_writes)
+            for later_writes in (0, 2 * RECENT, 2 * REMEMBERED)
+        ]
         for step in [*self.rng.sample(steps, len(steps)), self.put]:
             step()
         assert self.indexes == sorted(set(self.indexes))
@@ -176,17 +211,44 @@ def import_from_etcd(cluster):
     cluster.import_snapshot(FAR, b"")
 
 
-@pytest.mark.parametrize("seed", [SEED, SEED + 1])
+def probe_attempts(probes, tuning):
+    """Look for attempts that reach the leader at each age of their idempotency key."""
+
+    def is_stale(attempts, since):
+        return since < attempts._store.client_index(attempts._recent_from)
+
+    def is_forgotten(attempts, since):
+        return since < attempts._store.idempotency_table.forgotten_index
+
+    def is_known(attempts, keys):
+        return attempts._store.idempotency_table.find(keys[0]) is not None
+
+    ages = {
+        "a recent key": lambda it, keys, _: keys[0] in it._recent,
+        "an older key": lambda it, keys, at: is_stale(it, at) and is_known(it, keys),
+    }
+    if tuning is SMALL:
+        ages["a forgotten key"] = lambda it, _, at: is_forgotten(it, at)
+    probes.watch(Attempts, "_are_new", ages)
+
+
+@pytest.mark.parametrize("tuning", [DEFAULT_TUNING, SMALL], ids=["roomy", "full"])
 @pytest.mark.parametrize(
     "origin", [restore_with_a_bump, share_entries, import_from_etcd]
 )
-def test_history_has_the_same_outcomes_as_in_a_new_cluster(tmp_path, origin, seed):
-    seed = f"{seed} {origin.__name__}"
-    with running(tmp_path / "new", "ab") as cluster:
+def test_history_has_the_same_outcomes_as_in_a_new_cluster(tmp_path, origin, tuning):
+    seed = f"{SEED} {origin.__name__} {tuning is SMALL}"
+    with running(tmp_path / "new", "abc", tuning) as cluster:
         expected = History(cluster, seed).run()
     is_offline = origin is import_from_etcd
     options = {"prepare": origin} if is_offline else {}
-    with running(tmp_path / "renumbered", "ab", **options) as cluster:
+    directory = tmp_path / "renumbered"
+    with running(directory, "abc", tuning, **options) as cluster, probing() as probes:
         if not is_offline:
             origin(cluster)
-        assert History(cluster, seed).run() == expected
+        probe_attempts(probes, tuning)
+        history = History(cluster, seed)
+        assert history.run() == expected
+        # An import moves the indexes of the log too.
+        entries = cluster.nodes["a"].server.status().last_log_index % FAR
+        probes.record("shifted indexes", history.indexes[-1] > entries)

@@ -4,9 +4,12 @@ Together equals alone: batching, sharing and forwarding change no caller's answe
 A group is three requests that compete for a key. The judge is the leader, which gets
 them one at a time, in every order. Then all orders of all groups arrive at once, each
 with a key of its own, and every group must end as one of its orders did alone.
+
+Renewals share entries by rules of their own, so they also arrive in crowds.
 """
 
 import json
+import re
 from functools import partial
 from itertools import permutations
 from random import Random
@@ -14,7 +17,14 @@ from random import Random
 import pytest
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
+from hraftd.etcd_api.renewals import Renewals
+from hraftd.gateway.forwarding import Forwarding
+from hraftd.interfaces import ClientRequest
+from hraftd.server.requests.proposals import Proposals
+from tests.etcd_api.grpc import framed, message
 from tests.laws.nodes import etcd, running
+from tests.laws.probes import probing
+from tests.laws.streams import GrpcStream
 from tests.tools.seeds import SEED
 
 pytestmark = pytest.mark.medium
@@ -157,6 +167,16 @@ def lower_the_quota(cluster):
     assert refusal["code"] == "quota_exceeded"
 
 
+def is_shared(entry):
+    """Return whether a log entry has the writes of several trials."""
+    payload = entry.payload if isinstance(entry.payload, bytes) else b""
+    return len(set(re.findall(rb"joint\d+-\d", payload))) > 1
+
+
+def is_write(request):
+    return isinstance(request, ClientRequest)
+
+
 @pytest.mark.parametrize("requests", [native_requests, etcd_requests])
 @pytest.mark.parametrize("setting", ["usual", "small limits", "distant", "full"])
 def test_concurrent_requests_get_the_answers_of_some_serial_order(
@@ -196,14 +216,77 @@ def test_concurrent_requests_get_the_answers_of_some_serial_order(
             cluster.network.latency = 0.01
             cluster.wait(3)
         arrivals = rng.sample(list(together.items()), len(together))
-        exchanges = [
-            trial.begin(position, is_alone=False)
-            for (_, order), trial in arrivals
-            for position in order
-        ]
-        cluster.until(lambda: all(each.is_over for each in exchanges))
-        for (number, _), trial in together.items():
-            assert trial.outcome() in possible[number], groups[number]
+        with probing() as probes:
+            shared = {"a shared entry": lambda _, entry, __: is_shared(entry)}
+            probes.watch(Proposals, "applied", shared)
+            forwarded = {"a forwarded write": lambda _, it, __: is_write(it)}
+            probes.watch(Forwarding, "_send", forwarded)
+            exchanges = [
+                trial.begin(position, is_alone=False)
+                for (_, order), trial in arrivals
+                for position in order
+            ]
+            cluster.until(lambda: all(each.is_over for each in exchanges))
+            for (number, _), trial in together.items():
+                assert trial.outcome() in possible[number], groups[number]
+
+
+#: The numbers of renewals that are sent at once: every small one, and those around a
+#: full transaction and a full request. A stream's first renewal goes ahead of the rest.
+CROWDS = [*range(1, 21), *range(49, 54), *range(299, 304)]
+
+
+def renew_on_a_stream(cluster, leases):
+    stream = cluster.connect(
+        GrpcStream(b"Lease/LeaseKeepAlive"), cluster.rng.choice("ab")
+    )
+    with cluster.user.running():
+        stream.send(b"".join(framed(message((1, it))) for it in leases), is_last=True)
+    cluster.until(lambda: stream.is_over, step=0.01)
+    # Field 2 has the lease, and field 3 its TTL, unless that is 0.
+    return [(it[2][0], sum(it[3])) for it in stream.responses]
+
+
+def renew_on_connections(cluster, leases):
+    exchanges = [cluster.begin(*etcd("lease/keepalive", ID=it)) for it in leases]
+    results = [cluster.finish(each).content["result"] for each in exchanges]
+    return [(int(it["ID"]), int(it.get("TTL", 0))) for it in results]
+
+
+@pytest.mark.parametrize("etcd_batches", [True, False])
+def test_concurrent_renewals_get_the_answers_that_they_get_alone(
+    tmp_path, etcd_batches
+):
+    """The leases are in no order, and have different TTLs, or have ended in any way."""
+    rng, tuning = Random(SEED), Tuning(etcd_batches=etcd_batches)
+    with running(tmp_path, "ab", tuning) as cluster, probing() as probes:
+        leases = rng.sample(range(1, 2**40), max(CROWDS))
+        ttls = {
+            it: rng.choice([1, *rng.sample(range(600, 900), 5)]) for it in leases[20:]
+        }
+        grants = [etcd("lease/grant", ID=it, TTL=ttl) for it, ttl in ttls.items()]
+        for exchange in [cluster.begin(*each) for each in grants]:
+            assert cluster.finish(exchange).status == 200
+        for lease in [it for it in ttls if ttls[it] > 1][:20]:
+            cluster.succeed(*etcd("lease/revoke", ID=lease))
+        cluster.wait(2)
+        alone = {it: renew_on_connections(cluster, [it])[0] for it in leases}
+
+        few = tuning.few_leases
+        sizes = {
+            f"{size} renewals in a request": lambda _, it, *__, size=size: (
+                len(it) == size
+            )
+            for size in (few, few + 1, 8 * few, 8 * few + 1, 50, 51, 300)
+        }
+        probes.watch(Renewals, "renew", sizes)
+        for size in rng.sample(CROWDS, len(CROWDS)):
+            crowd = rng.sample(leases, size)
+            crowd += rng.choices(crowd, k=rng.randrange(3))
+            expected = [alone[it] for it in crowd]
+            assert renew_on_a_stream(cluster, crowd) == expected
+            if size < 100:
+                assert renew_on_connections(cluster, crowd) == expected
 
 
 def test_delete_makes_no_room_for_the_inserts_that_share_its_entry(tmp_path):
