@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 from attrs import asdict, frozen
 
 from tests.mutants.catalogue import MUTANTS, Mutant
+from tests.mutants.laws import LAW_MUTANTS
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
 
 #: The unit tests that should detect a bug. The simulator's tests depend on luck.
 _FOLDERS = ("tests/raft", "tests/scenarios", "tests/server", "tests/gateway")
+
+ALL_MUTANTS = (*MUTANTS, *LAW_MUTANTS)
 
 #: Seconds that a schedule may take. It takes up to six on a quiet machine.
 PATIENCE = 120
@@ -122,7 +125,7 @@ def failing_test(mutant: Mutant) -> str | None:
 
 
 def _run(mutant: Mutant, how: str, first_seed: int = 0, schedules: int = 1) -> str:
-    words = map(str, (MUTANTS.index(mutant), how, first_seed, schedules))
+    words = map(str, (ALL_MUTANTS.index(mutant), how, first_seed, schedules))
     process = subprocess.run(
         [sys.executable, "-m", "tests.mutants.planting", *words],
         capture_output=True,
@@ -173,7 +176,7 @@ def _run_test(module: str, seed: int) -> None:
 
 
 def _main(number: str, how: str, *numbers: str) -> None:
-    mutant = MUTANTS[int(number)]
+    mutant = ALL_MUTANTS[int(number)]
     if how != "right":
         assert mutant.module not in sys.modules, "it is too late to plant anything"
         sys.meta_path.insert(0, _Planter(mutant))
@@ -181,11 +184,11 @@ def _main(number: str, how: str, *numbers: str) -> None:
         import pytest
 
         own = f"tests/{mutant.module.split('.')[1]}"
-        folders = dict.fromkeys([own, *_FOLDERS])
+        paths = [f"tests/laws/{mutant.law}"] if mutant.law else [own, *_FOLDERS]
         # hraftd has a pytest plugin, so pytest would import all its modules itself, to
         # rewrite their assertions, and nothing would be planted.
         options = ["-x", "-rf", "--tb=no", "--assert=plain"]
-        pytest.main([*options, "-m", "not slow", *folders])
+        pytest.main([*options, "-m", "not slow", *dict.fromkeys(paths)])
     else:
         sys.stdout.write(json.dumps(asdict(_run_here(mutant, *map(int, numbers)))))
 

@@ -10,12 +10,19 @@ import pytest
 
 from tests.mutants.catalogue import MUTANTS, Mutant
 from tests.mutants.found import read_found
-from tests.mutants.planting import check_passes_without_bug, check_up_to_date, hunt
+from tests.mutants.laws import LAW_MUTANTS
+from tests.mutants.planting import (
+    ALL_MUTANTS,
+    check_passes_without_bug,
+    check_up_to_date,
+    failing_test,
+    hunt,
+)
 
 pytestmark = pytest.mark.release
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", ALL_MUTANTS, ids=lambda mutant: mutant.name)
 @pytest.mark.every_change
 def test_mutated_text_occurs_exactly_once_in_the_source(mutant: Mutant) -> None:
     check_up_to_date(mutant)
@@ -31,6 +38,11 @@ def test_simulator_finds_the_mutant_and_reports_the_seed(mutant: Mutant) -> None
     assert verdict.seed is not None
     assert verdict.schedules == verdict.seed - first + 1
     assert verdict.sentence
+
+
+@pytest.mark.parametrize("mutant", LAW_MUTANTS, ids=lambda mutant: mutant.name)
+def test_law_detects_the_mutant(mutant: Mutant) -> None:
+    assert failing_test(mutant)
 
 
 def test_simulation_that_catches_a_mutant_passes_on_the_unmodified_code() -> None:

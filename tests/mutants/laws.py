@@ -1,0 +1,66 @@
+"""Bugs that need the rough cases of a law in ``tests/laws``, which must detect them."""
+
+from __future__ import annotations
+
+from tests.mutants.mutant import Mutant
+
+LAW_MUTANTS = (
+    Mutant(
+        "a shared renewal sorts its leases, but not their TTLs",
+        "hraftd.etcd_api.renewals",
+        "RenewLeases(tuple(distinct))",
+        "RenewLeases(tuple(sorted(distinct)))",
+        "hraftd",
+        law="test_together.py",
+    ),
+    Mutant(
+        "a stopping node cancels a slow gRPC call like a stream",
+        "hraftd.etcd_api.grpc.connection",
+        "if stream.is_endless and (is_overdue or stream.is_answered):",
+        "if is_overdue or (stream.is_endless and stream.is_answered):",
+        "hraftd",
+        law="test_times.py",
+    ),
+    Mutant(
+        "a former member joins without the consent of root",
+        "hraftd.gateway.etcd.roster_keeper",
+        "if applicant is not None and self._lacks_consent(newcomer):",
+        "if applicant and applicant.value == 'new' and self._lacks_consent(newcomer):",
+        "hraftd",
+        law="test_ways_in.py",
+    ),
+    Mutant(
+        "a waiter grants one grace period in all, not one for each handover",
+        "hraftd.client.locking.lock_queue",
+        "await sleep(self._reactor, _GRACE)",
+        "ends = vars(self).setdefault(self.key, self._seconds() + _GRACE)\n"
+        "                await sleep(self._reactor, max(ends - self._seconds(), 0))",
+        "hraftd",
+        law="test_times.py",
+    ),
+    Mutant(
+        "a late attempt's index is compared with an index of the log",
+        "hraftd.gateway.writes.attempts",
+        "since >= self._store.client_index(self._recent_from)",
+        "since >= self._recent_from",
+        "hraftd",
+        law="test_numbering.py",
+    ),
+    Mutant(
+        "a follower's lag starts again when it has no leader",
+        "hraftd.server.health",
+        "        if core.leader_id is None:\n            self.lag = 0.0\n",
+        "        if core.leader_id is None:\n"
+        "            self.lag, self._log_lag = 0.0, Lag(self._ticks_with_leader)\n",
+        "hraftd",
+        law="test_times.py",
+    ),
+    Mutant(
+        "a lock that finds its own key counts on it without a renewal",
+        "hraftd.client.locking.acquisition",
+        "found.value == self._value:\n            return Finding.UNCONFIRMED",
+        "found.value == self._value:\n            return Finding.GRANTED",
+        "hraftd",
+        law="test_ways_in.py",
+    ),
+)
