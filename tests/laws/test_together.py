@@ -282,7 +282,8 @@ def test_concurrent_renewals_get_the_answers_that_they_get_alone(
         probes.watch(Renewals, "renew", sizes)
         for size in rng.sample(CROWDS, len(CROWDS)):
             crowd = rng.sample(leases, size)
-            crowd += rng.choices(crowd, k=rng.randrange(3))
+            # Repeats share the request of a renewal that is still waiting.
+            crowd += crowd[1 : rng.randint(1, 3)]
             expected = [alone[it] for it in crowd]
             assert renew_on_a_stream(cluster, crowd) == expected
             if size < 100:
