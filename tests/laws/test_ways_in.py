@@ -22,6 +22,8 @@ from hraftd.common.tuning import Tuning
 from hraftd.gateway.etcd.roster import numeric_id
 from hraftd.gateway.etcd.roster_keeper import RosterKeeper
 from hraftd.interfaces import Applicant
+from hraftd.node.joining.attempts import JoinAttempts
+from hraftd.node.joining.joiner import LEADER_TIMEOUT
 from tests.laws.nodes import Cluster, enable_authentication, etcd, running
 from tests.laws.probes import probing
 from tests.node.joining.test_founders import host_of
@@ -193,8 +195,12 @@ def test_node_gets_no_key_without_the_consent_of_root(tmp_path, past):
         def has_secret():
             return cluster.nodes["c"].gateway.store.get("secret")
 
-        start()
-        cluster.wait(5)
+        with probing() as probes:
+            own = {"the node's own request": lambda *_: True}
+            probes.watch(JoinAttempts, "join_through", own)
+            start()
+            # A node that takes itself for a member first waits for its leader.
+            cluster.wait(LEADER_TIMEOUT + 5)
         assert not has_secret()
         ways = [*product("ab", [None, *Applicant])]
         for name, applicant in Random(SEED).sample(ways, len(ways)):
