@@ -29,6 +29,9 @@ reports = import_module("a_lock_around_work_that_must_not_be_done_twice")
 job = import_module("a_job_that_every_machine_starts")
 election = import_module("leader_election")
 services = import_module("service_registration")
+queue = import_module("a_work_queue")
+partitions = import_module("partitions_shared_among_workers")
+rates = import_module("a_rate_limit")
 configuration = import_module("reloading_configuration")
 
 pytestmark = pytest.mark.parametrize("run", range(2))
@@ -115,6 +118,33 @@ def test_service_registration(run):
         )
 
     with_client(main)
+
+
+def test_a_work_queue(hraftd_client, run):
+    done = []
+    hraftd_client.set("queue/jobs/1", "work")
+    for _ in range(2):
+        queue.try_job(hraftd_client, "queue/jobs/1", done.append)
+    assert done == ["work"]
+
+
+def test_partitions_shared_among_workers(hraftd_client, run):
+    steps = []
+
+    def step(partition, token):
+        steps.append(partition)
+        if len(steps) == 3:
+            raise SystemExit
+
+    with pytest.raises(SystemExit):
+        partitions.work_on_partitions(hraftd_client, run, 3, step)
+    assert steps == [0, 1, 2]
+
+
+def test_a_rate_limit(hraftd_client, run):
+    a_year = 365 * 86400
+    calls = [rates.is_allowed(hraftd_client, "anna", 2, a_year) for _ in range(3)]
+    assert calls == [True, True, False]
 
 
 def test_reloading_configuration(hraftd_client, run):
