@@ -107,6 +107,28 @@ def test_ctrl_c_stops_the_calling_script(
     assert real.run("get", name, "--endpoint", address).returncode == CONDITION_FAILED
 
 
+#: The thread that waits for signals gets no turn until the main thread waits for it.
+STARVED_THREAD = """
+import os, signal, sys
+from types import SimpleNamespace
+from hraftd.cli.programs.signals import Signals
+
+sys.setswitchinterval(600)
+signals = Signals(SimpleNamespace(callFromThread=lambda *_: None))
+signals.install()
+signals.flush()
+assert not signals.was_interrupted
+os.kill(os.getpid(), signal.SIGINT)
+signals.flush()
+assert signals.was_interrupted
+"""
+
+
+def test_ctrl_c_is_recorded_although_its_thread_is_starved() -> None:
+    ran = real.run_line([sys.executable, "-c", STARVED_THREAD])
+    assert (ran.returncode, ran.stderr) == (0, "")
+
+
 def test_status_130_without_ctrl_c_is_passed_on(address: str) -> None:
     line = "lock", "130", "--endpoint", address, "--", "sh", "-c", "exit 130"
     assert real.run(*line).returncode == 130

@@ -13,9 +13,10 @@ ignores them if the command is not running.
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
-from threading import Thread
+from threading import Event, Thread
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import frozen
@@ -68,6 +69,8 @@ class Signals:
         self.ending: Signal | None = None
         self.was_interrupted = False
         self.allows_reload = False
+        #: Set by the thread that waits for signals, if there is one; see :meth:`flush`.
+        self._flushed: Event | None = None
 
     def install(self) -> None:
         """
@@ -82,15 +85,33 @@ class Signals:
         ]
         if sys.platform == "linux":
             # A handler cannot tell who has sent a signal, but sigwaitinfo can.
+            numbers.append(signal.SIGURG)
             signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
-            Thread(target=self._wait, args=(numbers,), daemon=True).start()
+            self._flushed = flushed = Event()
+            Thread(target=self._wait, args=(numbers, flushed), daemon=True).start()
         else:
             for one in numbers:
                 signal.signal(one, lambda number, _: self.receive(Signal(number)))
 
-    def _wait(self, numbers: list[int]) -> None:
+    def flush(self) -> None:
+        """
+        Wait until the signals that have already arrived are recorded.
+
+        On a busy machine, Ctrl-C can end the program before the thread that waits for
+        signals has had a turn.
+        """
+        if self._flushed is not None:
+            self._flushed.clear()
+            # Linux delivers the lowest number first, and SIGURG is otherwise ignored.
+            os.kill(os.getpid(), signal.SIGURG)
+            self._flushed.wait()
+
+    def _wait(self, numbers: list[int], flushed: Event) -> None:
         while True:
             info = signal.sigwaitinfo(numbers)
+            if info.si_signo == signal.SIGURG:
+                flushed.set()
+                continue
             # A hangup also comes from the kernel, but only to the session leader.
             is_key = info.si_signo in (signal.SIGINT, signal.SIGQUIT)
             self.receive(Signal(info.si_signo, is_key and info.si_code == _SI_KERNEL))
