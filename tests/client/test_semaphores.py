@@ -198,7 +198,7 @@ def test_name_serves_either_a_lock_or_a_semaphore_at_a_time(wait):
     assert keys(world) == []
 
 
-def test_semaphore_works_like_a_lock_while_the_quota_is_full():
+def test_semaphore_may_use_half_of_the_margin_of_a_full_quota():
     world = RealWorld()
     world.result_of(world.client.set("data", "x" * 100_000))
     world.node.gateway.quota.limit = lambda: 100_000
@@ -216,9 +216,11 @@ def test_semaphore_works_like_a_lock_while_the_quota_is_full():
     for each in holders[1], waiter:
         leave(world, each)
     assert keys(world) == []
-    world.node.gateway.quota.limit = lambda: 1000
+    # The second half of the margin is kept for locks, whose keys all expire.
+    world.node.gateway.quota.limit = lambda: 97_000
     with pytest.raises(Refused, match="quota"):
         take(world, semaphore(world))
+    take(world, world.other.lock("other", 9))
 
 
 def test_ordinary_key_is_not_overwritten():

@@ -15,9 +15,10 @@ from hraftd.kv.commands import Expire, Set, SetKeepingTTL, Transaction
 from hraftd.simulator.whole.checks.promises import Promise
 
 if TYPE_CHECKING:
-    from hraftd.simulator.whole.checks.history import History, Request
+    from hraftd.simulator.whole.checks.history import History, Request, Start
     from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.checks.states import State
+    from hraftd.simulator.whole.checks.timeline import Timeline
 
 #: The quota of the schedules that fill it, in bytes. The users' keys need half of it.
 SMALL_QUOTA = 400_000
@@ -92,21 +93,28 @@ class QuotaChecks:
 
     def check_refusal(self, request: Request) -> None:
         """Check that a write adds data, for which there may have been no room."""
-        began = request.invoked
+        used = self._most_used(request.start.timeline, request.invoked)
+        has_room = used < self.quota_of(1) * (1 - _TOLERANCE)
+        if has_room or not _most_growth(request.command):
+            details = f"{request!s:.200} was refused for the quota, at {used} bytes"
+            self._verdict.fail(Promise.QUOTA, details)
+
+    def check_slot_refusal(self, start: Start) -> None:
+        """Check that the semaphores' half of the margin may have been used up."""
+        used = self._most_used(start.timeline, start.time)
+        if used < self.quota_of(1) * (1 + _MARGIN / 2 - _TOLERANCE):
+            details = f"a slot was refused for the quota, at {used} bytes"
+            self._verdict.fail(Promise.QUOTA, details)
+
+    def _most_used(self, first: Timeline, began: float) -> int:
+        """Return the most bytes that the leader can have counted since a call began."""
         # After a recovery, the refusal may have come from the new cluster.
-        timelines = request.start.timeline, self._history.timeline
+        timelines = first, self._history.timeline
         steps = [step for timeline in timelines for step in timeline.since(began)]
         stored = max(_data_size(step.state) for step in steps)
         # The leader has to keep room for concurrent writes, whose outcome is open.
-        in_flight = sum(
+        return stored + sum(
             _most_growth(each.command)
             for each in self._history.requests
             if each.returned is None or each.returned >= began
         )
-        has_room = stored + in_flight < self.quota_of(1) * (1 - _TOLERANCE)
-        if has_room or not _most_growth(request.command):
-            details = (
-                f"{request!s:.200} was refused for the quota, with {stored} bytes "
-                f"stored and {in_flight} in flight"
-            )
-            self._verdict.fail(Promise.QUOTA, details)

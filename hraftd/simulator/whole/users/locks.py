@@ -91,7 +91,7 @@ class Locks:
         slot = user.client.semaphore(_POOL, _LIMIT, ttl, holder=who, wait=wait)
         start = user.history.start()
         try:
-            with user.calling(who, "lock", may_wait=True):
+            with user.calling(who, "lock", may_wait=True, slot_claim=start):
                 await slot.__aenter__()
         except NotAcquired:
             self._check_was_taken(user, who, f"{_POOL}/slots/", start, _LIMIT)

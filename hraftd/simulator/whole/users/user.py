@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
-    from hraftd.simulator.whole.checks.history import Request
+    from hraftd.simulator.whole.checks.history import Request, Start
     from hraftd.simulator.whole.cluster import Cluster
 
 _T = TypeVar("_T")
@@ -185,12 +185,14 @@ class User:
         may_wait: bool = False,
         may_forget: bool = False,
         writes: Sequence[Request] = (),
+        slot_claim: Start | None = None,
     ) -> Iterator[None]:
         """
         Judge the call of the client that the block makes.
 
         :param may_forget: whether the members may discard the result before a retry.
         :param writes: the call's requests, the last of which the quota may refuse.
+        :param slot_claim: the start of a call that asks for a semaphore's slot.
         """
         call = Call(who, what, self.now, timeout=TIMEOUT, may_wait=may_wait)
         try:
@@ -204,6 +206,9 @@ class User:
             )
             if writes and error.code == QUOTA_EXCEEDED:
                 self.cluster.quota.check_refusal(writes[-1])
+                is_excused = True
+            elif slot_claim and error.code == QUOTA_EXCEEDED:
+                self.cluster.quota.check_slot_refusal(slot_claim)
                 is_excused = True
             self.judge(evolve(call, error=error, is_excused=is_excused))
             raise
