@@ -10,9 +10,12 @@ from tempfile import TemporaryDirectory
 from zlib import crc32
 
 import pytest
+from twisted.internet.task import Clock
 
 from hraftd.client import Closed, Refused, Unavailable
+from hraftd.client.mirror_cache import MirrorCache
 from hraftd.client.mirror_files import MAX_OTHER_FILES, CacheFiles, State
+from hraftd.client.mirror_state import MirrorState
 from tests.client import HEAD, SILENT, A, B, C, FakeResponse, World
 from tests.client.test_locks import RealWorld
 from tests.client.test_started_mirrors import OUTAGES, page, serve_one_key
@@ -53,6 +56,13 @@ def start_in_outage(path, prefix="k", addresses=(A,)):
     return mirror
 
 
+def start_in_real_world(path):
+    """Start a mirror of a node that has a key; an empty one would count as rebuilt."""
+    world = RealWorld()
+    world.result_of(world.client.set("k", "first"))
+    return world, world.result_of(world.client.mirror("k", cache=path).start(), 0.1)
+
+
 def save(path, value, *addresses, cluster="cluster"):
     CacheFiles(path, "k", addresses).save({"k": value}, cluster, 1)
 
@@ -74,13 +84,11 @@ def test_mirror_starts_from_its_cache_and_catches_up(path, outage, caplog):
 
 
 def test_cache_follows_changes_until_the_mirror_closes(path):
-    world = RealWorld()
-    world.result_of(world.client.set("k", "first"))
-    mirror = world.result_of(world.client.mirror("k", cache=path).start())
+    world, mirror = start_in_real_world(path)
     assert mirror == start_in_outage(path) == {"k": "first"}
     for value in "ab😀":
         world.result_of(mirror.wait_for(world.result_of(world.client.set("k", value))))
-    world.result_of(mirror.close())
+    world.result_of(mirror.close(), 0.1)
     assert start_in_outage(path) == {"k": "😀"}
 
 
@@ -93,6 +101,21 @@ def test_lagging_worker_does_not_replace_a_later_state(path):
     assert start_in_outage(path) == {"k": "new"}
 
 
+def test_idle_worker_does_not_take_the_file_back(path):
+    idle, keys = CacheFiles(path, "k", [A]), {"k": "former"}
+    idle.save(keys, "cluster", 9)
+    save(path, "new", A, cluster="its replacement")
+    idle.save(keys, "cluster", 10)
+    assert start_in_outage(path) == {"k": "new"}
+
+
+def test_indexes_of_clusters_without_ids_are_not_compared(path):
+    first, second = (CacheFiles(path, "k", [A]) for _ in range(2))
+    for files, index in (first, 1), (second, 4), (first, 2):
+        files.save({"k": str(index)}, None, index)
+    assert start_in_outage(path) == {"k": "2"}
+
+
 def test_cache_follows_a_cluster_whose_indexes_have_fallen(path):
     files = CacheFiles(path, "k", [A])
     for index in 90, 7:
@@ -103,7 +126,7 @@ def test_cache_follows_a_cluster_whose_indexes_have_fallen(path):
 def test_each_environment_has_its_own_cache(path, caplog):
     with pytest.raises(Unavailable):
         start_in_outage(path, addresses=(B, C))
-    assert f"written for other addresses, {A}" in caplog.text
+    assert f"{path}: it was written for other addresses, {A}" in caplog.text
     # A copy of a cluster's disks has the same id.
     save(path, "production", A)
     save(path, "staging", B, C)
@@ -131,10 +154,14 @@ def test_ever_new_addresses_do_not_fill_the_disk(path):
     assert start_in_outage(path) == {"k": "old"}
 
 
-def test_file_without_addresses_serves_until_its_own_cluster_claims_it(path):
+def write_as_1_1_0(path, **fields):
     state = {"prefix": "k", "cluster": "production", "index": 1, "keys": {"k": "1.1.0"}}
-    body = json.dumps(state).encode()
+    body = json.dumps(state | fields).encode()
     path.write_bytes(b"hraftd mirror cache 1 %08x\n" % crc32(body) + body)
+
+
+def test_file_without_addresses_serves_until_its_own_cluster_claims_it(path):
+    write_as_1_1_0(path)
     CacheFiles(path, "k", [B]).remove()
     save(path, "staging", B, cluster="staging")
     assert start_in_outage(path) == {"k": "1.1.0"}
@@ -182,8 +209,7 @@ def test_closing_ends_the_search_for_a_healthy_node(path, closed):
 
 
 def test_burst_of_changes_is_written_once_and_a_deleted_file_returns(path, monkeypatch):
-    world, written, write = RealWorld(), [], CacheFiles._write
-    world.result_of(world.client.mirror("k", cache=path).start())
+    (world, _), written, write = start_in_real_world(path), [], CacheFiles._write
     monkeypatch.setattr(CacheFiles, "_write", lambda *it: written.append(write(*it)))
     for value in "abcde":
         world.result_of(world.client.set("k", value))
@@ -195,13 +221,20 @@ def test_burst_of_changes_is_written_once_and_a_deleted_file_returns(path, monke
     assert start_in_outage(path) == {"k": "e"}
 
 
+def test_flush_does_not_wait_for_a_burst_to_end(path):
+    cache = MirrorCache(CacheFiles(path, "k", [A]), Clock())
+    for index in 1, 2:
+        cache.save(MirrorState({"k": str(index)}), "cluster", index)
+    cache.flush()
+    assert start_in_outage(path) == {"k": "2"}
+
+
 def test_endless_changes_are_still_written(path):
-    world = RealWorld()
-    world.result_of(world.client.mirror("k", cache=path).start())
+    world, _ = start_in_real_world(path)
     for number in range(12):
         world.result_of(world.client.set("k", str(number)))
         world.pass_time(0.1)
-    assert "k" in start_in_outage(path)
+    assert start_in_outage(path)["k"].isdigit()
 
 
 def test_repr_shows_no_values(path):
@@ -263,6 +296,16 @@ def test_any_damage_is_noticed(path):
             assert "it is damaged" in str(problems[path])
 
 
+@pytest.mark.parametrize("fields", [{"index": "1"}, {"keys": {"k": 1}}])
+def test_malformed_file_with_a_valid_checksum_is_replaced(path, fields, caplog):
+    write_as_1_1_0(path, addresses=[A], **fields)
+    with pytest.raises(Unavailable):
+        start_in_outage(path)
+    assert f"{path}: it is damaged" in caplog.text
+    save(path, "new", A)
+    assert start_in_outage(path) == {"k": "new"}
+
+
 def test_cache_of_another_prefix_is_ignored(path, caplog):
     with pytest.raises(Unavailable):
         start_in_outage(path, "")
@@ -270,10 +313,9 @@ def test_cache_of_another_prefix_is_ignored(path, caplog):
 
 
 def test_keys_of_a_test_store_stay_out_of_the_real_cache(path, monkeypatch):
-    world = RealWorld()
     with monkeypatch.context() as patch:
         patch.setenv("HRAFTD_TEST_STORE", A)
-        world.result_of(world.client.mirror("k", cache=path).start())
+        start_in_real_world(path)
     assert start_in_outage(path) == {"k": "old"}
 
 
@@ -298,14 +340,25 @@ def test_unwritable_cache_is_reported_once_and_written_later(tmp_path, caplog):
     world.until(path.exists)
 
 
+@POSIX
+def test_special_file_beside_the_cache_is_not_replaced(path):
+    os.mkfifo(f"{path}.other1")
+    with pytest.raises(ValueError, match="not a regular file"):
+        save(path, "staging", B)
+
+
+@pytest.mark.parametrize("name", ["", "directory/"])
+def test_cache_must_name_a_file(name):
+    with pytest.raises(ValueError, match="the path of a file"):
+        World(A).client.mirror("k", cache=name)
+
+
 def test_only_abandoned_temporary_files_are_removed(path):
     old, new = (path.with_name(f"cache.{digit * 16}.part") for digit in "01")
     old.touch()
     new.touch()
     os.utime(old, (1, 1))
-    world = RealWorld()
-    world.result_of(world.client.set("k", "new"))
-    world.result_of(world.client.mirror("k", cache=path).start())
+    start_in_real_world(path)
     assert sorted(path.parent.iterdir()) == [path, new]
 
 
@@ -369,7 +422,7 @@ def test_cache_never_makes_a_start_worse(path, first):
 @pytest.mark.medium
 @pytest.mark.parametrize("rejection", REJECTIONS)
 @pytest.mark.parametrize("lets_streams_pass", [False, True])
-def test_mirror_outlasts_a_rejection(path, rejection, lets_streams_pass):
+def test_mirror_outlasts_a_rejection(path, rejection, lets_streams_pass, caplog):
     def reject(asked):
         is_stream = "/watch" in asked.target
         return HEAD if is_stream and lets_streams_pass else REJECTIONS[rejection]
@@ -380,8 +433,10 @@ def test_mirror_outlasts_a_rejection(path, rejection, lets_streams_pass):
     world.pass_time(10, step=0.25)
     assert (mirror, mirror.is_current, path.exists()) == ({"k": "old"}, False, True)
     assert len(world[A].asked) < 50
+    if lets_streams_pass:
+        assert caplog.text.count("'k' is not current") == 1
     world[A].otherwise = serve_one_key
-    world.until(lambda: mirror == {"k": "1"}, 10)
+    world.until(lambda: mirror == {"k": "1"}, 10 if rejection == "throttled" else 2.1)
 
 
 @pytest.mark.parametrize(("cluster", "index"), [("rebuilt", 99), ("cluster", 2)])
@@ -394,14 +449,17 @@ def test_cluster_that_is_not_restored_yet_leaves_the_cache_alone(path, cluster, 
     assert start_in_outage(path) == {"k": "good"}
     path.unlink()
     running.save({}, cluster, index)
+    # There are no keys left to protect.
+    CacheFiles(path, "k", [A]).save({}, "rebuilt again", 1)
     assert start_in_outage(path) == {}
 
 
 def test_deletion_of_all_keys_is_saved_after_a_restore(path):
-    files, keys = CacheFiles(path, "k", [A]), {"k": "good"}
-    files.save(keys, "cluster", 50)
-    files.save(keys, "restored", 3)
-    files.save({}, "restored", 4)
+    cache = MirrorCache(CacheFiles(path, "k", [A]), Clock())
+    keys, empty = MirrorState({"k": "good"}), MirrorState({})
+    for state in (keys, "cluster", 50), (keys, "restored", 3), (empty, "restored", 4):
+        cache.save(*state)
+        cache.flush()
     assert start_in_outage(path) == {}
 
 
@@ -438,6 +496,7 @@ def test_other_files_are_neither_parsed_nor_warned_about(path, monkeypatch, capl
     with pytest.raises(Unavailable):
         start_in_outage(path, addresses=(C,))
     assert caplog.text.count("ignoring") == 1
+    assert f" and {MAX_OTHER_FILES} more: " in caplog.text
     world = World(B)
     world[B].otherwise = serve_one_key
     world.result_of(world.client.mirror("k", cache=path).start())
