@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from typing import TYPE_CHECKING
 from unittest.mock import Mock
 
 import pytest
@@ -13,15 +14,21 @@ from twisted.web.resource import Resource
 from twisted.web.server import Site
 
 from hraftd import __version__
+from hraftd.cli.client.authorities import missed_steps
 from hraftd.cli.client.members import _ago, _member_warnings
 from hraftd.cli.client.survey import Survey
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
 from hraftd.client import Unavailable
 from hraftd.client.transport.transport_errors import NotSent
 from hraftd.gateway.cluster_changes import ClusterChanges
+from hraftd.security.certificates import digest_of_issuer, digest_of_trusted
+from hraftd.security.directory import make_directory, read_directory
 from hraftd.server.identity.other_clusters import OtherCluster
 
 from . import Shell, Terminal
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 
 class _Stale(Resource):
@@ -284,6 +291,27 @@ def test_status_suggests_that_an_untrusted_member_has_missed_a_new_authority(
     [warning] = _member_warnings(members, survey.untrusted)
     assert warning.startswith("b: reworded")
     assert warning.endswith("copy the latest ca.pem and ca.key to b") == is_advised
+
+
+@pytest.mark.parametrize(
+    ("name", "field"), [("ca.pem", "trusted_cas"), ("ca.key", "issuing_ca")]
+)
+def test_status_reports_a_step_that_all_nodes_have_missed(
+    name: str, field: str, tmp_path: Path
+) -> None:
+    def warnings(*digests: str | None) -> list[str]:
+        members = [{"status": digest and {field: digest}} for digest in digests]
+        return list(missed_steps(str(tmp_path), members))
+
+    make_directory(tmp_path)
+    pem, key = (read_directory(tmp_path)[it] for it in ("ca.pem", "ca.key"))
+    own = digest_of_trusted(pem) if name == "ca.pem" else digest_of_issuer(pem, key)
+    [warning] = warnings("old", None)
+    assert warning.startswith(f"no node uses the {name} in {tmp_path};")
+    assert warnings("old", own) == warnings(None) == []
+    # Without the key, it is a client's directory.
+    (tmp_path / "ca.key").unlink()
+    assert warnings("old") == []
 
 
 def test_status_waits_only_two_seconds_for_a_hanging_member() -> None:

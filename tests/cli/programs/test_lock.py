@@ -1,0 +1,69 @@
+"""What ``hraftd lock`` says before it starts its command, with a node in memory."""
+
+from io import StringIO
+from logging import getLogger
+from unittest.mock import Mock
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from hraftd.cli.arguments.parsing import read_options
+from hraftd.cli.exit_codes import NOT_ACQUIRED, USAGE, CommandError
+from hraftd.cli.output import Screen
+from hraftd.cli.programs.lock import run_locked
+from tests.client.test_locks import RealWorld, take
+
+
+@pytest.fixture
+def world(monkeypatch):
+    # The command adds a handler for the rest of its process's life.
+    monkeypatch.setattr(getLogger("hraftd.client"), "handlers", [])
+    return RealWorld()
+
+
+def begin(world, line):
+    """Start the command, and return its outcome and its standard error."""
+    options = read_options("lock", [*line.split(), "--", "unused"])
+    options.signals = Mock(interruptible=Deferred.fromCoroutine)
+    screen = Screen(StringIO(), StringIO())
+    outcome = Deferred.fromCoroutine(run_locked(world.client, options, screen))
+    world.pass_time(0.1)
+    return outcome, screen.err
+
+
+@pytest.mark.parametrize(
+    ("line", "limit", "outer", "is_warned"),
+    [
+        ("job", 0, "job", True),
+        ("job", 0, "other", False),
+        ("job --wait 5", 0, "job", False),
+        ("job --limit 1", 1, "job", True),
+        ("job --limit 2", 2, "job", False),
+    ],
+)
+def test_nested_command_is_warned_if_it_must_wait_for_the_outer_one(
+    world, line, limit, outer, is_warned, monkeypatch
+):
+    monkeypatch.setenv("HRAFTD_LOCK", outer)
+    slots = [world.other.semaphore("job", limit, 60) for _ in range(limit)]
+    for held in slots or [world.other.lock("job", 60)]:
+        take(world, held)
+    outcome, err = begin(world, line)
+    assert not outcome.called
+    assert ("not reentrant" in err.getvalue()) == is_warned
+
+
+def test_wait_for_a_key_without_a_ttl_is_explained(world):
+    world.result_of(world.other.set("job", "data"))
+    outcome, err = begin(world, "job --wait 6")
+    getLogger("hraftd.client").warning("an unrelated warning")
+    with pytest.raises(CommandError) as stop:
+        world.result_of(outcome)
+    [line] = err.getvalue().splitlines()
+    assert (stop.value.status, "TTL" in line) == (NOT_ACQUIRED, True)
+
+
+def test_previous_limit_requires_a_limit(world):
+    with pytest.raises(CommandError, match="requires --limit") as stop:
+        world.result_of(begin(world, "job --previous-limit 2")[0])
+    assert stop.value.status == USAGE
