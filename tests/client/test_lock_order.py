@@ -1,6 +1,7 @@
 """Waiters get a lock in the order of their requests."""
 
 from contextlib import asynccontextmanager
+from itertools import pairwise
 from random import Random
 from unittest.mock import Mock
 
@@ -26,6 +27,18 @@ def distant_client(world, seconds):
 
     client._session.connections.exchange = delayed
     return client
+
+
+def record_requests(client):
+    """Return a list that collects the paths of a client's requests."""
+    paths, exchange = [], client._session.connections.exchange
+
+    def recording(address, request, *rest):
+        paths.append(request.path)
+        return exchange(address, request, *rest)
+
+    client._session.connections.exchange = recording
+    return paths
 
 
 def add_dead_waiter(world, name):
@@ -235,18 +248,48 @@ def test_queue_lists_only_its_waiters():
     assert world.result_of(world.client.list("job/waiting/")).items == ()
 
 
-def test_waiter_ignores_other_keys_that_begin_with_the_name_of_its_lock():
-    world = RealWorld()
+def test_waiters_ignore_other_keys_that_begin_with_those_they_watch(monkeypatch):
+    world, granted = RealWorld(), []
     holder = take(world, world.client.lock("job", 60))
-    waiting = world.other.lock("job", 60).acquire()
-    world.pass_time(0.1)
+    queue_up(world, "SSSS", granted, monkeypatch)
     entries = world.result_of(world.client.list("job/waiting/")).items
-    leave(world, take(world, world.client.lock("job2", 60)))
+    for key in "job2", f"{entries[1].key}/note":
+        world.result_of(world.client.set(key, lock_queue._ROLL_CALL))
+        world.result_of(world.client.delete(key))
     world.pass_time(0.5)
-    # Another attempt would have rewritten the waiter's entry.
+    # Another attempt would have rewritten a waiter's entry.
     assert world.result_of(world.client.list("job/waiting/")).items == entries
     leave(world, holder)
-    assert world.result_of(waiting, 0.1)
+    world.until(lambda: granted == [0], 0.1)
+
+
+@pytest.mark.parametrize("limit", [None, 1])
+def test_handover_costs_few_requests_and_the_last_holder_cleans_up(limit):
+    world = RealWorld()
+    clients = [world.new_client((A,)) for _ in range(6)]
+    requests = [record_requests(client) for client in clients]
+    locks = [
+        it.semaphore("job", limit, 60) if limit else it.lock("job", 60)
+        for it in clients
+    ]
+    for lock in locks:
+        waiting = lock.acquire().addErrback(lambda _: None)
+        world.pass_time(0.1, step=0.01)
+    # The last to arrive has listed the queue once, and a semaphore's slots twice.
+    assert requests[-1].count("/key") == (3 if limit else 1)
+    for holder, successor in pairwise(locks[:-1]):
+        for paths in requests:
+            paths.clear()
+        leave(world, holder)
+        world.pass_time(0.1, step=0.01)
+        assert successor.is_held
+    # In a long queue, a handover takes one request to release and one to acquire.
+    assert requests[3:5] == [["/txn"], ["/txn"]]
+    waiting.cancel()
+    world.pass_time(0.1, step=0.01)
+    leave(world, successor)
+    world.pass_time(0.1, step=0.01)
+    assert world.result_of(world.client.list("job")).items == ()
 
 
 @pytest.mark.medium

@@ -76,16 +76,26 @@ def test_slow_program_is_warned_and_its_backlog_is_bounded(caplog):
 
 
 @pytest.mark.medium
-def test_program_is_not_blamed_for_changes_that_an_outage_has_cost(caplog):
+@pytest.mark.parametrize("was_slow", [False, True])
+def test_program_is_not_blamed_for_changes_that_an_outage_has_cost(was_slow, caplog):
     world = BusyWorld()
     world.take()
+    if was_slow:
+        for _ in range(KEYS + 2):
+            world.write()
+        for _ in world.written:
+            world.take()
+        waiting = anext(world.watch)
+        world.write()
+        world.result_of(waiting)
     world.close_gate()
     world.network.sites["other:1"] = world.node.site
     world.other = world.new_client(("other:1",))
     for _ in range(KEYS // 2):
         world.write()
     world.open_gate()
-    assert [world.take().kind for _ in range(KEYS + 1)][-1] == "resync"
+    unread = 0 if was_slow else KEYS
+    assert [world.take().kind for _ in range(unread + 1)][-1] == "resync"
     assert "more slowly" not in caplog.text
 
 

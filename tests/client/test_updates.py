@@ -1,12 +1,21 @@
 """Concurrent calls of ``update``, against a real node in memory."""
 
 from collections import Counter
+from itertools import pairwise
 
 import pytest
-from twisted.internet.defer import CancelledError, Deferred, DeferredList, gatherResults
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    DeferredList,
+    gatherResults,
+    succeed,
+)
 
-from hraftd.client import Closed, Unavailable
+from hraftd.client import Closed, PreconditionFailed, Unavailable
 from hraftd.client.transport.waiters import sleep
+from hraftd.client.updates import Update
+from tests.client import A, World
 from tests.client.test_lock_order import distant_client
 from tests.client.test_locks import RealWorld
 
@@ -65,6 +74,31 @@ def test_slow_function_that_loses_is_soon_called_again(work, timeout):
     updates = [each.update("n", change, timeout=timeout) for each in clients]
     world.result_of(gatherResults(updates, consumeErrors=True), 2 * work + 1)
     assert world.get("n").value == "xx"
+
+
+@pytest.mark.parametrize(("work", "counted"), [(0, 0), (0.02, 0.02), (0.5, 0.05)])
+def test_backoff_grows_in_proportion_to_an_attempt(work, counted):
+    world, calls, latency = World(A), [], 0.01
+    world.client._session.rng.uniform = max
+
+    async def change(_):
+        calls.append(world.clock.seconds())
+        await sleep(world.clock, work)
+
+    async def replace(*_):
+        await sleep(world.clock, latency)
+        raise PreconditionFailed("the key has changed", None)
+
+    session, read = world.client._session, lambda _: succeed(None)
+    Deferred.fromCoroutine(
+        Update(session, "n", change, 60, read=read, replace=replace).run()
+    )
+    while len(calls) < 5:
+        world.clock.advance(world.clock.calls[0].getTime() - world.clock.seconds())
+    pauses = [later - earlier - work - latency for earlier, later in pairwise(calls)]
+    assert pauses == pytest.approx(
+        [attempts * (counted + latency) for attempts in (8, 16, 24, 24)], abs=1e-4
+    )
 
 
 def test_function_may_wait_for_another_update_of_its_key():
