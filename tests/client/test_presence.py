@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraftd.client import ChangedAt, HasValue, Set
+from hraftd.client import ChangedAt, Expire, HasValue, Set
 from hraftd.client.transport.waiters import sleep
 from hraftd.gateway.writes.version_gate import VersionGate
 from tests.client import LOST, RENEWED, A, FakeResponse, World, found
@@ -63,6 +63,20 @@ def test_predecessor_takes_over_before_a_dead_successors_key_expires() -> None:
     world.pass_time(0.1)
     register(world)._stop_renewing()
     assert_stays(world, 2 * TTL)
+
+
+@pytest.mark.parametrize("later_ttl", [None, TTL])
+def test_program_takes_back_a_key_that_was_written_by_hand(later_ttl) -> None:
+    world = RealWorld()
+    presence = register(world)
+    world.result_of(world.other.set("k", "v"))
+    world.pass_time(TTL / 2)
+    if later_ttl:
+        world.result_of(world.other.transact([], [Expire("k", later_ttl)]))
+    assert_stays(world, TTL + 0.5)
+    assert world.get("k").ttl is not None
+    leave(world, presence)
+    assert world.get("k") is None
 
 
 def test_key_is_removed_after_it_was_registered_again() -> None:
@@ -235,3 +249,14 @@ def test_write_after_an_unknown_outcome_is_adopted_unless_another_renews_it(
     assert (b"55" in world.asked[-1].body) != has_successor
     leave(world, presence)
     assert len(deletions(world)) == (0 if has_successor else 1)
+
+
+def test_write_after_a_refused_one_belongs_to_another_program() -> None:
+    world, status = World(A), FakeResponse(200, {})
+    refusal = FakeResponse(403, {"error": "not allowed"})
+    world[A].script.extend([renewed_at(2), EXPIRED, refusal, *written_at(55), status])
+    world[A].script.extend([EXPIRED, renewed_at(66)])
+    presence = take(world, world.client.present("k", "v", TTL))
+    world.until(lambda: not world[A].script)
+    leave(world, presence)
+    assert deletions(world) == []
