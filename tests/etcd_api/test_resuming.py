@@ -6,6 +6,7 @@ import contextlib
 import random
 import sys
 from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
 
 import pytest
 
@@ -18,7 +19,7 @@ from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.deletions import Deletions
 from hraftd.kv.etcd.layout import KEYS, span_of
 from hraftd.kv.etcd.requests import DeleteRange, Put
-from hraftd.kv.etcd.resuming import SharedWalks
+from hraftd.kv.etcd.resuming import MissedChanges, SharedWalks
 from hraftd.kv.etcd.undo import Forgotten, UndoLog
 from hraftd.kv.store import KeyValueStore
 from hraftd.web.watching import watchers as scheduling
@@ -26,6 +27,7 @@ from hraftd.web.watching.watcher import ALIVE_SECONDS
 from hraftd.web.watching.watchers import Watchers
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.test_watching import results
+from tests.web import Browser, OneNode
 
 if TYPE_CHECKING:
     from tests.web.streams import Stream
@@ -88,6 +90,44 @@ class ResumingTests(WithNode):
         assert len(steps) < len(revisions) / 10
         events = [it for each in results(stream) for it in each.get("events", ())]
         assert [int(it["kv"]["mod_revision"]) for it in events] == revisions
+
+    def test_large_values_are_rebuilt_only_a_few_at_a_time(self) -> None:
+        for number in range(20):
+            self.response_to("kv/put", **kv(f"a{number}", "v" * 1000))
+        self.reload()
+        self.node.site._watchers.tuning = Tuning(watch_turn_bytes=2000)
+        counts, encode = [], EtcdWatcher.encode_changes
+        self.patch(
+            EtcdWatcher,
+            "encode_changes",
+            lambda it, changes: counts.append(len(changes)) or encode(it, changes),
+        )
+        self.seen(self.watch(key=b64("a"), range_end=b64("b"), start_revision=2))
+        assert counts == [2] * 10
+
+    def test_watch_of_deletions_resumes_although_values_were_overwritten(self) -> None:
+        start = self.put("a1")
+        for key in "a1", "a2", "a2":
+            self.put(key)
+        self.response_to("kv/deleterange", key=b64("a1"))
+        self.put("other")
+        self.restart()
+        span = {"key": b64("a"), "range_end": b64("b")}
+        stream = self.watch(**span, start_revision=start, filters=["NOPUT"])
+        assert self.seen(stream) == ["DELETE"]
+
+    def test_watch_lets_go_of_its_walk_once_it_has_caught_up(self) -> None:
+        self.node = OneNode(self.clock, Tuning(recent_walks=0))
+        self.browser = Browser(self.node.site, self.clock)
+        start = self.put("a")
+        self.reload()
+        walks = WeakSet[MissedChanges]()
+        rebuild = EtcdWatcher._rebuild
+        self.patch(
+            EtcdWatcher, "_rebuild", lambda *it: walks.add(it[1]) or rebuild(*it)
+        )
+        assert self.seen(self.watch(key=b64("a"), start_revision=start)) == ["PUT"]
+        assert not walks
 
     def test_replay_is_left_to_the_history_as_soon_as_that_reaches_back(self) -> None:
         """Only the history knows the order of a transaction's events."""
