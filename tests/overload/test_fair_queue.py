@@ -36,6 +36,17 @@ def test_each_caller_that_leaves_lets_one_newest_item_go_first():
     assert drain(queue) == [7, 6, 3, 4, 5]
 
 
+def test_callers_that_have_left_do_not_reorder_much_later_work():
+    queue = FairQueue()
+    for number in range(8):
+        queue.add(number, "flow")
+    for number in range(7):
+        queue.abandon(number)
+    for number in range(8, 11):
+        queue.add(number, "flow")
+    assert drain(queue) == [10, 7, 8, 9]
+
+
 def test_oldest_item_is_served_however_many_callers_leave():
     queue = FairQueue()
     for number in range(300):

@@ -16,10 +16,14 @@ pytestmark = pytest.mark.medium
 LARGE = 40_000
 
 
+def request(line, content):
+    body = json.dumps(content) if content else ""
+    head = f"{line} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n"
+    return (head + body).encode()
+
+
 def post(size):
-    body = json.dumps({"k": "v" * size}).encode()
-    head = b"POST /key HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)
-    return head + body
+    return request("POST /key", {"k": "v" * size})
 
 
 class StalledNode(Node):
@@ -84,14 +88,16 @@ def test_refused_body_is_skipped_and_the_connection_serves_on(first):
     node = StalledNode()
     node.give_up(CROWD)
     node.crowd(CROWD)
-    data = post(LARGE) + b"GET /key/k HTTP/1.1\r\nHost: x\r\n\r\n"
+    get = b"GET /key/k HTTP/1.1\r\nHost: x\r\n\r\n"
+    data = post(LARGE) + get + get[:10]
     channel, transport = node.begin(data[:first])
     for start in range(first, len(data), 7000):
         channel.dataReceived(data[start : start + 7000])
+    channel.dataReceived(get[10:] + get)
     node.clock.pump([0] * 5)
-    refusal, read = received(transport.value())
+    refusal, *reads = received(transport.value())
     assert (refusal.code, refusal.json["code"]) == (503, "overloaded")
-    assert read.json == {"k": "first"}
+    assert [it.json for it in reads] == [{"k": "first"}] * 3
     assert not transport.disconnecting
 
 
@@ -106,3 +112,26 @@ def test_flood_ends_even_if_patient_callers_keep_retrying(pause, seconds):
         node.clock.advance(pause)
     assert seconds <= node.clock.seconds() - began <= seconds + pause
     assert node.site.write_queue.waiting == CROWD
+
+
+def if_held(**fields):
+    return {"if": [{"key": "k", "value": "1"}], "then": [{"set": "k", **fields}]}
+
+
+@pytest.mark.parametrize(
+    ("line", "content", "is_renewal"),
+    [
+        ("PATCH /key/k?ttl=9", None, True),
+        ("POST /txn", if_held(value="1", ttl=9), True),
+        ("POST /txn", if_held(value="2", ttl=9), False),
+        ("POST /txn", if_held(value="1"), False),
+        ("POST /txn", {"then": [{"delete": "k"}]}, False),
+        ("PUT /key/k?ttl=9", 1, False),
+        ("DELETE /key/k", None, False),
+    ],
+)
+def test_only_renewals_go_ahead_of_the_queue(line, content, is_renewal):
+    node = StalledNode()
+    _, transport = node.begin(request(line, content))
+    assert all(it.code == 200 for it in received(transport.value()))
+    assert node.site.write_queue.waiting == (0 if is_renewal else 1)
