@@ -42,6 +42,18 @@ def test_follower_that_acknowledges_only_heartbeats_is_flagged_as_stuck() -> Non
     assert not leader.is_behind("c")
 
 
+def test_log_is_kept_for_a_silent_follower_only_until_it_counts_as_stalled() -> None:
+    core = leading()
+    index, began = core.log.last_index + 1, core.now
+    core.propose(b"x")
+    accept(core, only("b", save(core).early_calls))
+    while core.now - began < core.timing.stall_timeout:
+        assert core.first_needed == index
+        core.tick()
+        accept(core, *(it for it in save(core).early_calls if it.to == "b"))
+    assert core.first_needed == index + 1
+
+
 def test_leader_resends_entries_that_a_follower_lost() -> None:
     core = leading()
     heartbeat = only("c", beat(core))

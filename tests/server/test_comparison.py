@@ -103,6 +103,17 @@ def test_higher_term_of_an_uncommitted_entry_proves_nothing() -> None:
     assert comparison.at_risk("copy") == ["original"]
 
 
+@pytest.mark.parametrize(
+    ("end", "is_safe"),
+    [((2, 4), False), ((2, 5), True), ((3, 4), False), ((3, 5), True)],
+)
+def test_kept_log_must_reach_the_last_committed_entry(end, is_safe: bool) -> None:
+    log = FIRST.write(Random(0)).log
+    other = replace(log, end=Position(2, 5), committed=Position(2, 5))
+    comparison = Comparison({"kept": replace(log, end=Position(*end)), "other": other})
+    assert (comparison.at_risk("kept") == []) == is_safe
+
+
 def test_voter_is_preferred_only_among_equals() -> None:
     voter = evolve(FIRST, log=replace(FIRST.log, is_voter=True))
     assert compare(a=FIRST, voter=voter).best() == "voter"

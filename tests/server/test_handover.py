@@ -6,15 +6,18 @@ from itertools import combinations
 
 import pytest
 from attrs import evolve
+from twisted.internet.defer import Deferred
+from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.errors import NotLeader
-from hraftd.raft.messages import Unfitness
+from hraftd.raft.messages import AppendEntriesResponse, Unfitness
 from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.raft.ready import Timing
+from hraftd.server.timers import TICK
 from tests.tools.servers import Group, member, set_command
 
 
@@ -38,6 +41,12 @@ def stop(group, name):
     group.servers[name].health.record_stop_request()
 
 
+def failures_of_handover(group, seconds, ticks):
+    with capturedLogs() as events:
+        outcome(group, group.leader().hand_over(seconds), ticks)
+    return [it for it in map(formatEvent, events) if "failed to transfer" in it]
+
+
 @pytest.mark.parametrize("stopping", [*combinations("bcd", 1), *combinations("bcd", 2)])
 @pytest.mark.parametrize("leave", [stop, Group.kill])
 def test_successor_is_not_a_server_that_leaves_at_the_same_time(stopping, leave):
@@ -57,8 +66,31 @@ def test_leader_does_not_wait_if_all_others_are_stopping(timeout):
     group = cluster("abc", timing=Timing(election_timeout=timeout))
     for name in "abc":
         stop(group, name)
-    outcome(group, group.leader().hand_over(1.0), ticks=2)
+    [failure] = failures_of_handover(group, 1.0, ticks=2)
+    assert "did not take over" in failure
     assert group.leader().server_id == "a"
+
+
+def test_only_voter_has_nothing_to_hand_over():
+    assert failures_of_handover(cluster("a"), 1.0, ticks=1) == []
+
+
+def test_handover_ends_at_its_timeout():
+    group = cluster("abc")
+    group.holds = lambda _: True
+    [failure] = failures_of_handover(group, 4 * TICK, ticks=5)
+    assert "no other server became the leader" in failure
+
+
+def test_handover_awaits_a_transfer_that_is_under_way():
+    group = cluster("abc")
+    group.holds = lambda _: True
+    group.leader().transfer_leadership("b")
+    group.ticks(1)
+    group.holds = lambda _: False
+    group.clock.callLater(2 * TICK, lambda: [it.deliver() for it in group.waiting])
+    assert failures_of_handover(group, 1.0, ticks=10) == []
+    assert group.leader().server_id == "b"
 
 
 def test_candidate_that_is_told_to_stop_hands_over_once_it_leads():
@@ -118,3 +150,37 @@ def test_leader_without_a_successor_makes_its_own_change(change):
     index = outcome(group, CHANGES[change](leaving_as_a_node_does(group)))
     assert isinstance(index, int)
     assert not group.servers["a"].configuration.is_voter("a")
+
+
+def ticks_before_leaving(group):
+    began = group.clock.seconds()
+    outcome(group, Deferred.fromCoroutine(group.leader().handover.before_leaving()))
+    return round((group.clock.seconds() - began) / TICK)
+
+
+def test_former_leader_waits_briefly_and_until_its_successor_has_committed():
+    quick, slow, alone = cluster("abc"), cluster("abc"), cluster("a")
+    slow.holds = lambda it: (
+        it.receiver != "a" and isinstance(it.response, AppendEntriesResponse)
+    )
+    assert ticks_before_leaving(alone) == 0
+    assert (
+        0
+        < ticks_before_leaving(quick)
+        < ticks_before_leaving(slow)
+        < Timing().election_timeout
+    )
+
+
+def test_former_leader_first_applies_the_commands_that_it_has_accepted():
+    group = cluster("abc")
+    leader, end = group.leader(), group.clock.seconds() + 2
+
+    def apply_slowly(*_):
+        while group.clock.seconds() < end:
+            yield
+
+    leader._driver.committed._apply_in_steps = apply_slowly
+    written = group.settled(leader.propose(set_command("a", "1")))
+    ticks_before_leaving(group)
+    assert isinstance(written.result, Applied)

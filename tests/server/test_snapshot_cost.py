@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from hraftd.common.tuning import Tuning
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import DeletePrefix, Set
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
@@ -24,8 +25,9 @@ ITEM_BYTES = 4 + 4 + 8
 class Node:
     """A single server, and a dictionary with what it should hold."""
 
-    def __init__(self, threshold_entries: int = 8192) -> None:
-        self.group = Group(policy=SnapshotPolicy(threshold_entries, THRESHOLD_BYTES))
+    def __init__(self, threshold_entries: int = 8192, **options) -> None:
+        policy = SnapshotPolicy(threshold_entries, THRESHOLD_BYTES)
+        self.group = Group(policy=policy, **options)
         self.server = self.group.first("a")
         self.snapshots = self.group.disk("a").compacted
         self.expected: dict[str, str] = {}
@@ -109,9 +111,13 @@ def test_log_never_outgrows_the_largest_size_of_the_data(seed: int) -> None:
     assert len(node.snapshots) > 1
 
 
-def test_snapshot_outpaces_a_bulk_load() -> None:
+@pytest.mark.parametrize("is_limited", [False, True])
+def test_snapshot_outpaces_a_bulk_load_unless_its_batches_are_limited(
+    is_limited,
+) -> None:
     """Otherwise a start would have to replay up to three quarters of the keys."""
-    node, loaded = Node(), 30_000
+    tuning = Tuning(snapshot_batch_bytes=1) if is_limited else Tuning()
+    node, loaded = Node(tuning=tuning), 30_000
     pairs = [(f"key{number:09}", "v") for number in range(2 * loaded)]
     node.server.propose(encode_command(Set(tuple(pairs[:loaded]))))
     node.group.ticks(40)
@@ -126,4 +132,4 @@ def test_snapshot_outpaces_a_bulk_load() -> None:
         for _ in range(disk.waits("snapshot")):
             disk.finish("snapshot")
         node.group.ticks(1)
-    assert 0 < added < loaded / 3
+    assert (0 < added < loaded / 3) != is_limited

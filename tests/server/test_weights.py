@@ -96,6 +96,14 @@ def test_log_is_kept_while_it_is_quicker_than_a_large_snapshot():
     assert catch_up(group, "c") == 35_000
 
 
+def test_heavy_entries_replace_a_large_snapshot_once_they_are_slower_to_replay():
+    group = three(lambda: Counter(40_000 * ENTRY_BYTES))
+    group.settled(group.leader().take_snapshot())
+    for entries, snapshots in (39, 1), (2, 2):
+        write(group, entries, 1000)
+        assert group.leader().snapshots_taken == snapshots
+
+
 def test_snapshots_of_a_growing_store_are_rare_until_the_load_ends():
     group = three(Loaded)
     for _ in range(200):
