@@ -9,14 +9,18 @@ from twisted.internet.defer import fail
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.steps import PAUSE_SECONDS
-from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
+from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Set
+from hraftd.kv.commands import ETCD_BATCH_VERSION, Delete, Set
 from hraftd.kv.etcd import view
+from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.requests import Put
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import unavailable, unknown
 from tests.etcd_api import WithNode, b64, kv
+from tests.web import OneNode
 from tests.web.test_any_node import Cluster
 
 A, B, Z = map(b64, "abz")
@@ -49,6 +53,14 @@ class KeyTests(WithNode):
         assert revisions == [*range(before + 1, before + 51)]
         [a] = self.response_to("kv/range", key=A)["kvs"]
         assert (a["version"], a["value"]) == ("50", b64("49"))
+
+    def test_concurrent_puts_share_a_command_only_if_the_tuning_says_so(self) -> None:
+        for is_on in False, True:
+            gateway = OneNode(self.clock, Tuning(etcd_batches=is_on)).gateway
+            for key in b"a", b"b":
+                gateway.write_etcd(EtcdCommand.of(Put(key)), OnFollower.FORWARD)
+            self.clock.pump([0.0, 0.025, 0.025])
+            assert (gateway.store.version >= ETCD_BATCH_VERSION) == is_on
 
     def test_put_returns_no_prev_kv_if_a_pending_delete_precedes_it(self) -> None:
         self.response_to("kv/put", **kv("a", "1"))

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from random import Random
 
 import pytest
+from attrs import evolve
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
@@ -12,7 +14,7 @@ from hraftd.common.steps import PAUSE_SECONDS
 from hraftd.common.tuning import Tuning
 from hraftd.etcd_api import execution
 from hraftd.kv.etcd import keys
-from hraftd.web.connections.backpressure import STALLED_TICKS, TICK_SECONDS
+from hraftd.web.connections.backpressure import STALLED_TICKS, TICK_SECONDS, Output
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.grpc import Client, framed, message, parse
 from tests.tools.grpc_codes import Code
@@ -69,6 +71,25 @@ class LargeReadTests(WithNode):
             assert ("more" in page) == (len(expected) < len(passing))
             assert self.budget.used == 0
 
+    def test_filter_applies_whatever_the_keys_are_sorted_by(self):
+        oldest = sorted(self.revisions.values())[10]
+        passing = [it for it in range(21) if self.revisions[it] >= oldest]
+        by_age = self.revisions.get
+        targets = {"VALUE": self.values.__getitem__, "CREATE": by_age, "MOD": by_age}
+        for target, key in (targets | {"VERSION": None}).items():
+            order = {"sort_target": target, "sort_order": "ASCEND"}
+            page = self.response_to("kv/range", **ALL, **order, min_mod_revision=oldest)
+            expected = [b64(self.values[it]) for it in sorted(passing, key=key)]
+            assert [each["value"] for each in page["kvs"]] == expected
+
+    def test_large_run_of_keys_is_not_copied_to_join_it_to_its_neighbors(self):
+        sent, send = [], Output.send
+        self.put("20", bytes(8000))
+        self.patch(Output, "send", lambda it, data: sent.append(data) or send(it, data))
+        self.response_to("kv/range", **ALL)
+        large = [it for it in sent if len(it) > 4 * self.budget.small_bytes]
+        assert {it[:6] for it in large} == {b'{"key"'}
+
     def test_page_is_the_same_however_it_is_divided_into_runs(self):
         random = Random(2)
         for step_keys, step_bytes in (1, 10**6), (4, 10**6), (300, 1), (300, 20_000):
@@ -102,6 +123,17 @@ class LargeReadTests(WithNode):
         page = {"request_range": ALL | {"min_mod_revision": 1, "limit": 1}}
         answer = self.ask("kv/txn", success=[page, {"request_put": kv("a")}])
         assert "cannot sort" in answer.json["error"]
+
+    def test_transaction_costs_the_same_however_it_is_divided_into_runs(self):
+        def is_accepted(limit):
+            self.patch(execution, "MAX_EXAMINED_BY_READ", limit)
+            page = ALL | {"limit": 8}
+            return self.ask("kv/txn", success=[{"request_range": page}]).code == 200
+
+        cost = bisect_left(range(1000), True, key=is_accepted)
+        gateway = self.node.gateway
+        gateway.tuning = evolve(gateway.tuning, etcd_step_bytes=BUDGET)
+        assert (is_accepted(cost - 1), is_accepted(cost)) == (False, True)
 
     def test_nested_transaction_over_grpc(self):
         inner = message((2, message((1, EVERYTHING))))

@@ -15,10 +15,12 @@ from twisted.internet.task import Clock
 from hraftd.common.releases import CURRENT, UNKNOWN, PeerVersion
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.etcd_api.members import MAX_UNSTARTED
+from hraftd.gateway import forwarding
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.etcd.roster import MAX_REMOVED
 from hraftd.gateway.etcd.roster_keeper import REMOVAL_SECONDS, RosterKeeper
 from hraftd.gateway.writes.version_gate import VersionGate
+from hraftd.raft.messages import AppendEntries
 from hraftd.security.users import basic_authorization
 from hraftd.web.site import HttpSite
 from tests.etcd_api import WithNode, b64, kv
@@ -261,6 +263,30 @@ def test_random_changes_follow_etcds_rules() -> None:
             model.step()
         outcomes += model.outcomes
     assert {(ADD, OK), (REMOVE, OK), (MOVE, OK), ("join", 200)} <= outcomes.keys()
+
+
+@pytest.mark.medium
+def test_lagging_follower_responds_with_the_changed_members(monkeypatch) -> None:
+    # A follower that lags does not wait for the writes that it has forwarded.
+    monkeypatch.setattr(forwarding, "SEEN_SECONDS", 0)
+    cluster = Members()
+    cluster.group.holds = lambda it: (
+        it.receiver == "b" and isinstance(it.request, AppendEntries)
+    )
+
+    def urls_after(method: str, name: str, **fields: object) -> tuple[Any, list[str]]:
+        body = json.dumps({"peerURLs": [url_of(name)], **fields}).encode()
+        answer = cluster.start("b", "POST", f"/v3/{method}", body)
+        for _ in range(20):
+            cluster.network.settle()
+            cluster.group.ticks(2)
+            cluster.group.deliver()
+        content = answer.result.json
+        return content, [it["peerURLs"][0] for it in content["members"]]
+
+    added, urls = urls_after(ADD, "d", isLearner=True)
+    assert url_of("d") in urls
+    assert url_of("e") in urls_after(UPDATE, "e", ID=added["member"]["ID"])[1]
 
 
 @pytest.mark.medium

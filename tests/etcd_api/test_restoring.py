@@ -107,6 +107,12 @@ def test_bumped_revision_is_kept_and_marked_as_compacted() -> None:
     assert store.get("etcd/compacted").value == "1002"
 
 
+@pytest.mark.parametrize(("revision", "bump"), [(1001, 1000), (1, 0), (0, 0)])
+def test_bump_of_an_empty_store_is_never_negative(revision: int, bump: int) -> None:
+    data = database(key={position(revision): b""})
+    assert RestoredState(BytesIO(data), Limits(), inf).bump == bump
+
+
 @pytest.mark.parametrize("count", [0, 1, 2, 100, 101, 201])
 def test_written_buckets_are_read_back(count: int) -> None:
     """Each item takes a leaf, and a branch has up to 100 children."""

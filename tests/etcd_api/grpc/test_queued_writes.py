@@ -74,6 +74,17 @@ class QueuedWriteTests(WithClient):
         self.client.wait(0.2)
         assert [call.status for call in calls] == [REFUSED] * len(_WAYS)
 
+    def test_refused_call_is_timed_from_its_arrival(self):
+        tally = self.site.traffic.tally(b"POST", b"/v3/kv/put")
+        self.client.wait(5)
+        before, began = tally.durations.total, self.site.seconds()
+        call = self.begin(b"k")
+        while not call.status:
+            self.client.wait(1)
+        assert (call.status, tally.codes[503]) == (REFUSED, 1)
+        waited = self.site.seconds() - began
+        assert tally.durations.total - before == pytest.approx(waited, abs=2)
+
     def test_client_may_cancel_all_of_its_queued_calls_at_once(self):
         self.patch(connection, "MAX_CONTROL_FRAMES", 10)
         self.client.connection.channel._grpc._allowance = 10
