@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 from twisted.internet.defer import Deferred, gatherResults, succeed
 
-from hraftd.client import Set
+from hraftd.client import Refused, Set, Unavailable
 from hraftd.client.locking import lock_queue, queue_reader
 from hraftd.client.locking.waiter_group import WaiterGroup
 from hraftd.client.transport.waiters import sleep
@@ -178,6 +178,32 @@ def test_waiters_of_one_client_share_their_renewals(monkeypatch):
     assert world.result_of(world.client.list("job")).items == ()
 
 
+@pytest.mark.parametrize("may_watch", [True, False])
+def test_idle_waiters_only_renew_their_entries(may_watch):
+    world, requests, renewals = RealWorld(), [], 2
+    take(world, world.client.lock("job", 600))
+    for _ in range(4):
+        client = world.new_client((A,))
+        if not may_watch:
+            client.watch = Mock(side_effect=Refused("not allowed", 403))
+        client.lock("job", 60).acquire()
+        world.pass_time(0.1, step=0.01)
+        requests.append(record_requests(client))
+    world.pass_time((renewals + 0.5) * lock_queue.LONGEST_PAUSE)
+    for paths in requests:
+        # A waiter that cannot watch also reads the queue again.
+        assert renewals <= len(paths) <= (1 if may_watch else 4) * renewals
+
+
+def test_waiter_that_its_group_renews_gives_up_on_time():
+    world, wait = RealWorld(), 1.4 * lock_queue.LONGEST_PAUSE
+    take(world, world.client.lock("job", 600))
+    world.other.lock("job", 60).acquire()
+    world.pass_time(0.5)
+    waiting = world.other.lock("job", 60, wait=wait).acquire()
+    assert world.result_of(waiting, wait + 0.1) is False
+
+
 @pytest.mark.parametrize("is_refused", [False, True])
 def test_shared_renewal_leaves_no_entry_behind_and_wakes_on_failure(is_refused):
     world = RealWorld()
@@ -338,6 +364,29 @@ def test_request_is_refused_only_while_the_lock_is_held(seed):
     requests = [Deferred.fromCoroutine(request(client)) for client in clients]
     world.result_of(gatherResults(requests, consumeErrors=True), 2.6)
     assert all(verdicts)
+
+
+def test_waiter_that_has_seen_no_holder_reports_an_outage():
+    world = RealWorld(timeout=0.2)
+    holder = take(world, world.client.lock("job", 60))
+    add_dead_waiter(world, "job")
+    leave(world, holder)
+    waiting = world.other.lock("job", 60, wait=0.3).acquire()
+    world.pass_time(0.2, step=0.01)
+    world.close_gate()
+    with pytest.raises(Unavailable):
+        world.result_of(waiting, 0.8)
+
+
+def test_request_that_always_just_misses_the_holder_ends():
+    world = World(A)
+    results = [{"value": None}]
+    world[A].otherwise = FakeResponse(
+        200, {"index": 7, "ran": "else", "results": results}
+    )
+    lock = distant_client(world, 0.3).lock("job", 9, wait=0)
+    with pytest.raises(Unavailable, match="responds too slowly"):
+        world.result_of(lock.acquire())
 
 
 def test_last_attempt_ends_soon_if_the_cluster_has_gone_meanwhile():

@@ -65,6 +65,17 @@ def test_predecessor_takes_over_before_a_dead_successors_key_expires() -> None:
     assert_stays(world, 2 * TTL)
 
 
+def test_another_value_is_reported_once_and_outlasts_the_program(caplog) -> None:
+    world = RealWorld()
+    presence = register(world)
+    world.result_of(world.other.set("k", "other"))
+    restore_latest_backup(world)
+    world.pass_time(TTL)
+    leave(world, presence)
+    assert world.get("k").value == "other"
+    assert caplog.text.count("changed by another client") == 1
+
+
 @pytest.mark.parametrize("later_ttl", [None, TTL])
 def test_program_takes_back_a_key_that_was_written_by_hand(later_ttl) -> None:
     world = RealWorld()
@@ -181,7 +192,9 @@ def test_restore_is_not_taken_for_a_successor(
     restore_latest_backup(world)
     if has_successor:
         register(world)
+    index = world.get("k").index
     assert_stays(world, seconds)
+    assert world.get("k").index == index
     leave(world, presence)
     assert (world.get("k") is not None) == has_successor
 
@@ -202,6 +215,23 @@ def deletions(world: World) -> list[ReceivedRequest]:
 
 
 EXPIRED = FakeResponse(200, {"index": 3, "ran": "else", "results": [{"value": None}]})
+
+
+@pytest.mark.parametrize("ttl", [1, 30])
+@pytest.mark.parametrize("status", [400, 403])
+def test_refused_renewal_is_retried_soon_as_a_write_if_the_node_is_old(
+    status: int, ttl: float, caplog: pytest.LogCaptureFixture
+) -> None:
+    world = World(A)
+    world[A].script.append(renewed_at(2))
+    world[A].otherwise = FakeResponse(status, {"error": "refused"})
+    take(world, world.client.present("k", "v", ttl))
+    world.until(lambda: "could not renew" in caplog.text)
+    before, retries, pause = len(world.asked), 4, min(0.5, ttl / 3)
+    world.pass_time((retries + 0.5) * pause, step=0.01)
+    is_write = [b'"expire"' not in asked.body for asked in world.asked[before:]]
+    assert is_write == [status == 400] * retries
+    assert caplog.text.count("could not renew") == 1
 
 
 def test_exit_waits_for_the_index_of_a_write_in_flight() -> None:

@@ -135,10 +135,11 @@ def test_waiters_keep_their_order_through_an_outage():
         holder = waiter
 
 
-def test_slot_is_adopted_if_the_response_that_granted_it_was_lost():
+@pytest.mark.parametrize("place", range(2))
+def test_slot_is_adopted_if_the_response_that_granted_it_was_lost(place):
     world = RealWorld()
-    take(world, semaphore(world, 2))
-    leaving, waiter = take(world, semaphore(world, 2)), semaphore(world, 2)
+    holders = [take(world, semaphore(world, 2)) for _ in range(2)]
+    leaving, waiter = holders[place], semaphore(world, 2)
     waiting = waiter.acquire()
     world.pass_time(0.1)
     slot = leaving.condition.key
@@ -221,6 +222,12 @@ def test_semaphore_may_use_half_of_the_margin_of_a_full_quota():
     with pytest.raises(Refused, match="quota"):
         take(world, semaphore(world))
     take(world, world.other.lock("other", 9))
+
+
+def test_slot_that_is_set_by_hand_counts_as_held():
+    world = RealWorld()
+    world.result_of(world.client.set("pool/slots/0", "out of service"))
+    assert take(world, semaphore(world, wait=0)).slot == 1
 
 
 def test_ordinary_key_is_not_overwritten():
