@@ -20,6 +20,7 @@ from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.cli.etcd.tuning import log_targets_of
+from hraftd.common.etcd_version import DEFAULT_ETCD_VERSION
 from hraftd.node.logs.log_lines import as_json, as_text
 from hraftd.node.resources.memory import MemoryLimit
 from hraftd.node.resources.quota_monitor import default_quota
@@ -211,6 +212,25 @@ def test_refusal_is_json_even_before_that_flag_is_read(
         command.main()
     record = json.loads(capsys.readouterr().err)
     assert (record["level"], record["msg"][:13]) == ("fatal", "hraftd-etcd: ")
+
+
+@pytest.mark.parametrize(
+    ("line", "variable", "reported"),
+    [
+        ("", "", DEFAULT_ETCD_VERSION),
+        ("", "3.5.1", "3.5.1"),
+        ("--etcd-version=3.5.2", "3.5.1", "3.5.2"),
+    ],
+)
+def test_version_is_the_one_that_the_node_would_report(
+    line: str, variable: str, reported: str, monkeypatch: Any, capsys: Any
+) -> None:
+    monkeypatch.setattr(command, "stop_ignoring_ctrl_c", lambda: None)
+    monkeypatch.setitem(sys.modules, "OpenSSL", None)
+    monkeypatch.setattr("sys.argv", ["etcd", "--version", *line.split()])
+    monkeypatch.setenv("ETCD_ETCD_VERSION", variable)
+    command.main()
+    assert capsys.readouterr().out.startswith(f"etcd Version: {reported}\nhraftd ")
 
 
 def test_defaults_are_those_of_etcd() -> None:

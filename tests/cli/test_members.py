@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from unittest.mock import Mock
 
 import pytest
@@ -15,10 +15,10 @@ from twisted.web.server import Site
 
 from hraftd import __version__
 from hraftd.cli.client.authorities import missed_steps
-from hraftd.cli.client.members import _ago, _member_warnings
+from hraftd.cli.client.members import _ago, _explain_no_tolerance, _member_warnings
 from hraftd.cli.client.survey import Survey
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
-from hraftd.client import Unavailable
+from hraftd.client import OutcomeUnknown, Unavailable
 from hraftd.client.transport.transport_errors import NotSent
 from hraftd.gateway.cluster_changes import ClusterChanges
 from hraftd.security.certificates import digest_of_issuer, digest_of_trusted
@@ -92,6 +92,25 @@ def test_status_check_accepts_a_small_cluster() -> None:
     shell.group.ticks(40)
     ran = shell.run("status --check")
     assert (ran.status, "the cluster has only 2 voters" in ran.out) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("contacts", "why", "is_fault"),
+    [
+        ([0, 0], "only 2", False),
+        ([0, 900], "heard from 1", True),
+        ([0] * 3, "lag", True),
+    ],
+)
+def test_lack_of_tolerance_is_a_fault_unless_the_cluster_is_just_small(
+    contacts: list[int], why: str, is_fault: bool
+) -> None:
+    members = [
+        {"id": str(number), "suffrage": "voter", "last_contact_ms": milliseconds}
+        for number, milliseconds in enumerate(contacts)
+    ]
+    text, verdict = _explain_no_tolerance({"me": {"id": "0"}, "members": members})
+    assert (why in text, verdict) == (True, is_fault)
 
 
 def test_status_tells_an_old_version_from_an_unknown_one() -> None:
@@ -372,6 +391,53 @@ def test_status_names_the_newest_node_only_without_a_leader(
     shell.group.ticks(200)
     ran = shell.run("status --endpoint localhost:11002")
     assert f"\nNewest data: {newest}, of the members that respond\n" in ran.out
+
+
+@pytest.mark.parametrize("stranger", ["unrelated", "removed"])
+def test_status_never_advises_to_continue_from_a_stranger(stranger: str) -> None:
+    """The stranger has the longest log, and an unrelated one has a leader too."""
+    shell = Shell()
+    shell.group.cut("node2")
+    shell.run("set late 1")
+    status = json.loads(shell.run("status --json").out)["members"][0]["status"]
+    if stranger == "unrelated":
+        status |= {"cluster": "other", "members": status["members"][:1]}
+    else:
+        status |= {"role": "removed", "leader": None, "members": []}
+    shell.network.sites["other:1"] = site = Site(_Stale(status))
+    site.timeOut = None
+    shell.lose(0)
+    shell.lose(1)
+    shell.group.ticks(200)
+    ran = shell.run("status --endpoint localhost:11002,other:1")
+    assert ran.status == UNAVAILABLE
+    assert re.search("(Newest data:|To continue from) node2", ran.out)
+
+
+@pytest.mark.parametrize(
+    ("line", "error", "lost", "is_explained"),
+    [
+        ("remove node0", OutcomeUnknown("timed out"), 2, True),
+        ("transfer", OutcomeUnknown("timed out"), 2, True),
+        ("transfer", OutcomeUnknown("timed out"), 1, False),
+        ("transfer", OutcomeUnknown("timed out"), 3, False),
+        ("transfer", OutcomeUnknown("a reason", code="no_leader"), 2, False),
+        ("transfer", Unavailable("timed out"), 2, False),
+        ("set a b", OutcomeUnknown("timed out"), 2, False),
+    ],
+)
+def test_change_that_times_out_says_if_the_cluster_has_no_leader(
+    line: str, error: Exception, lost: int, is_explained: bool, monkeypatch: Any
+) -> None:
+    shell = Shell()
+    for number in range(lost):
+        shell.lose(number)
+    shell.group.ticks(200)
+    monkeypatch.setattr(
+        "hraftd.cli.dispatch._action", lambda *_: Mock(side_effect=error)
+    )
+    ran = shell.run(f"{line} --endpoint localhost:11002")
+    assert ("no leader, which this needs" in ran.err) == is_explained
 
 
 def test_status_names_the_leader_even_if_its_http_port_is_unreachable() -> None:
