@@ -82,6 +82,7 @@ def test_restart_replays_a_bounded_weight():
 def test_follower_replays_only_a_short_absence(missed, needs_snapshot):
     group = three()
     group.kill("c")
+    group.ticks(group.timing.stall_timeout)
     write(group, missed, 1000)
     assert group.leader().snapshots_taken
     assert catch_up(group, "c") < 20_000
@@ -112,6 +113,47 @@ def test_snapshots_of_a_growing_store_are_rare_until_the_load_ends():
     assert group.leader().snapshots_taken <= 2
     group.ticks(60)
     assert catch_up(group, "c") == 0
+
+
+def test_endless_load_still_gets_a_snapshot_once_the_log_outweighs_that():
+    group = three()
+    for _ in range(40):
+        group.settled(group.leader().propose(b"1000"))
+        group.ticks(1)
+    assert group.leader().snapshots_taken
+
+
+@pytest.mark.parametrize(
+    ("trailing_entries", "trailing_bytes", "lag", "kept"),
+    [
+        (5, 10**6, 0, 4),
+        (5, 10**6, 2, 4),
+        (5, 10**6, 12, 12),
+        (5, 3500, 0, 2),
+        (5, 3500, 1, 2),
+        (5, 3500, 12, 12),
+        (0, 10**6, 12, 0),
+    ],
+)
+def test_snapshot_keeps_the_entries_that_a_responding_member_lacks(
+    trailing_entries, trailing_bytes, lag, kept
+):
+    group = three(policy=SnapshotPolicy(8192, 10**6, trailing_entries, trailing_bytes))
+    leader = group.leader()
+    for left in range(40, 0, -1):
+        if left == 20:
+            group.settled(leader.take_snapshot())
+        if left == lag:
+            group.holds = lambda it: it.receiver == "c"
+        group.settled(leader.propose(b"%1000d" % 1))
+    group.settled(leader.take_snapshot())
+    status = leader.status()
+    # What was on its way is lost, and has to be sent again.
+    group.holds = lambda _: False
+    group.disconnect("c")
+    group.until(lambda: group.stores["c"].total == group.stores["a"].total)
+    assert group.servers["c"].counts.snapshots_restored == (lag > kept)
+    assert status.snapshot_index + 1 - status.first_log_index == kept
 
 
 def test_raised_options_raise_the_limits_on_weight():
