@@ -59,6 +59,7 @@ def test_request_is_cancelled_once_a_former_leader_seems_frozen(
     assert follower.cancelled == [follower.response]
     assert [failure.type for failure in follower.failures] == [LeadershipLost]
     assert sum(not it.called for it in follower.probes) <= 1
+    assert all(it.result is None for it in follower.probes if it.called)
 
 
 def test_request_waits_while_a_former_leader_says_that_it_has_stepped_down():

@@ -164,12 +164,8 @@ def test_former_leader_waits_briefly_and_until_its_successor_has_committed():
         it.receiver != "a" and isinstance(it.response, AppendEntriesResponse)
     )
     assert ticks_before_leaving(alone) == 0
-    assert (
-        0
-        < ticks_before_leaving(quick)
-        < ticks_before_leaving(slow)
-        < Timing().election_timeout
-    )
+    shortest, longest = map(ticks_before_leaving, (quick, slow))
+    assert 2 < shortest < longest < Timing().election_timeout
 
 
 def test_former_leader_first_applies_the_commands_that_it_has_accepted():
