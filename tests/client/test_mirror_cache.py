@@ -192,6 +192,8 @@ def test_healthy_first_address_is_the_only_one_to_be_asked(path):
     world.result_of(world.client.mirror("k", cache=path).start(), 0.1)
     world.pass_time(0.5)
     assert world[B].asked == []
+    # The user may have no right to other keys.
+    assert all("prefix=k" in it.target for it in world.asked if "/key" in it.target)
 
 
 @pytest.mark.parametrize("closed", ["mirror", "client"])

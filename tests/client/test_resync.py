@@ -148,10 +148,30 @@ def test_reading_ahead_ends_with_its_watch(ending):
 def test_program_that_never_waits_still_lets_the_reactor_read():
     world = World(A)
     watch = listed(world)
-    world.clock.advance(0.1)
+    changes = event("set", "k", "2", 6) + event("set", "k", "3", 7)
+    world[A].open[0].say(chunk(changes.encode()))
+    world.pass_time(0.1)
     waiting = anext(watch)
     assert not waiting.called
-    assert world.result_of(waiting).value == "1"
+    world.clock.advance(0)
+    assert world.result_of(waiting, 0).value == "1"
+    # The next changes follow without another turn.
+    assert [anext(watch).result.value for _ in "23"] == ["2", "3"]
+
+
+@pytest.mark.parametrize("state", ["open", "reconnecting ahead", "overdue"])
+def test_entering_a_watch_that_is_reading_opens_no_other_stream(state):
+    world = World(A)
+    watch = listed(world) if state == "reconnecting ahead" else world.client.watch()
+    if state == "open":
+        world[A].script.append(HEAD)
+        world.result_of(watch.__aenter__())
+    elif state == "overdue":
+        world.result_of(watch.arrived(0.1))
+    else:
+        world[A].open[0].say("lost")
+        world.pass_time(0.1)
+    assert world.result_of(watch.__aenter__(), 0) is watch
 
 
 def test_waits_that_time_out_share_one_connection():

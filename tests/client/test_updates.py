@@ -90,18 +90,22 @@ def test_backoff_grows_in_proportion_to_an_attempt(work, counted):
         raise PreconditionFailed("the key has changed", None)
 
     session, read = world.client._session, lambda _: succeed(None)
-    Deferred.fromCoroutine(
-        Update(session, "n", change, 60, read=read, replace=replace).run()
-    )
+    update = Update(session, "n", change, 60, read=read, replace=replace)
+    updating = Deferred.fromCoroutine(update.run())
     while len(calls) < 5:
         world.clock.advance(world.clock.calls[0].getTime() - world.clock.seconds())
     pauses = [later - earlier - work - latency for earlier, later in pairwise(calls)]
     assert pauses == pytest.approx(
         [attempts * (counted + latency) for attempts in (8, 16, 24, 24)], abs=1e-4
     )
+    world.clock.advance(60)
+    with pytest.raises(Unavailable, match="timed out updating"):
+        world.result_of(updating, 1)
+    assert world.clock.calls == []
 
 
-def test_function_may_wait_for_another_update_of_its_key():
+@pytest.mark.parametrize(("timeout", "turn"), [(1, 0.1), (60, 1)])
+def test_function_may_wait_for_another_update_of_its_key(timeout, turn):
     world, seen = RealWorld(), []
 
     async def change(old):
@@ -110,7 +114,8 @@ def test_function_may_wait_for_another_update_of_its_key():
             await world.client.update("n", lambda _: "inner")
         return f"{old} outer"
 
-    assert world.result_of(world.client.update("n", change), 8).value == "inner outer"
+    updating = world.client.update("n", change, timeout=timeout)
+    assert world.result_of(updating, turn + 0.8).value == "inner outer"
     assert seen == [None, "inner"]
 
 
