@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -10,7 +11,9 @@ from twisted.web.server import Site
 
 from hraftd.node.joining import other_clusters
 from hraftd.node.joining.other_clusters import CHECK_SECONDS, OtherClusterCheck
+from hraftd.server.identity.bootstrap import LISTEN_SECONDS
 from hraftd.server.identity.other_clusters import find_other_clusters
+from hraftd.server.timers import TICK
 from tests.node.joining.test_joining import Fixed, SilentAgent
 from tests.web.test_any_node import Cluster
 
@@ -43,6 +46,9 @@ def next_check(cluster: Cluster) -> None:
 
 
 SECOND = b'{"me": {"id": "x"}, "cluster": "second"}'
+
+#: What a recovery appends to a cluster id.
+RECOVERY = ".1.5.1000.aa"
 
 
 @pytest.mark.parametrize(
@@ -121,6 +127,42 @@ def test_only_member_of_a_cluster_looks_for_a_second_cluster_too() -> None:
     start_check(cluster, "x:1")
     next_check(cluster)
     assert cluster.group.servers["a"].other_clusters
+
+
+@pytest.mark.parametrize(
+    ("recovery", "join", "is_urgent"),
+    [
+        (RECOVERY, ["c:11000"], True),
+        (RECOVERY, ["c:11000", "b:11000"], False),
+        (RECOVERY, ["c:11000", "alias:1"], False),
+        (RECOVERY, [], False),
+        ("", ["c:11000"], False),
+    ],
+)
+def test_recovered_node_announces_itself_often_until_it_has_company(
+    recovery: str, join: list[str], is_urgent: bool
+) -> None:
+    cluster, heard = Cluster(), []
+    cluster.group.kill("c")
+    cluster.group.servers["a"]._identity.cluster_id += recovery
+
+    class Empty(Fixed):
+        def render(self, request: Any) -> Any:
+            heard.append(request.getHeader("Hraftd-Recovered"))
+            return super().render(request)
+
+    cluster.network.sites["c:11000"] = Site(Empty(200, b"{}"), timeout=None)
+    cluster.network.sites["alias:1"] = cluster.network.sites["a:11000"]
+    start_check(cluster, *join)
+    counts = [0]
+    for _ in range(6):
+        cluster.network.settle(*[TICK] * round(LISTEN_SECONDS / TICK))
+        counts.append(len(heard))
+    assert bool(counts[1]) == bool(recovery and join)
+    assert set(heard) == {"a:11000" if recovery else None}
+    # A new node hears it in any period for which it listens.
+    requests = {after - before for before, after in pairwise(counts)}
+    assert requests <= {1, 2} if is_urgent else len(heard) == 1
 
 
 @pytest.mark.medium
