@@ -119,6 +119,7 @@ def test_recover_warns_if_the_data_will_come_from_another_node(
     assert operator.recovers("--yes") == DONE
     said = capsys.readouterr().out
     assert "first is the first voter, so its data will replace this node's" in said
+    assert "that first lacks, so first back up its\n  data directory.\n" in said
 
 
 @pytest.mark.parametrize(
@@ -205,6 +206,18 @@ def test_yes_option_skips_the_prompt_but_still_warns(
     assert done == "node0 has been recovered."
     assert f"--join {MEMBERS.servers[0].http} " in next_steps
     assert "--initial-cluster-state existing" in next_steps
+    assert "any other node may have writes that node0 lacks" in next_steps
+
+
+def test_lone_recovery_names_the_members_whose_data_is_to_be_kept(
+    operator: _Operator, capsys: pytest.CaptureFixture[str], closed: str
+) -> None:
+    operator.knows(Server("node1", closed))
+    operator.writes(Configuration((Server(NODE, "new:12000"),)))
+    assert operator.recovers("--yes") == DONE
+    next_steps = capsys.readouterr().out.splitlines()[-1]
+    assert "newest, node1 may have writes that node0 lacks" in next_steps
+    assert "--join ADDRESS " in next_steps
 
 
 def test_recovered_copy_leaves_the_other_nodes_alone(
@@ -220,6 +233,8 @@ def test_recovered_copy_leaves_the_other_nodes_alone(
 def test_directory_of_etcd_is_sent_to_the_command_that_imports_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    assert run_command("recover", [str(tmp_path)]) == FAILED
+    assert capsys.readouterr().err.endswith(" is missing\n")
     (tmp_path / "member" / "snap").mkdir(parents=True)
     assert run_command("recover", [str(tmp_path)]) == FAILED
     assert "start hraftd-etcd there, without --force" in capsys.readouterr().err

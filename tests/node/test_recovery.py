@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from hraftd.common.markers import MarkerFile
 from hraftd.common.tuning import Tuning
 from hraftd.interfaces import StorageError
 from hraftd.kv.codec import encode_command
@@ -21,6 +22,7 @@ from hraftd.kv.store import KeyValueStore, Versioned
 from hraftd.node.recovery import CannotRecover, read_members, stopped_node
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece, Snapshot
+from hraftd.server.identity.comparison import Comparison
 from hraftd.server.snapshots.lifecycle import restore_stored
 from hraftd.storage.database import Database
 from tests.tools.disks import (
@@ -357,6 +359,22 @@ def test_repeated_recovery_does_not_make_the_data_look_newer(data_dir: Path) -> 
         database.write(None, [put(index + 1, term, a="new")])
     with stopped_node(data_dir) as node:
         assert node.position == (term, index + 1)
+
+
+@pytest.mark.parametrize("can_record", [True, False])
+def test_recovered_node_can_prove_that_it_has_its_former_data(
+    data_dir: Path, can_record: bool
+) -> None:
+    """A failure to record the proof does not fail the recovery."""
+    with stopped_node(data_dir) as node:
+        former = node.log
+    if not can_record:
+        MarkerFile(data_dir, "recovery").path.mkdir()
+    recovered(data_dir, ALONE, NOW)
+    with stopped_node(data_dir) as node:
+        comparison = Comparison({"former": former, "recovered": node.log})
+        assert node.log.cluster_id == node.cluster_id != former.cluster_id
+    assert comparison.at_risk("recovered") == ([] if can_record else ["former"])
 
 
 def test_recovering_a_member_undoes_its_unused_recovery_as_a_source(

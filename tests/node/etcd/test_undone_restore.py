@@ -57,6 +57,22 @@ def test_only_a_restore_that_is_undone_is_reported(
     cluster.kill("abc")
 
 
+def test_member_that_merely_missed_the_first_writes_reports_nothing(
+    tmp_path: Path,
+) -> None:
+    cluster = Cluster(tmp_path)
+    start_restored(cluster, "c")
+    cluster.kill("c")
+    start_restored(cluster, "ab")
+    cluster.write("a", "etcd/key/later")
+    with capturedLogs() as events:
+        cluster.start("c")
+        assert cluster.has("c", "etcd/key/later")
+        cluster.wait(1)
+    assert not any("earlier restore" in it for it in map(formatEvent, events))
+    cluster.kill("abc")
+
+
 def test_leftover_minority_blocks_a_restore_until_that_is_repeated(
     tmp_path: Path,
 ) -> None:

@@ -30,7 +30,7 @@ from hraftd.kv.store import KeyValueStore
 from hraftd.node.joining import joiner as joiner_module
 from hraftd.node.joining.attempts import JOIN_TIMEOUT, is_on_another_machine
 from hraftd.node.joining.joiner import FOUNDER_TIMEOUT, LONGEST_PAUSE, Joiner
-from hraftd.node.joining.survey import STATUS_TIMEOUT, resolve_targets
+from hraftd.node.joining.survey import STATUS_TIMEOUT, Survey, resolve_targets
 from hraftd.raft.configuration import (
     Configuration,
     MembershipConflict,
@@ -38,7 +38,7 @@ from hraftd.raft.configuration import (
     Suffrage,
 )
 from hraftd.raft.errors import ChangeInProgress, NotLeader, TransferInProgress
-from hraftd.server.identity.bootstrap import GRACE_SECONDS, node_of
+from hraftd.server.identity.bootstrap import GRACE_SECONDS, LISTEN_SECONDS, node_of
 from hraftd.web.site import HttpSite
 from tests.security.test_directory import Reactor
 from tests.tools.network import Network
@@ -196,7 +196,7 @@ class BootstrapTests(SynchronousTestCase):
         self.network = Network(self.group.clock)
         self.joiners: dict[str, Joiner] = {}
 
-    def start(self, server_id: str, expect: int = 3) -> None:
+    def start(self, server_id: str, expect: int = 3, join: str = "abcd") -> None:
         group, clock, me = self.group, self.group.clock, member_of_group(server_id)
         server = group.start(server_id)
         server.mark_joining()
@@ -204,7 +204,7 @@ class BootstrapTests(SynchronousTestCase):
         self.network.sites[me.http] = HttpSite(gateway, server, clock, load_etcd_api)
         joiner = self.joiners[server_id] = Joiner(
             server,
-            [f"{one}:11000" for one in "abcd"],
+            [f"{one}:11000" for one in join],
             me,
             self.network.reactor,
             agent=self.network.agent,
@@ -244,6 +244,23 @@ class BootstrapTests(SynchronousTestCase):
         # Much less than the grace period.
         self.seconds(3)
         assert self.group.leader().status().configuration.voter_ids == set("abcd")
+
+    @pytest.mark.medium
+    def test_nodes_that_a_recovered_cluster_expects_do_not_form_their_own(self) -> None:
+        for server_id in "ab":
+            self.start(server_id, expect=2, join="ab")
+        self.network.settle(*[LISTEN_SECONDS / 30] * 29)
+        survey = Survey(self.group.clock, self.network.agent, recovered_at="old:1")
+        Deferred.fromCoroutine(survey.statuses_of(["a:11000", "b:11000"]))
+        self.seconds(3)
+        assert self.clusters() == {None}
+        for server in self.group.servers.values():
+            assert "Start this node with --join old:1." in server.status().waits_for
+
+    def test_node_that_expects_no_other_forms_its_cluster_at_once(self) -> None:
+        self.start("a", expect=1, join="a")
+        self.network.settle(*[LISTEN_SECONDS / 30] * 20)
+        assert self.clusters() != {None}
 
     @pytest.mark.medium
     def test_another_program_delays_the_cluster_only_for_the_grace_period(self) -> None:
@@ -576,6 +593,7 @@ class NotJoinedTests(Joining):
         warning = self.warned()
         assert "mine" in warning
         assert "empty data directory" in warning
+        assert "node2 may have writes that node0 lacks" in warning
         assert member.server.newcomers == []
         assert self.newcomer.expected == []
 
@@ -585,6 +603,11 @@ class NotJoinedTests(Joining):
         member.server.cluster_id = "cluster.3.7.1000.aa"
         assert "stop node2, move its data directory aside" in self.warned()
         assert member.server.newcomers == []
+
+    def test_recovered_node_names_the_former_member_that_it_was_sent_to(self) -> None:
+        self.newcomer.cluster_id = "cluster.3.7.1000.aa"
+        self.member()
+        assert "stop node0, move its data directory aside" in self.warned()
 
     def test_new_node_joins_the_recovered_cluster_and_not_its_former_members(
         self,

@@ -142,6 +142,13 @@ class DiagnosisTests(SynchronousTestCase):
         assert "stop c, move its data directory aside" in self.c.status().leaderless
 
     @pytest.mark.medium
+    def test_recovered_node_names_the_members_that_missed_the_recovery(self) -> None:
+        self.group.cut(*"abc")
+        self.c._identity.cluster_id += ".1.5.1000.aa"
+        self.seconds(QUERY_SECONDS + 2)
+        assert "a may have writes that c lacks" in self.c.status().leaderless
+
+    @pytest.mark.medium
     def test_recovery_is_suggested_once_after_a_minute_without_a_majority(self) -> None:
         events = self.enterContext(capturedLogs())
 

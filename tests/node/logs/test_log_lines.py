@@ -22,6 +22,8 @@ from hraftd.node.logs.log_lines import (
     SyslogOutput,
     as_json,
     output_for,
+    output_named,
+    refusal_as_json,
 )
 from hraftd.node.logs.log_writer import LogLine, LogWriter
 
@@ -53,6 +55,24 @@ def test_json_has_one_line_for_each_record(ours: str, theirs: str) -> None:
     fields = json.loads(line)
     assert datetime.fromisoformat(fields.pop("ts")).timestamp() == 1_800_000_000.25
     assert fields == {"level": theirs, "msg": text}
+
+
+@pytest.mark.parametrize("target", ["stdout", "stderr", "log"])
+def test_json_records_are_separate_lines_at_every_destination(
+    target: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    file = tmp_path / "log"
+    output = output_named(str(file) if target == "log" else target, as_json)
+    output.write(LogLine(0, "info", "first"), LogLine(0, "warn", "second"))
+    out, err = capfd.readouterr()
+    text = file.read_text() if target == "log" else out if target == "stdout" else err
+    assert [json.loads(it)["msg"] for it in text.splitlines()] == ["first", "second"]
+
+
+def test_refusal_to_start_is_a_fatal_json_record() -> None:
+    line = refusal_as_json("no\nway")
+    fields = json.loads(line)
+    assert (fields["level"], fields["msg"], line[-1]) == ("fatal", "no\nway", "}")
 
 
 def test_log_line_has_a_timestamp_and_omits_the_level_for_info(
@@ -198,3 +218,5 @@ def test_syslog_gets_the_level_as_priority_and_one_message_per_line(
     monkeypatch.setattr(syslog, "syslog", lambda *line: sent.append(line))
     SyslogOutput("hraftd").write(LogLine(0, "warn", "two\nlines"))
     assert sent == [(syslog.LOG_WARNING, "two"), (syslog.LOG_WARNING, "  lines")]
+    SyslogOutput("hraftd", as_json).write(LogLine(0, "warn", "two\nlines"))
+    assert [json.loads(text)["msg"] for _, text in sent[2:]] == ["two\nlines"]
