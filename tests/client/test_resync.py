@@ -159,6 +159,15 @@ def test_program_that_never_waits_still_lets_the_reactor_read():
     assert [anext(watch).result.value for _ in "23"] == ["2", "3"]
 
 
+def test_watch_that_is_not_reading_ahead_returns_its_buffered_changes_at_once():
+    world = World(A)
+    world[A].script.append(HEAD)
+    watch = world.result_of(world.client.watch().__aenter__())
+    tell(world[A], event("set", "k", "1", 6) + event("set", "k", "2", 7))
+    world.result_of(watch.arrived())
+    assert [anext(watch).result.value for _ in "12"] == ["1", "2"]
+
+
 @pytest.mark.parametrize("state", ["open", "reconnecting ahead", "overdue"])
 def test_entering_a_watch_that_is_reading_opens_no_other_stream(state):
     world = World(A)

@@ -224,6 +224,21 @@ def test_semaphore_may_use_half_of_the_margin_of_a_full_quota():
     take(world, world.other.lock("other", 9))
 
 
+def test_old_and_new_limit_can_arrive_together_at_a_full_quota():
+    world = RealWorld()
+    world.result_of(world.client.set("data", "x" * 100_000))
+    world.node.gateway.quota.limit = lambda: 100_000
+    both = semaphore(world, 2), semaphore(world, 3, previous_limit=2)
+    assert all(world.result_of(gatherResults([it.acquire() for it in both]), 1))
+
+
+def test_listing_that_uses_up_the_timeout_leaves_time_to_take_the_slot():
+    world = RealWorld()
+    client = distant_client(world, 0.06)
+    client._session.timeout = 0.05
+    assert take(world, client.semaphore("pool", 1, 60, wait=0)).slot == 0
+
+
 def test_slot_that_is_set_by_hand_counts_as_held():
     world = RealWorld()
     world.result_of(world.client.set("pool/slots/0", "out of service"))

@@ -133,3 +133,22 @@ def test_snapshot_outpaces_a_bulk_load_unless_its_batches_are_limited(
             disk.finish("snapshot")
         node.group.ticks(1)
     assert (0 < added < loaded / 3) != is_limited
+
+
+def test_snapshot_returns_to_one_chunk_at_a_time_after_a_burst() -> None:
+    """A batch of chunks blocks the reactor, so only growth may call for one."""
+    node = Node()
+    node.write(range(10_000))
+    node.group.ticks(40)
+    disk, before, batches = node.group.disk("a"), len(node.snapshots), []
+    disk.hold("snapshot")
+    node.server.take_snapshot()
+    node.write(range(10_000, 10_200))
+    while len(node.snapshots) == before:
+        batches.append(disk.waits("snapshot"))
+        for _ in range(batches[-1]):
+            disk.finish("snapshot")
+        node.group.ticks(1)
+    first, burst, *rest = batches
+    assert (first, max(rest)) == (1, 1)
+    assert 1 < burst < len(rest)

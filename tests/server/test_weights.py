@@ -156,6 +156,18 @@ def test_snapshot_keeps_the_entries_that_a_responding_member_lacks(
     assert status.snapshot_index + 1 - status.first_log_index == kept
 
 
+def test_trailing_bytes_are_exact_if_no_member_lags():
+    """The latest entries are much larger than the average."""
+    group = three(policy=SnapshotPolicy(8192, 10**6, 100, 3500))
+    leader = group.leader()
+    for size in [1] * 30 + [1000] * 5:
+        group.settled(leader.propose(b"%*d" % (size, 1)))
+    group.ticks(5)
+    group.settled(leader.take_snapshot())
+    status = leader.status()
+    assert status.snapshot_index + 1 - status.first_log_index == 2
+
+
 def test_raised_options_raise_the_limits_on_weight():
     group = three(policy=SnapshotPolicy(100_000, trailing_entries=100_000))
     write(group, 100, 1000)
