@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from random import Random
 
 import pytest
@@ -10,7 +11,8 @@ from attrs import define, field
 from hraftd.common.tuning import Tuning
 from hraftd.kv.codec import decode_pairs, encode_command
 from hraftd.kv.commands import Delete, Idempotent, Set, Transaction
-from hraftd.kv.history import Change, History
+from hraftd.kv.etcd.layout import CREATED, KEYS
+from hraftd.kv.history import _OVERHEAD, Change, History
 from hraftd.kv.records import encode_index, record_of
 from hraftd.kv.store import KeyValueStore
 
@@ -125,6 +127,39 @@ class TestBounds:
         assert told(history, 100) == []
         history.record(101, ("key",), (record_of(101, "x"),))
         assert told(history, 100) == [(101, "key", "x")]
+
+    @pytest.mark.parametrize("needed_after", [0, 5, inf])
+    @pytest.mark.parametrize("limit", ["changes", "bytes"])
+    @pytest.mark.parametrize("way", ["record", "record_etcd_put", "draft"])
+    def test_backlog_has_the_latest_changes_that_a_watcher_needs(
+        self, needed_after: float, limit: str, way: str
+    ) -> None:
+        """An etcd key and its companion count as one change, with the bytes of both."""
+        keys, records, room, backlog = (KEYS + "a", CREATED), (bytes(9), bytes(8)), 3, 4
+        size = 2 * _OVERHEAD + sum(map(len, (*keys, *records)))
+        limits = (room, 1 << 30) if limit == "changes" else (1 << 30, room * size)
+        history = History(*limits, Tuning(backlog_bytes=backlog * size))
+        history.keep_after(needed_after)
+        for index in range(1, 13):
+            if way == "draft":
+                draft = history.draft(index)
+                draft.record(index, keys, records)
+                history.adopt(draft)
+            else:
+                getattr(history, way)(index, keys, records)
+            within = index - history.overdue
+            # Beyond the byte limit, room for more is made in advance.
+            is_trimmed = limit == "bytes" and index > room and (index - room) % 2 == 1
+            assert within == min(index, room) - is_trimmed
+            dropped = max(history.overdue - backlog, min(needed_after, history.overdue))
+            assert history.complete_after(index) == dropped
+            assert history.revisions.complete_after == dropped or not dropped
+            positions = range(history.first - 1, history.end + 1)
+            kept = sorted([*range(dropped + 1, index + 1)] * len(keys))
+            assert [*map(history.index_at, positions)] == [0, *kept, 0]
+        for served in range(dropped + 1, history.overdue + 1):
+            history.keep_after(served)
+            assert history.index_at(history.first) == served + 1
 
     def test_reader_cannot_resume_from_an_entry_whose_changes_were_partly_evicted(
         self,
@@ -250,6 +285,25 @@ class TestRead:
         assert (len(found), position) == (0, 10)
         found, position = history.read(0, "", 0, 1000, 5000)
         assert (len(found), position) == (5, 5)
+
+    @pytest.mark.parametrize(
+        ("length", "stops"), [(3, [1, 2]), (4, []), (70, [33, 66])]
+    )
+    def test_readers_skip_other_keys_by_sorting_one_more_segment_each(
+        self, length: int, stops: list[int]
+    ) -> None:
+        """Each examines one change, and a segment has from 4 to 32 changes."""
+        history = History(tuning=Tuning(segment_changes=4))
+        for index in range(1, length + 1):
+            history.record(index, ("other",), (None,))
+        position = 0
+        for stop in (*stops, None):
+            found, position = history.read(position, "key", 0, 1, 1)
+            assert (found, position) == ([], stop)
+        if length > 4:
+            assert history.read(0, "key", 0, 3, 1) == ([], None)
+        history.forget()
+        assert history._index.next_segment(0) is None
 
     def test_read_stops_at_the_limit_even_within_a_large_entry(self) -> None:
         history = History()
