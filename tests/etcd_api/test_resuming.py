@@ -91,19 +91,40 @@ class ResumingTests(WithNode):
         events = [it for each in results(stream) for it in each.get("events", ())]
         assert [int(it["kv"]["mod_revision"]) for it in events] == revisions
 
-    def test_large_values_are_rebuilt_only_a_few_at_a_time(self) -> None:
-        for number in range(20):
+    def test_missed_changes_are_rebuilt_only_a_few_at_a_time(self) -> None:
+        for number in range(6):
             self.response_to("kv/put", **kv(f"a{number}", "v" * 1000))
         self.reload()
-        self.node.site._watchers.tuning = Tuning(watch_turn_bytes=2000)
+        size = len(name := KEYS + "a0") + len(self.node.store.record(name))
         counts, encode = [], EtcdWatcher.encode_changes
         self.patch(
             EtcdWatcher,
             "encode_changes",
             lambda it, changes: counts.append(len(changes)) or encode(it, changes),
         )
-        self.seen(self.watch(key=b64("a"), range_end=b64("b"), start_revision=2))
-        assert counts == [2] * 10
+        for tuning, expected in (
+            (Tuning(watch_turn_bytes=2 * size), [2, 2, 2]),
+            (Tuning(watch_turn_bytes=2 * size + 1), [3, 3]),
+            (Tuning(watch_turn_changes=4), [4, 2]),
+        ):
+            self.node.site._watchers.tuning = tuning
+            self.seen(self.watch(key=b64("a"), range_end=b64("b"), start_revision=2))
+            assert counts == expected
+            counts.clear()
+
+    def test_rebuilt_changes_wait_for_room_and_for_their_client(self) -> None:
+        budget = self.node.site.output_budget
+        self.response_to("kv/put", **kv("a", "v" * budget.small_bytes))
+        self.reload()
+        budget.add(budget.limit)
+        stream = self.watch(key=b64("a"), start_revision=2)
+        stream.resume()
+        assert (self.seen(stream), budget.waiting) == ([], 1)
+        stream.pause()
+        budget.add(-budget.limit)
+        assert self.seen(stream) == []
+        stream.resume()
+        assert (self.seen(stream), budget.used) == (["PUT"], 0)
 
     def test_watch_of_deletions_resumes_although_values_were_overwritten(self) -> None:
         start = self.put("a1")
@@ -444,3 +465,17 @@ def test_forgotten_deletions_cast_doubt_on_a_range_but_not_on_an_existing_key() 
     for span in span_of(b"a", b"b"), span_of(b"a2", b""):
         with pytest.raises(Forgotten):
             first_changes(span)
+
+
+def test_watches_of_a_range_share_a_walk_that_visits_only_later_changes() -> None:
+    store = KeyValueStore(Tuning(etcd_step_keys=2))
+    for index, key in enumerate(b"abcd" * 3, 1):
+        request = Put(bytes([key]))
+        store.apply(index, encode_command(Timestamped(0, EtcdCommand.of(request))))
+    walks, span = SharedWalks(store), span_of(b"a", b"z")
+
+    def steps(after: int) -> int:
+        return len([*walks.find(span, after, 12)])
+
+    # A step visits two keys or changes. A walk also serves all later revisions.
+    assert [*map(steps, (9, 9, 11, 8, 4, 8))] == [3, 0, 0, 4, 6, 0]
