@@ -1,0 +1,62 @@
+"""Which requests a busy node queues, and which it refuses without parsing them."""
+
+import pytest
+
+from hraftd.overload.flood import CROWD
+from hraftd.overload.write_queue import SMALL_BYTES
+from hraftd.web.connections.channel import BUFFER_BYTES, Flow
+from hraftd.web.fast_path.dispatch import SMALL_BODY_BYTES
+from tests.overload.test_flood import StalledNode
+from tests.web import received
+
+
+def request(line, length=0, header=""):
+    """Return a request whose body is valid for ``PUT``, but not for ``POST``."""
+    head = f"{line} HTTP/1.1\r\nHost: x\r\n{header}Content-Length: {length}\r\n\r\n"
+    return head.encode() + bytes(length)
+
+
+def codes(transport):
+    return [answer.code for answer in received(transport.value())]
+
+
+@pytest.mark.parametrize("path", ["/key", "/txn"])
+def test_only_a_small_body_is_parsed_before_it_is_admitted(path):
+    node = StalledNode()
+    for length, expected in (SMALL_BYTES, [400]), (SMALL_BYTES + 1, []):
+        assert codes(node.begin(request(f"POST {path}", length))[1]) == expected
+    assert node.site.write_queue.waiting == 1
+
+
+@pytest.mark.parametrize("waiting", [CROWD - 1, CROWD])
+def test_flood_of_requests_for_many_keys_leaves_other_requests_alone(waiting):
+    node = StalledNode()
+    node.give_up(CROWD)
+    node.site.time_slicer.count = lambda flow: waiting * (flow is Flow.MANY_KEYS)
+    shed = node.site.overload.shed
+    for line, length, is_costly in (
+        ("GET /key?prefix=k", 0, True),
+        ("GET /key/k", 0, False),
+        ("POST /key", SMALL_BODY_BYTES, False),
+        ("POST /key", SMALL_BODY_BYTES + 1, True),
+        ("POST /key", BUFFER_BYTES, True),
+        ("POST /key", BUFFER_BYTES + 1, False),
+        ("PUT /key/k", BUFFER_BYTES // 4, False),
+    ):
+        channel, transport = node.begin(request(line, length))
+        is_refused = is_costly and waiting == CROWD
+        assert (codes(transport) == [503]) == is_refused, (line, length)
+        shed += is_refused
+        assert node.site.overload.shed == shed
+        channel.connectionLost()
+
+
+def test_flood_changes_neither_the_limit_on_bodies_nor_the_end_of_a_connection():
+    node = StalledNode()
+    node.give_up(CROWD)
+    node.site.write_queue.count_similar = lambda _: CROWD
+    most = node.site.max_body_bytes
+    for length, code in (most, 503), (most + 1, 413):
+        head = request("POST /key", length, "Connection: close\r\n")[:-length]
+        _, transport = node.begin(head)
+        assert (codes(transport), transport.disconnecting) == ([code], True)
