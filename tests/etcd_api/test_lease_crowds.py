@@ -6,15 +6,19 @@ from itertools import product
 from random import Random
 
 import pytest
+from twisted.logger import capturedLogs
 
 from hraftd.common.tuning import Tuning
 from hraftd.gateway import expiry
 from hraftd.gateway.etcd import lease_crowds
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Expire, RenewLeases, Timestamped, Transaction
+from hraftd.kv.commands import Expire, RenewLeases, Set, Timestamped, Transaction
+from hraftd.kv.etcd import leases
 from hraftd.kv.etcd.batches import EtcdBatch
 from hraftd.kv.etcd.commands import EtcdCommand
+from hraftd.kv.etcd.layout import KEYS
 from hraftd.kv.etcd.requests import Grant, KeepAlive, Put
+from hraftd.kv.store import KeyValueStore
 from tests.laws.nodes import etcd, running
 from tests.tools.etcd_json import prefix
 from tests.tools.seeds import SEED
@@ -144,6 +148,45 @@ def test_outage_extends_a_crowd_of_leases(tmp_path):
         assert holders(cluster) == set(LEASES)
         cluster.wait(TTL)
         assert not holders(cluster)
+
+
+def test_revocations_that_outlive_their_leader_leave_no_error(tmp_path, monkeypatch):
+    leases_to_revoke, batches = expiry.leases_to_revoke, []
+
+    def step_down_soon(server, *more):
+        if (found := leases_to_revoke(server, *more)) and not batches:
+            batches.append(found)
+            server._clock.callLater(0, server.consensus.step_down)
+        return found
+
+    monkeypatch.setattr(expiry, "leases_to_revoke", step_down_soon)
+    with (
+        running(tmp_path, "ab", Tuning(fragment_bytes=1)) as cluster,
+        capturedLogs() as events,
+    ):
+        register(cluster, "v")
+        cluster.wait(TTL + 0.5)
+    assert len(batches[0]) > 1
+    assert not [it for it in events if "log_failure" in it]
+
+
+def test_only_leases_of_etcd_are_revoked_and_not_before_their_deadline():
+    store, ids, ttl = KeyValueStore(), [7, -7, 2**63 - 1], 100
+    names = [f"etcd/lease/{it}" for it in (*ids, "name", "07", 0, 2**63, -(2**63))]
+    command = Set(tuple((name, "") for name in names), ttl)
+    store.apply(1, encode_command(Timestamped(0, command)))
+    assert [*leases.expired_ids(store.etcd_state, names, ttl - 1)] == []
+    assert [*leases.expired_ids(store.etcd_state, names, ttl)] == ids
+
+
+def test_size_of_events_counts_each_key_twice_and_its_value_once():
+    store, key, value = KeyValueStore(), b"k" * 100, bytes(1000)
+    for index, request in enumerate((Grant(7, TTL), Put(key, value, 7)), 1):
+        store.apply(index, encode_command(Timestamped(0, EtcdCommand.of(request))))
+    name = KEYS + key.decode()
+    size = 2 * len(name) + len(store.get(name).value.encode()) + leases._EVENT_BYTES
+    assert leases.events_exceed(store.etcd_state, [7], size - 1)
+    assert not leases.events_exceed(store.etcd_state, [7], size)
 
 
 @pytest.mark.parametrize("lease", [7, -7, 2**63 - 1])

@@ -7,22 +7,27 @@ write and each call counts its own runs, so the judge needs no model of those ta
 
 import json
 from collections import Counter
+from math import inf
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
 
 from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.interfaces import ClientRequest
 from hraftd.kv.commands import Get, Idempotent, Set, Transaction
 from hraftd.kv.conditions import Absent
+from hraftd.kv.store import KeyValueStore
 from hraftd.replicated.remote.callee import MemberCallee
 from hraftd.replicated.remote.queries import RemoteInterface
 from hraftd.server.requests.refusals import Refusal
 from tests.replicated.tally import Tally
 from tests.replicated.virtual import VirtualCluster
 from tests.tools.seeds import SEED
+from tests.web import OneNode
 
 #: Both tables hold about this many keys.
 TABLE_KEYS = 8
@@ -308,3 +313,21 @@ def test_leader_whose_object_is_held_back_still_accepts_calls():
     calls.cluster.services["a"].replica.poll = lambda: None
     for number in range(2 * tuning.shared.remembered_calls // tuning.batch_calls):
         assert calls.ask("b", f"{number}{padding}", calls.index("b")) == "ran"
+
+
+@pytest.mark.parametrize("was_restored", [False, True])
+def test_older_snapshot_makes_earlier_indexes_old_only_after_a_restore(was_restored):
+    """Snapshots of 1.1.0 do not say where the restore has continued."""
+    node = OneNode(Clock())
+    index = node.gateway.applied_index
+    node.store.history.forget()
+    node.store._contents.history_start = None
+    with patch.object(KeyValueStore, "was_restored", was_restored):
+        node.gateway.write(Set((("later", ""),)))
+        node.clock.pump([0.025] * 40)
+    attempts = node.gateway.attempts
+    assert attempts.history_start == (index if was_restored else 0)
+    assert attempts.renew("new", index) == index
+    assert (attempts.renew("new", index - 1) is None) == was_restored
+    assert attempts.seconds_unbroken(index) == inf
+    assert (attempts.seconds_unbroken(index - 1) < inf) == was_restored
