@@ -13,6 +13,7 @@ from hraftd.kv.codec import decode_pairs, encode_command
 from hraftd.kv.commands import Delete, Idempotent, Set, Transaction
 from hraftd.kv.etcd.layout import CREATED, KEYS
 from hraftd.kv.history import _OVERHEAD, Change, History
+from hraftd.kv.history_index import HistoryIndex
 from hraftd.kv.records import encode_index, record_of
 from hraftd.kv.store import KeyValueStore
 
@@ -157,9 +158,13 @@ class TestBounds:
             positions = range(history.first - 1, history.end + 1)
             kept = sorted([*range(dropped + 1, index + 1)] * len(keys))
             assert [*map(history.index_at, positions)] == [0, *kept, 0]
-        for served in range(dropped + 1, history.overdue + 1):
+        for served in range(dropped + 1, history.overdue):
             history.keep_after(served)
             assert history.index_at(history.first) == served + 1
+        history.forget()
+        history.record(20, keys, records)
+        history.keep_after(inf)
+        assert history.index_at(history.first) == 20
 
     def test_reader_cannot_resume_from_an_entry_whose_changes_were_partly_evicted(
         self,
@@ -285,6 +290,9 @@ class TestRead:
         assert (len(found), position) == (0, 10)
         found, position = history.read(0, "", 0, 1000, 5000)
         assert (len(found), position) == (5, 5)
+        size = len("key1") + len(record_of(1, "x" * 1000)) + _OVERHEAD
+        assert history.read(0, "", 0, 1000, 3 * size)[1] == 3
+        assert history.read(0, "", 0, *ALL, until=7)[1] == 7
 
     @pytest.mark.parametrize(
         ("length", "stops"), [(3, [1, 2]), (4, []), (70, [33, 66])]
@@ -304,6 +312,23 @@ class TestRead:
             assert history.read(0, "key", 0, 3, 1) == ([], None)
         history.forget()
         assert history._index.next_segment(0) is None
+
+    def test_index_fills_its_gaps_and_is_dropped_with_the_changes(self) -> None:
+        history = History(64, tuning=Tuning(segment_changes=4))
+        for index in range(1, 61):
+            history.record(index, (f"key{index % 7}",), (None,))
+        for after in 50, 48, 30, 0, 0:
+            found = [index for index, *_ in told(history, after, "key3")]
+            assert found == [it for it in range(after + 1, 61) if it % 7 == 3]
+        spans = [(it.start, it.end) for it in history._index._segments]
+        assert spans == [(0, 30), (30, 50), (50, 60)]
+        history.record(61, ["other"] * 60, [None] * 60)
+        assert history._index.next_segment(0) is None
+
+    def test_segment_is_scanned_if_more_than_a_quarter_of_it_matches(self) -> None:
+        segment = HistoryIndex().add(10, [*"zbzazbza"])
+        found = [segment.find(prefix, 12) for prefix in "abcz~"]
+        assert found == [[13, 17], [15], [], None, []]
 
     def test_read_stops_at_the_limit_even_within_a_large_entry(self) -> None:
         history = History()
