@@ -206,13 +206,14 @@ class Cluster(Processes):
             disk.free()
         for delay in self.sync_delays.values():
             delay.clear()
-        for node in self.nodes:
-            if not node.is_running:
-                last = node.log.rpartition("starting up")[2]
-                assert _DISK_WAS_FULL in last, last[-2000:]
-                node.start()
 
         def is_voter(node: Node) -> bool:
+            # A node whose disk was full may take seconds to exit.
+            for each in self.nodes:
+                if not each.is_running:
+                    last = each.log.rpartition("starting up")[2]
+                    assert _DISK_WAS_FULL in last, last[-2000:]
+                    each.start()
             if node.is_voter():
                 return True
             leader = self.leader()
