@@ -121,7 +121,7 @@ def test_member_told_to_join_another_cluster_asks_for_an_empty_data_directory(
     second.join = [first.http]
     second.start()
     until(
-        lambda: "start the node with an empty data directory" in second.log,
+        lambda: "back up node1, and start it with an empty data" in second.log,
         "node1 asks for an empty data directory",
     )
     second.stop()

@@ -92,8 +92,10 @@ def asked() -> Iterator[Any]:
         path = DESCRIPTION["paths"][operation.path]
         described = {*path, *path[operation.method]}
         for mode in modes.POSITIVE, modes.NEGATIVE:
-            # A request without parameters or a body cannot be invalid.
-            may_be_wrong = described & {"parameters", "requestBody"}
+            # A request without parameters or a body cannot be invalid, and the only
+            # parameter of /status takes any text.
+            has_input = described & {"parameters", "requestBody"}
+            may_be_wrong = has_input and operation.path != "/status"
             name = f"{operation.method.upper()} {operation.path} {mode.value}"
             if operation.path not in ENDLESS and (mode.is_positive or may_be_wrong):
                 yield pytest.param(operation, mode, id=name)
