@@ -388,6 +388,7 @@ def test_backup_suggests_another_level_only_if_that_can_help(
     ran = shell.run(f"backup {tmp_path / 'a'}")
     assert "reworded" in ran.err
     assert ("add --level none" in ran.err) == (cause is None)
+    assert "add --level" not in shell.run(f"backup {tmp_path / 'a'} --level none").err
 
 
 @pytest.mark.medium

@@ -80,6 +80,7 @@ def test_status_check_fails_if_there_is_a_warning(form: str) -> None:
     ran = shell.run(f"status --check {form}")
     assert (ran.status, "x:1" in ran.out) == (FAILED, True)
     assert "the check failed: second cluster: cluster two" in ran.err
+    assert not ran.err.endswith("more)")
     shell.lose(2)
     shell.group.ticks(40)
     assert shell.run(f"status --check {form}").err.endswith(" (and 2 more)")
@@ -391,6 +392,20 @@ def test_status_names_the_newest_node_only_without_a_leader(
     shell.group.ticks(200)
     ran = shell.run("status --endpoint localhost:11002")
     assert f"\nNewest data: {newest}, of the members that respond\n" in ran.out
+
+
+def test_status_compares_two_nodes_that_share_an_id() -> None:
+    shell = Shell()
+    status = json.loads(shell.run("status --json").out)["members"][2]["status"]
+    status["leader"] = None
+    status["log"]["end"][1] += 5
+    shell.network.sites["other:1"] = site = Site(_Stale(status))
+    site.timeOut = None
+    shell.lose(0)
+    shell.lose(1)
+    shell.group.ticks(200)
+    said = shell.run("status --endpoint localhost:11002,other:1").out
+    assert "Newest data: node2 at other:1," in said
 
 
 @pytest.mark.parametrize("stranger", ["unrelated", "removed"])

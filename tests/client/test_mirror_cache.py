@@ -35,6 +35,7 @@ REJECTIONS = {
     "firewall": FakeResponse(403, {"message": "a proxy's own refusal"}),
     "maintenance page": FakeResponse(302, b"", {"Location": "/later"}),
     "throttled": THROTTLED,
+    "old node": FakeResponse(400, {"error": "without a code"}),
     "node": FakeResponse(403, {"error": "use TLS", "code": "tls_required"}),
 }
 
@@ -97,6 +98,11 @@ def test_lagging_worker_does_not_replace_a_later_state(path):
     for files, index in (slow, 1), (fast, 4), (slow, 2), (slow, 3):
         files.save({"k": str(index)}, "cluster", index)
     assert start_in_outage(path) == {"k": "4"}
+    # A worker that arrives at the saved state need not write it again.
+    fast.save({"k": "5"}, "cluster", 5)
+    written = path.stat().st_ino
+    slow.save({"k": "5"}, "cluster", 5)
+    assert path.stat().st_ino == written
     slow.save({"k": "new"}, "its replacement", 1)
     assert start_in_outage(path) == {"k": "new"}
 
@@ -107,6 +113,8 @@ def test_idle_worker_does_not_take_the_file_back(path):
     save(path, "new", A, cluster="its replacement")
     idle.save(keys, "cluster", 10)
     assert start_in_outage(path) == {"k": "new"}
+    idle.save(keys, "a restore of its keys", 1)
+    assert start_in_outage(path) == keys
 
 
 def test_indexes_of_clusters_without_ids_are_not_compared(path):

@@ -5,6 +5,7 @@ from itertools import count
 from random import Random
 
 import pytest
+from twisted.internet.defer import CancelledError
 
 from hraftd.client import Refused
 from hraftd.common.tuning import Tuning
@@ -157,6 +158,21 @@ def test_program_that_never_waits_still_lets_the_reactor_read():
     assert world.result_of(waiting, 0).value == "1"
     # The next changes follow without another turn.
     assert [anext(watch).result.value for _ in "23"] == ["2", "3"]
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_wait_for_the_reactors_turn_can_be_ended(closes):
+    world = World(A)
+    watch = listed(world)
+    waiting = anext(watch)
+    if closes:
+        watch.close()
+        assert world.result_of(waiting).value == "1"
+    else:
+        waiting.cancel()
+        with pytest.raises(CancelledError):
+            world.result_of(waiting)
+        assert world.result_of(anext(watch)).value == "1"
 
 
 def test_watch_that_is_not_reading_ahead_returns_its_buffered_changes_at_once():

@@ -92,6 +92,7 @@ def test_follower_replays_only_a_short_absence(missed, needs_snapshot):
 def test_log_is_kept_while_it_is_quicker_than_a_large_snapshot():
     group = three(lambda: Counter(40_000 * ENTRY_BYTES))
     group.kill("c")
+    group.ticks(group.timing.stall_timeout)
     write(group, 35, 1000)
     group.settled(group.leader().take_snapshot())
     assert catch_up(group, "c") == 35_000
@@ -156,16 +157,36 @@ def test_snapshot_keeps_the_entries_that_a_responding_member_lacks(
     assert status.snapshot_index + 1 - status.first_log_index == kept
 
 
-def test_trailing_bytes_are_exact_if_no_member_lags():
-    """The latest entries are much larger than the average."""
-    group = three(policy=SnapshotPolicy(8192, 10**6, 100, 3500))
+@pytest.mark.parametrize(
+    ("policy", "commands", "lag", "kept"),
+    [
+        # The latest entries are much larger than the average.
+        ((10**6, 100, 3500), [b"1"] * 30 + [b"%1000d" % 1] * 5, 0, 2),
+        # More would fit into the limit on weight.
+        ((10**6, 5, 10**6), [b"1000"] * 30, 0, 4),
+        # Less would be kept for the member's sake alone.
+        ((1000, 20, 10**6), [b"%1000d" % 1] * 30, 2, 19),
+    ],
+)
+def test_trailing_log_is_as_long_as_the_options_say(policy, commands, lag, kept):
+    group = three(policy=SnapshotPolicy(8192, *policy))
     leader = group.leader()
-    for size in [1] * 30 + [1000] * 5:
-        group.settled(leader.propose(b"%*d" % (size, 1)))
+    for number, command in enumerate(commands):
+        if number == len(commands) - lag:
+            group.holds = lambda it: it.receiver == "c"
+        group.settled(leader.propose(command))
     group.ticks(5)
     group.settled(leader.take_snapshot())
     status = leader.status()
-    assert status.snapshot_index + 1 - status.first_log_index == 2
+    assert status.snapshot_index + 1 - status.first_log_index == kept
+
+
+def test_snapshot_is_due_exactly_at_the_limit_on_weight():
+    group = three()
+    group.settled(group.leader().take_snapshot())
+    for weight, snapshots in (DEFAULT_TUNING.snapshot_weight - 1, 1), (1, 2):
+        write(group, 1, weight)
+        assert group.leader().snapshots_taken == snapshots
 
 
 def test_raised_options_raise_the_limits_on_weight():
