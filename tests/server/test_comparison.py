@@ -9,12 +9,14 @@ import pytest
 from attrs import evolve, frozen
 from msgspec.structs import replace
 
+from hraftd.common.spelling import NATIVE
 from hraftd.interfaces import TermStart
 from hraftd.raft.messages import Position
 from hraftd.server.identity.comparison import (
     Comparison,
     decode_recovery,
     encode_recovery,
+    rejoin_advice,
 )
 from hraftd.server.identity.lineage import LogSummary
 from tests.tools.seeds import SEED
@@ -112,6 +114,31 @@ def test_kept_log_must_reach_the_last_committed_entry(end, is_safe: bool) -> Non
     other = replace(log, end=Position(2, 5), committed=Position(2, 5))
     comparison = Comparison({"kept": replace(log, end=Position(*end)), "other": other})
     assert (comparison.at_risk("kept") == []) == is_safe
+
+
+@pytest.mark.parametrize("withdrawn", [None, "short", "long"])
+def test_withdrawn_log_is_preferred_and_compared_only_with_a_proof(withdrawn) -> None:
+    """The other log has no record of how its term began."""
+    short = FIRST.write(Random(0)).log
+    logs = {"short": short, "long": replace(short, end=Position(2, 5))}
+    for name, log in logs.items():
+        is_withdrawn = name == withdrawn
+        starts = log.starts if name == (withdrawn or "short") else ()
+        logs[name] = replace(log, is_withdrawn=is_withdrawn, starts=starts)
+    comparison = Comparison(logs)
+    assert comparison.at_risk("long") == (["short"] if withdrawn else [])
+    assert comparison.best() == (withdrawn or "long")
+
+
+@pytest.mark.parametrize("has_more", [False, True])
+def test_node_that_missed_a_recovery_is_saved_first_if_it_has_more(has_more) -> None:
+    rng = Random(0)
+    left_out = FIRST.write(rng) if has_more else FIRST
+    advice = rejoin_advice(
+        "a", {"a": left_out.log, "b": FIRST.recover(rng).log}, NATIVE
+    )
+    assert ("a may have writes that b lacks" in advice) == has_more
+    assert ("out of date" in advice) != has_more
 
 
 def test_voter_is_preferred_only_among_equals() -> None:

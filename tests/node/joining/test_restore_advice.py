@@ -14,10 +14,12 @@ from msgspec.structs import replace
 from hraftd.common.spelling import NATIVE
 from hraftd.node.joining.restore_advice import RestoreAdvice
 from hraftd.node.joining.survey import NodeStatus
-from hraftd.node.recovery import CannotRecover
+from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.recovery_source import RunningMember, check_newest
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Position
+from hraftd.server.identity.comparison import Comparison
+from tests.node.joining.test_founders import Cluster
 from tests.server.test_comparison import FIRST
 from tests.tools.servers import member
 
@@ -111,3 +113,20 @@ def test_recovery_is_refused_if_it_could_lose_writes(own, other, refusal):
     node = SimpleNamespace(id="a", log=own)
     with pytest.raises(CannotRecover, match=refusal) if refusal else nullcontext():
         check_newest(node, {"b": RunningMember(has_leader=False, log=other)})
+
+
+@pytest.mark.medium
+def test_running_node_can_prove_what_it_was_recovered_from(tmp_path):
+    cluster = Cluster(tmp_path)
+    cluster.names = "a"
+    cluster.start("a")
+    cluster.write("a", "key")
+    cluster.kill("a")
+    with stopped_node(tmp_path / "a") as node:
+        former = node.log
+        node.replace_members(node.configuration.servers, 1_800_000_000, Random(0))
+    cluster.start("a")
+    cluster.write("a", "later")
+    logs = {"former": former, "a": cluster.nodes["a"].server.status().log}
+    cluster.kill("a")
+    assert Comparison(logs).at_risk("a") == []
