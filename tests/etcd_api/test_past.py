@@ -245,12 +245,17 @@ class PreviousValueTests(PastTestCase):
         assert self.previous_values(plain) == [None] * 3
 
     def test_watch_is_cancelled_where_a_previous_value_is_unknown(self):
+        live = [self.watch(**ALL, prev_kv=True) for _ in "12"]
         revision = self.put("a", "1")
         unknown = self.write_natively("a", "2")
         self.put("a", "3")
-        stream = self.watch(**ALL, prev_kv=True, start_revision=revision)
-        assert self.previous_values(stream) == [None]
-        last = results(stream)[-1]
-        assert (last["canceled"], last["compact_revision"]) == (True, str(unknown + 1))
+        late = [self.watch(**ALL, prev_kv=True, start_revision=revision) for _ in "12"]
+        for stream in *live, *late:
+            assert self.previous_values(stream) == [None]
+            last = results(stream)[-1]
+            assert (last["canceled"], int(last["compact_revision"])) == (
+                True,
+                unknown + 1,
+            )
         resumed = self.watch(**ALL, prev_kv=True, start_revision=unknown + 1)
         assert self.previous_values(resumed) == [b64("2")]

@@ -137,6 +137,17 @@ class ResumingTests(WithNode):
         stream = self.watch(**span, start_revision=start, filters=["NOPUT"])
         assert self.seen(stream) == ["DELETE"]
 
+    def test_watch_of_deletions_resumes_only_if_it_knows_them_all(self) -> None:
+        start = self.put("a")
+        self.put("a")
+        self.restart()
+        fields = {"key": b64("a"), "start_revision": start, "filters": ["NOPUT"]}
+        stream = self.watch(**fields)
+        assert self.seen(stream) == []
+        stream.lose()
+        self.node.store.history.forget()
+        assert self.seen(self.watch(**fields)) == ["cancelled"]
+
     def test_watch_lets_go_of_its_walk_once_it_has_caught_up(self) -> None:
         self.node = OneNode(self.clock, Tuning(recent_walks=0))
         self.browser = Browser(self.node.site, self.clock)
@@ -465,6 +476,20 @@ def test_forgotten_deletions_cast_doubt_on_a_range_but_not_on_an_existing_key() 
     for span in span_of(b"a", b"b"), span_of(b"a2", b""):
         with pytest.raises(Forgotten):
             first_changes(span)
+    # A range is in doubt exactly until the forgotten deletion.
+    span = span_of(b"a", b"b")
+    with pytest.raises(Forgotten):
+        next(SharedWalks(store).find(span, 3, 4))
+    store.apply(5, encode_command(Set((("other", ""),))))
+    run_to_completion((walk := MissedChanges(store, span, 0, 5)).complete())
+    assert [walk.unchanged_until(after) for after in (3, 4)] == [3, 5]
+    with pytest.raises(Forgotten):
+        walk.rebuild(1)
+    # A restore gives one revision to all keys, so that revision may hide a deletion.
+    for start in 1, None:
+        store.history.deletions.start = start
+        with pytest.raises(Forgotten):
+            first_changes(span_of(b"a1", b""))
 
 
 def test_watches_of_a_range_share_a_walk_that_visits_only_later_changes() -> None:

@@ -316,10 +316,10 @@ class TestRead:
     def test_index_fills_its_gaps_and_is_dropped_with_the_changes(self) -> None:
         history = History(64, tuning=Tuning(segment_changes=4))
         for index in range(1, 61):
-            history.record(index, (f"key{index % 7}",), (None,))
-        for after in 50, 48, 30, 0, 0:
-            found = [index for index, *_ in told(history, after, "key3")]
-            assert found == [it for it in range(after + 1, 61) if it % 7 == 3]
+            history.record(index, (f"key{index % 10}",), (None,))
+        for after in 50, 48, 30, 28, 0, 0:
+            found = [index for index, *_ in told(history, after, "key9")]
+            assert found == [it for it in range(after + 1, 61) if it % 10 == 9]
         spans = [(it.start, it.end) for it in history._index._segments]
         assert spans == [(0, 30), (30, 50), (50, 60)]
         history.record(61, ["other"] * 60, [None] * 60)

@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from hraftd.common.tuning import Tuning
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv.etcd import undo
 from hraftd.kv.etcd.layout import KEYS
 from hraftd.kv.etcd.undo import Forgotten, UndoLog
@@ -56,11 +56,13 @@ def test_backlog_has_the_latest_records_that_a_watcher_needs(needed_after):
         assert min(known(log, indexes)) == (served + 1, NAME)
 
 
-def test_log_never_lowers_the_index_that_the_history_has_found_overdue():
+def test_neither_the_log_nor_the_history_lowers_the_overdue_index():
     history, log = new_log(0)
     history.overdue = ROOM
     for index in range(1, ROOM + 2):
         log.save_one(index, NAME, RECORD)
+    assert history.overdue == ROOM
+    history.record(1, [NAME], [bytes(DEFAULT_TUNING.history_bytes)])
     assert history.overdue == ROOM
 
 

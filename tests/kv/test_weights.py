@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from hraftd.kv.codec import encode_command, weight_of
+from hraftd.kv.codec.weights import share_of_batch
 from hraftd.kv.commands import (
     Batch,
     BatchedWrite,
@@ -31,9 +32,9 @@ def puts(count, value):
     return [Put(key.encode(), value.encode()) for key, _ in pairs(count, value)]
 
 
-def txn(count, value):
+def txn(count, value, branch="failure"):
     operations = [Operation(request_put=put) for put in puts(count, value)]
-    return EtcdCommand(txn=Txn(failure=operations))
+    return EtcdCommand(txn=Txn(**{branch: operations}))
 
 
 #: Each returns a command with a number of parts, given that number and a value.
@@ -52,6 +53,7 @@ COMMANDS = {
     ),
     "renewals": lambda count, _: Timestamped(1, RenewLeases((1,) * count)),
     "etcd transaction": lambda *size: Timestamped(1, txn(*size)),
+    "etcd success": lambda *size: Timestamped(1, txn(*size, "success")),
     "shared puts": lambda *size: Timestamped(
         1, EtcdBatch(tuple(EtcdCommand(put=put) for put in puts(*size)), 1)
     ),
@@ -72,6 +74,12 @@ def test_weight_follows_the_parts_and_not_the_values(kind):
 
 def test_each_of_a_few_shared_puts_counts():
     assert weight_of(encode_command(COMMANDS["shared puts"](3, ""))) == 3
+
+
+def test_shares_of_writes_add_up_to_their_batch_and_their_keys():
+    batch, keys = (COMMANDS[kind](320, "") for kind in ("batch", "set"))
+    weight = sum(weight_of(encode_command(it)) - 1 for it in (batch, keys))
+    assert 320 * share_of_batch(1) == weight
 
 
 @pytest.mark.parametrize("kind", COMMANDS)
