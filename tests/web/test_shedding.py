@@ -60,3 +60,35 @@ def test_flood_changes_neither_the_limit_on_bodies_nor_the_end_of_a_connection()
         head = request("POST /key", length, "Connection: close\r\n")[:-length]
         _, transport = node.begin(head)
         assert (codes(transport), transport.disconnecting) == ([code], True)
+
+
+@pytest.mark.parametrize("leave", ["connectionLost", "readConnectionLost"])
+@pytest.mark.parametrize(
+    ("line", "flow"),
+    [
+        ("GET /readyz", Flow.PROBES),
+        ("GET /key?prefix=k", Flow.MANY_KEYS),
+        ("GET /status", Flow.OTHER),
+    ],
+)
+def test_request_waits_with_its_kind_until_its_client_leaves(line, flow, leave):
+    node = StalledNode()
+    slicer, overload = node.site.time_slicer, node.site.overload
+    # No turn ever comes.
+    slicer._is_scheduled = True
+    for seconds, shed in (0, 0), (1, 1):
+        node.clock.advance(1)
+        channel, _ = node.begin(request(line))
+        assert (slicer.waiting, slicer.count(flow)) == (1, 1)
+        node.clock.advance(seconds)
+        getattr(channel, leave)()
+        assert (slicer.waiting, overload.shed) == (0, shed)
+
+
+def test_client_that_leaves_after_its_turn_has_not_given_up():
+    node = StalledNode()
+    node.site.time_slicer.add(lambda: None)
+    channel, transport = node.begin(request("GET /status"))
+    node.clock.advance(1)
+    channel.connectionLost()
+    assert (codes(transport), node.site.overload.shed) == ([200], 0)

@@ -82,6 +82,8 @@ class QueuedWriteTests(WithClient):
         while not call.status:
             self.client.wait(1)
         assert (call.status, tally.codes[503]) == (REFUSED, 1)
+        counts = self.site.traffic.grpc.methods[b"/etcdserverpb.KV/Put"]
+        assert counts.handled[REFUSED[0]] == 1
         waited = self.site.seconds() - began
         assert tally.durations.total - before == pytest.approx(waited, abs=2)
 

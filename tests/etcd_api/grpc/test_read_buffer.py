@@ -7,6 +7,9 @@ from hraftd.web.connections.channel import BUFFER_BYTES, Channel
 from tests.etcd_api.grpc import framed, frames, message
 from tests.web.raw_clients import RawClient, Served
 
+#: HTTP/2 requires that frames of an unknown kind are ignored.
+UNKNOWN_KIND = 99
+
 
 def put(stream_id, size):
     headers = {
@@ -23,7 +26,8 @@ def put(stream_id, size):
 
 @pytest.mark.parametrize("tls", [False, True])
 def test_buffer_grows_only_while_the_connection_is_busy(monkeypatch, tls):
-    sizes, data_received = [], Channel.dataReceived
+    sizes, data_received, most = [], Channel.dataReceived, 8 * BUFFER_BYTES
+    monkeypatch.setattr("hraftd.web.connections.channel._MAX_GRPC_BUFFER_BYTES", most)
 
     def probe(channel, data):
         data_received(channel, data)
@@ -38,8 +42,11 @@ def test_buffer_grows_only_while_the_connection_is_busy(monkeypatch, tls):
         client.send(data)
         served.network.advance(0.1)
 
-    send(frames.START + put(1, 10))
+    # Until a call has been allowed, the client gets no more memory.
+    send(frames.START + frames.frame(UNKNOWN_KIND, 0, 0, bytes(BUFFER_BYTES)))
+    assert max(sizes) <= BUFFER_BYTES
+    send(put(1, 10))
     send(b"".join(put(stream_id, 3000) for stream_id in range(3, 200, 2)))
-    assert max(sizes) >= 8 * BUFFER_BYTES
+    assert max(sizes) == most
     send(put(201, 10))
     assert sizes[-1] == BUFFER_BYTES
