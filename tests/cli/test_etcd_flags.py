@@ -163,6 +163,14 @@ def test_http_and_https_need_different_ports() -> None:
         settings_for(f"--auto-tls --listen-client-urls={urls}")
 
 
+@pytest.mark.parametrize("flag", ["--cert-file=c", "--key-file=k"])
+def test_auto_tls_does_not_replace_half_of_a_given_pair(flag: str) -> None:
+    line = "--auto-tls --listen-client-urls=https://a:2"
+    assert "ignored" not in warnings_for(line)[1]
+    with pytest.raises(FlagError, match="needs --cert-file and --key-file"):
+        settings_for(f"{line} {flag}")
+
+
 def test_log_format_has_the_names_of_etcd() -> None:
     assert options_for("--log-format=json").log_format is as_json
     assert options_for("--log-format=console").log_format is as_text
@@ -197,6 +205,7 @@ def test_refused_flags_are_reported_in_the_format_of_the_log(
         "-log-format=json --debug=maybe",
         "--log-format=json --etcd-version=3.6",
         "--config-file=etcd.yaml",
+        "--unknown",
     ],
 )
 def test_refusal_is_json_even_before_that_flag_is_read(
@@ -204,6 +213,8 @@ def test_refusal_is_json_even_before_that_flag_is_read(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     Path("etcd.yaml").write_text("{ca-file: x, log-format: json}")
+    if line == "--unknown":
+        monkeypatch.setenv("ETCD_LOG_FORMAT", "json")
     monkeypatch.setattr(command, "stop_ignoring_ctrl_c", lambda: None)
     monkeypatch.setattr(command, "_run", lambda it: EtcdOptions(it).parseOptions())
     monkeypatch.setitem(sys.modules, "OpenSSL", None)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -232,6 +233,14 @@ class TestSettings:
         options = Options()
         options.parseOptions(line.split())
         assert options.log_level is LogLevel.debug
+
+    def test_double_dash_is_not_an_abbreviation(self) -> None:
+        assert settings_of("--", "data").data_dir.name == "data"
+
+    def test_usage_error_is_json_if_the_log_would_be(self) -> None:
+        with pytest.raises(SystemExit) as ended:
+            Options().parseOptions(["--unknown", "--log-format=json"])
+        assert "--unknown" in json.loads(ended.value.code)["msg"]
 
     def test_inmem_option_ignores_the_data_directory(self) -> None:
         assert settings_of("--inmem").data_dir is None

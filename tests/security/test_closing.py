@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 from pytest_twisted import ensureDeferred
 from twisted.internet import reactor
+from twisted.internet.testing import StringTransport
 
 from hraftd.security import contexts
-from hraftd.security.closing import abort_connection
+from hraftd.security.closing import abort_connection, half_close
 from tests.security.test_tls import CA, Server, pause
 
 
@@ -30,3 +33,16 @@ async def test_forced_close_frees_the_file_descriptor_immediately(
     await pause()
     await client.over.addTimeout(10, reactor)
     await server.close()
+
+
+def test_half_close_keeps_reading_if_the_transport_can() -> None:
+    tcp = Mock()
+    half_close(tcp)
+    assert (tcp.loseWriteConnection.called, tcp.loseConnection.called) == (True, False)
+    half_close(other := StringTransport())
+    assert other.disconnecting
+
+
+def test_transport_other_than_tcp_is_aborted_too() -> None:
+    abort_connection(transport := StringTransport())
+    assert transport.disconnected

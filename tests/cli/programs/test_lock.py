@@ -2,7 +2,7 @@
 
 from io import StringIO
 from logging import getLogger
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -25,6 +25,7 @@ def begin(world, line):
     """Start the command, and return its outcome and its standard error."""
     options = read_options("lock", [*line.split(), "--", "unused"])
     options.signals = Mock(interruptible=Deferred.fromCoroutine)
+    options.reactor = world.clock
     screen = Screen(StringIO(), StringIO())
     outcome = Deferred.fromCoroutine(run_locked(world.client, options, screen))
     world.pass_time(0.1)
@@ -67,3 +68,15 @@ def test_previous_limit_requires_a_limit(world):
     with pytest.raises(CommandError, match="requires --limit") as stop:
         world.result_of(begin(world, "job --previous-limit 2")[0])
     assert stop.value.status == USAGE
+
+
+@pytest.mark.parametrize(("line", "slot"), [("job", None), ("job --limit 1", "0")])
+def test_only_a_semaphore_tells_the_command_its_slot(world, line, slot, monkeypatch):
+    supervisor = Mock(start=AsyncMock(return_value=Mock(expired=False)))
+    monkeypatch.setattr(
+        "hraftd.cli.programs.lock.Supervisor", lambda *_, **__: supervisor
+    )
+    monkeypatch.delenv("HRAFTD_SLOT", raising=False)
+    world.result_of(begin(world, line)[0])
+    _, variables = supervisor.start.call_args.args
+    assert variables.get("HRAFTD_SLOT") == slot
