@@ -2,7 +2,7 @@
 
 from collections import Counter
 from fractions import Fraction
-from itertools import product
+from itertools import count, product
 from random import Random
 
 import pytest
@@ -177,6 +177,25 @@ def test_only_leases_of_etcd_are_revoked_and_not_before_their_deadline():
     store.apply(1, encode_command(Timestamped(0, command)))
     assert [*leases.expired_ids(store.etcd_state, names, ttl - 1)] == []
     assert [*leases.expired_ids(store.etcd_state, names, ttl)] == ids
+
+
+def test_expired_leases_are_those_that_a_clock_entry_then_ends():
+    """Some of the gaps between entries are outages, which extend the leases."""
+    rng, store, indexes, now, ended = Random(SEED), KeyValueStore(), count(1), 0, []
+
+    def apply(command=None):
+        store.apply(next(indexes), encode_command(Timestamped(now, command)))
+
+    for lease in range(1, 200):
+        apply(EtcdCommand.of(Grant(lease, rng.randint(2, TTL))))
+        now += rng.choice((100, 100, 250, leases.MAX_STEP, 3 * leases.MAX_STEP))
+        due = store.peek_due(now)
+        expected = [*leases.expired_ids(store.etcd_state, due, now)]
+        apply()
+        gone = [name for name in due if store.get(name) is None]
+        assert gone == [f"etcd/lease/{it}" for it in expected]
+        ended += gone
+    assert len(ended) > 100
 
 
 def test_size_of_events_counts_each_key_twice_and_its_value_once():
