@@ -43,7 +43,8 @@ def test_buffer_grows_only_while_the_connection_is_busy(monkeypatch, tls):
         served.network.advance(0.1)
 
     # Until a call has been allowed, the client gets no more memory.
-    send(frames.START + frames.frame(UNKNOWN_KIND, 0, 0, bytes(BUFFER_BYTES)))
+    send(frames.START)
+    send(frames.frame(UNKNOWN_KIND, 0, 0, bytes(BUFFER_BYTES)))
     assert max(sizes) <= BUFFER_BYTES
     send(put(1, 10))
     send(b"".join(put(stream_id, 3000) for stream_id in range(3, 200, 2)))
