@@ -82,7 +82,6 @@ def test_restart_replays_a_bounded_weight():
 def test_follower_replays_only_a_short_absence(missed, needs_snapshot):
     group = three()
     group.kill("c")
-    group.ticks(group.timing.stall_timeout)
     write(group, missed, 1000)
     assert group.leader().snapshots_taken
     assert catch_up(group, "c") < 20_000
