@@ -195,6 +195,20 @@ def test_idle_waiters_only_renew_their_entries(may_watch):
         assert renewals <= len(paths) <= (1 if may_watch else 4) * renewals
 
 
+def test_waiter_renews_its_own_entry_once_its_group_stops_doing_so():
+    world, ttl = RealWorld(), 1.2
+    world.pass_time(10 * ttl, step=1)
+    take(world, world.client.lock("job", 600))
+    # The first waiter renews too rarely for the last, and the second gives up.
+    for options in {"ttl": 60}, {"ttl": ttl, "wait": ttl}, {"ttl": ttl}:
+        world.other.lock("job", **options).acquire()
+        world.pass_time(0.1)
+    world.pass_time(ttl)
+    for _ in range(6):
+        world.pass_time(ttl / 2)
+        assert len(world.result_of(world.client.list("job/waiting/")).items) == 2
+
+
 def test_waiter_that_its_group_renews_gives_up_on_time():
     world, wait = RealWorld(), 1.4 * lock_queue.LONGEST_PAUSE
     take(world, world.client.lock("job", 600))

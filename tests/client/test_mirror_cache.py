@@ -194,6 +194,14 @@ def test_every_address_is_tried_before_the_cache_is_used(path, outage):
     assert world.result_of(mirror.start(), 2) == {"k": "1"}
 
 
+def test_cache_is_used_if_a_healthy_node_falls_silent_before_the_keys_arrive(path):
+    world = World(A, B)
+    world[A].script.append(page("1"))
+    world[A].otherwise = world[B].otherwise = SILENT
+    mirror = world.result_of(world.client.mirror("k", cache=path).start(), 2.1)
+    assert (mirror, mirror.is_current) == ({"k": "old"}, False)
+
+
 def test_healthy_first_address_is_the_only_one_to_be_asked(path):
     world = World(A, B)
     world[A].otherwise = serve_one_key

@@ -160,6 +160,19 @@ def test_program_that_never_waits_still_lets_the_reactor_read():
     assert [anext(watch).result.value for _ in "23"] == ["2", "3"]
 
 
+def test_cancelled_wait_for_a_change_also_ends_reading_ahead():
+    world = World(A)
+    watch = listed(world)
+    stream = world[A].open[0]
+    world.result_of(anext(watch))
+    world.pass_time(0.1)
+    waiting = anext(watch)
+    waiting.cancel()
+    with pytest.raises(CancelledError):
+        world.result_of(waiting)
+    assert not stream.is_open
+
+
 @pytest.mark.parametrize("closes", [False, True])
 def test_wait_for_the_reactors_turn_can_be_ended(closes):
     world = World(A)

@@ -12,7 +12,7 @@ from hraftd import AsyncClient, Client
 from hraftd.client import LockLost, NotAcquired, Refused, Set
 from hraftd.client.transport.waiters import sleep
 from tests.client import A
-from tests.client.test_lock_order import distant_client
+from tests.client.test_lock_order import distant_client, record_requests
 from tests.client.test_locks import RealWorld, leave, take
 
 
@@ -243,6 +243,31 @@ def test_slot_that_is_set_by_hand_counts_as_held():
     world = RealWorld()
     world.result_of(world.client.set("pool/slots/0", "out of service"))
     assert take(world, semaphore(world, wait=0)).slot == 1
+
+
+def test_release_without_a_marker_leaves_a_longer_name_alone():
+    world = RealWorld()
+    holder = take(world, semaphore(world))
+    take(world, world.other.semaphore("pool2", 2, 60))
+    others = [key for key in keys(world) if key.startswith("pool2")]
+    world.result_of(world.client.delete("pool"))
+    leave(world, holder)
+    assert keys(world) == others
+
+
+def test_waiter_that_becomes_first_makes_no_attempt_while_all_slots_are_held():
+    world = RealWorld()
+    for _ in range(2):
+        take(world, semaphore(world))
+    leaving = semaphore(world, wait=0.5).acquire()
+    world.pass_time(0.1)
+    waiter = semaphore(world)
+    waiter.acquire()
+    world.pass_time(0.2)
+    requests = record_requests(waiter._client)
+    assert world.result_of(leaving) is False
+    world.pass_time(0.1)
+    assert "/txn" not in requests
 
 
 def test_ordinary_key_is_not_overwritten():

@@ -39,6 +39,18 @@ class WatchTests(WithNode):
         assert (event["type"], event["kv"]["key"]) == ("DELETE", b64("m1"))
         assert event["kv"]["mod_revision"] == second["header"]["revision"]
 
+    def test_large_change_of_an_unwatched_key_needs_no_room(self) -> None:
+        budget = self.node.site.output_budget
+        stream = self.watch(key=A)
+        stream.pause()
+        self.response_to("kv/put", **kv("ab", "v" * budget.small_bytes))
+        self.response_to("kv/put", **kv("a"))
+        budget.add(budget.limit)
+        stream.resume()
+        self.clock.pump([0.0] * 5)
+        _, message = results(stream)
+        assert [event["kv"]["key"] for event in message["events"]] == [A]
+
     def test_headers_do_not_announce_that_the_connection_will_close(self) -> None:
         """Otherwise Patroni cannot interrupt its watch, and stays stuck for good."""
         assert "Connection" not in self.watch(key=A).headers

@@ -23,6 +23,7 @@ from hraftd.kv.conditions import Absent
 from hraftd.kv.store import KeyValueStore
 from hraftd.replicated.remote.callee import MemberCallee
 from hraftd.replicated.remote.queries import RemoteInterface
+from hraftd.server.identity.cluster_ids import ClusterId
 from hraftd.server.requests.refusals import Refusal
 from tests.replicated.tally import Tally
 from tests.replicated.virtual import VirtualCluster
@@ -315,19 +316,22 @@ def test_leader_whose_object_is_held_back_still_accepts_calls():
         assert calls.ask("b", f"{number}{padding}", calls.index("b")) == "ran"
 
 
-@pytest.mark.parametrize("was_restored", [False, True])
-def test_older_snapshot_makes_earlier_indexes_old_only_after_a_restore(was_restored):
-    """Snapshots of 1.1.0 do not say where the restore has continued."""
-    node = OneNode(Clock())
+@pytest.mark.parametrize("origin", ["founded", "restored", "imported"])
+def test_older_snapshot_makes_earlier_indexes_old_only_after_a_break(origin):
+    """Snapshots of 1.1.0 do not say where a restore or an import has continued."""
+    node, has_break = OneNode(Clock()), origin != "founded"
     index = node.gateway.applied_index
     node.store.history.forget()
     node.store._contents.history_start = None
-    with patch.object(KeyValueStore, "was_restored", was_restored):
+    with (
+        patch.object(KeyValueStore, "was_restored", origin == "restored"),
+        patch.object(ClusterId, "is_imported", origin == "imported"),
+    ):
         node.gateway.write(Set((("later", ""),)))
         node.clock.pump([0.025] * 40)
     attempts = node.gateway.attempts
-    assert attempts.history_start == (index if was_restored else 0)
+    assert attempts.history_start == (index if has_break else 0)
     assert attempts.renew("new", index) == index
-    assert (attempts.renew("new", index - 1) is None) == was_restored
+    assert (attempts.renew("new", index - 1) is None) == has_break
     assert attempts.seconds_unbroken(index) == inf
-    assert (attempts.seconds_unbroken(index - 1) < inf) == was_restored
+    assert (attempts.seconds_unbroken(index - 1) < inf) == has_break

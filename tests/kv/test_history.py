@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from math import inf
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 from attrs import define, field
@@ -324,6 +325,14 @@ class TestRead:
         assert spans == [(0, 30), (30, 50), (50, 60)]
         history.record(61, ["other"] * 60, [None] * 60)
         assert history._index.next_segment(0) is None
+
+    def test_watcher_near_the_end_pays_nothing_for_the_index(self) -> None:
+        history = History(tuning=Tuning(segment_changes=4))
+        for index in range(1, 10):
+            history.record(index, ("key",), (None,))
+        history._index = Mock(wraps=history._index)
+        assert [index for index, *_ in told(history, 6, "key")] == [7, 8, 9]
+        assert history._index.mock_calls == []
 
     def test_segment_is_scanned_if_more_than_a_quarter_of_it_matches(self) -> None:
         segment = HistoryIndex().add(10, [*"zbzazbza"])

@@ -8,8 +8,9 @@ import pytest
 
 from hraftd.common.tuning import Tuning
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import DeletePrefix, Set
-from hraftd.server.snapshots.lifecycle import SnapshotPolicy
+from hraftd.kv.commands import Delete, DeletePrefix, Set
+from hraftd.raft.log import ENTRY_OVERHEAD
+from hraftd.server.snapshots.lifecycle import ENTRY_BYTES, SnapshotPolicy
 from tests.tools.servers import Group
 
 pytestmark = pytest.mark.medium
@@ -152,3 +153,19 @@ def test_snapshot_returns_to_one_chunk_at_a_time_after_a_burst() -> None:
     first, burst, *rest = batches
     assert (first, max(rest)) == (1, 1)
     assert 1 < burst < len(rest)
+
+
+@pytest.mark.parametrize("shortfall", [0, 1])
+def test_chunks_are_batched_once_the_log_has_grown_by_keep_up_bytes(shortfall) -> None:
+    command = encode_command(Delete("x" * 200_000))
+    growth = len(command) + ENTRY_OVERHEAD + ENTRY_BYTES
+    node = Node(tuning=Tuning(keep_up_bytes=growth + shortfall))
+    node.write(range(10_000))
+    node.group.ticks(40)
+    disk = node.group.disk("a")
+    disk.hold("snapshot")
+    node.server.take_snapshot()
+    node.group.settled(node.server.propose(command))
+    disk.finish("snapshot")
+    node.group.ticks(1)
+    assert (disk.waits("snapshot") > 1) == (shortfall == 0)

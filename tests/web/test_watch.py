@@ -619,6 +619,15 @@ class CutOffTests(SynchronousTestCase):
         assert (stream.code, stream.is_over) == (200, False)
 
     @pytest.mark.medium
+    def test_new_site_knows_at_once_that_its_node_is_cut_off(self) -> None:
+        self.lose_leader(CUT_OFF_SECONDS + 1)
+        gateway, server = OneNode(Clock()).gateway, self.group.servers["c"]
+        site = HttpSite(gateway, server, self.clock, load_etcd_api)
+        resumed = Stream(site, f"/watch?after={server.last_applied}")
+        self.clock.advance(0)
+        assert (resumed.code, resumed.is_over) == (200, True)
+
+    @pytest.mark.medium
     def test_etcd_watch_is_refused_on_an_isolated_node(self) -> None:
         cluster = Cluster()
         cluster.group.cut("c")

@@ -108,6 +108,11 @@ def test_restart_replaces_a_certificate_exactly_if_the_node_warns(
     assert EtcdPorts(settings_for(CLIENTS).etcd, Clock()).weaknesses() == []
 
 
+def test_operators_certificate_gets_no_advice_to_restart() -> None:
+    write(CA.issue(days=1))
+    assert EtcdPorts(settings_for(TLS).etcd, Clock()).weaknesses() == []
+
+
 def test_new_host_keeps_the_certificate_until_the_advice_is_followed() -> None:
     first = certificate_after_start()
     moved = CLIENTS.replace("//a:", "//moved:")

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import shutil
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
+from hraftd.kv.store import KeyValueStore
 from tests.etcd_api.etcd_files import database, key_value, log, position, restore
 from tests.node.joining.test_founders import Cluster, host_of
 
@@ -43,6 +45,13 @@ def test_only_a_restore_that_is_undone_is_reported(
             start_restored(cluster, names)
             cluster.until_published()
         assert not warnings()
+        # Without a write, the earlier restore has the same keys. That holds even if
+        # its snapshot, like those of 1.1.0, does not say where the history starts.
+        cluster.kill("a")
+        with patch.object(KeyValueStore, "history_start", None):
+            start_restored(cluster, "a")
+            cluster.until_published()
+            assert not warnings()
         cluster.write("c", "etcd/key/later")
         cluster.kill("a")
         start_restored(cluster, "a")
