@@ -10,14 +10,13 @@ from benchmarks.headline import headline
 from benchmarks.loads import GROUPS
 from benchmarks.report import as_rst
 from benchmarks.results import Results
-from hraftd import __version__
 from tests.project.pages import ROOT
 
 DOCS = ROOT / "docs" / "benchmarks"
 
 HINT = "run python -m benchmarks --report-only docs/benchmarks/results.json"
 
-#: The groups that the next release has to publish.
+#: The groups that have been added since the figures were published.
 NEW_GROUPS = ("overload",)
 
 
@@ -34,7 +33,7 @@ def test_published_results_cover_every_group_and_are_free_of_errors(
     assert saved.runs >= 3
     for name, group in GROUPS.items():
         is_published = any(saved.contenders(each.name) for each in group)
-        assert is_published or (name in NEW_GROUPS and ".dev" in __version__), name
+        assert is_published != (name in NEW_GROUPS), name
 
 
 @pytest.mark.medium
