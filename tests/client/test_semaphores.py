@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from hraftd import AsyncClient, Client
 from hraftd.client import LockLost, NotAcquired, Refused, Set
 from hraftd.client.transport.waiters import sleep
-from tests.client import A
+from tests.client import A, World
 from tests.client.test_lock_order import distant_client, record_requests
 from tests.client.test_locks import RealWorld, leave, take
 
@@ -255,6 +255,23 @@ def test_release_without_a_marker_leaves_a_longer_name_alone():
     assert keys(world) == others
 
 
+def test_release_leaves_an_ordinary_key_that_has_replaced_the_marker():
+    world = RealWorld()
+    holder = take(world, semaphore(world))
+    world.result_of(world.client.set("pool", "data"))
+    leave(world, holder)
+    assert keys(world) == ["pool"]
+
+
+def test_free_slot_takes_one_listing_and_one_attempt_and_is_chosen_at_random():
+    world, slots = RealWorld(), []
+    for held in [semaphore(world, 1000) for _ in range(3)]:
+        requests = record_requests(held._client)
+        slots.append(take(world, held).slot)
+        assert requests == ["/key", "/txn"]
+    assert max(slots) >= len(slots)
+
+
 def test_waiter_that_becomes_first_makes_no_attempt_while_all_slots_are_held():
     world = RealWorld()
     for _ in range(2):
@@ -319,6 +336,11 @@ def test_invalid_limit_is_rejected_at_once(limit):
     for limits in {"limit": limit}, {"limit": 1000, "previous_limit": limit}:
         with pytest.raises((TypeError, ValueError), match="limit must be"):
             client.semaphore("pool", ttl=9, **limits)
+
+
+def test_holder_must_be_a_string():
+    with pytest.raises(TypeError, match="a holder"):
+        World(A).client.semaphore("pool", 2, 9, holder=7)
 
 
 @pytest.mark.medium
