@@ -3,16 +3,17 @@
 import errno
 import json
 import os
-from contextlib import contextmanager
-from itertools import product
+from contextlib import contextmanager, nullcontext
+from itertools import pairwise, product
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest.mock import Mock
 from zlib import crc32
 
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.client import Closed, Refused, Unavailable
+from hraftd.client import Closed, Refused, Unavailable, mirror_files
 from hraftd.client.mirror_cache import MirrorCache
 from hraftd.client.mirror_files import MAX_OTHER_FILES, CacheFiles, State
 from hraftd.client.mirror_state import MirrorState
@@ -502,6 +503,70 @@ def test_read_only_directory_is_tried_rarely(tmp_path, monkeypatch):
         assert len(attempts) == 1
     world.pass_time(40, step=1)
     assert start_in_outage(tmp_path / "cache") == {"k": "29"}
+
+
+@pytest.mark.parametrize(
+    ("error", "has_new_keys", "pauses"),
+    [
+        (None, False, [1] * 200),
+        (OSError(), False, [2, 4, 8, 16, 32]),
+        (OSError(), True, [2, 4, 8, 16, 32, 64, 64]),
+    ],
+)
+def test_pauses_between_saves_grow_only_while_they_fail(error, has_new_keys, pauses):
+    files, clock, keys, times = Mock(), Clock(), MirrorState({}), []
+    cache, files.save.side_effect = MirrorCache(files, clock), error
+    for second in range(201):
+        cache.save(MirrorState({}) if has_new_keys else keys, "cluster", 1)
+        cache.flush()
+        times += [second] * (files.save.call_count - len(times))
+        clock.advance(1)
+    assert [later - earlier for earlier, later in pairwise(times)] == pauses
+
+
+def test_single_change_is_written_after_one_pause_even_after_a_failure(caplog):
+    files, clock = Mock(), Clock()
+    cache, files.save.side_effect = MirrorCache(files, clock), [OSError(), None] * 2
+    for writes, idle in enumerate((2, 0, 2, 0), 1):
+        cache.save(MirrorState({}), "cluster", writes)
+        clock.advance(0.25)
+        assert files.save.call_count == writes
+        clock.advance(idle)
+    assert caplog.text.count("cannot write") == 2
+
+
+def test_only_writer_never_reads_its_file_again(path, monkeypatch):
+    files, keys = CacheFiles(path, "k", [A]), {"k": "2"}
+    files.save({"k": "1"}, "cluster", 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(mirror_files, "_read", Mock(side_effect=AssertionError))
+        files.save(keys, "cluster", 2)
+        patch.setattr(files, "_write", Mock(side_effect=AssertionError))
+        files.save(keys, "cluster", 3)
+    assert start_in_outage(path) == keys
+
+
+@ROOT
+def test_files_of_another_user_are_neither_trusted_nor_replaced(path):
+    for each in CacheFiles(path, "k", [A])._paths():
+        each.write_bytes(path.read_bytes())
+        os.chown(each, 1234, -1)
+    with pytest.raises(Unavailable):
+        start_in_outage(path)
+    with pytest.raises(ValueError, match="belong to other users"):
+        save(path, "new", A)
+
+
+@pytest.mark.parametrize("required", [True, False])
+def test_only_an_optional_mirror_outlasts_a_rejection_without_a_cache(required):
+    world = World(A)
+    world[A].script.extend([HEAD, page("1")])
+    mirror = world.result_of(world.client.mirror("k", required=required).start())
+    world[A].otherwise = REJECTIONS["node"]
+    world[A].open[0].say("lost")
+    world.pass_time(5, step=0.25)
+    with pytest.raises(Refused) if required else nullcontext():
+        assert mirror == {"k": "1"}
 
 
 def test_other_files_are_neither_parsed_nor_warned_about(path, monkeypatch, caplog):
