@@ -3,11 +3,15 @@
 import gc
 from itertools import count
 from random import Random
+from unittest.mock import Mock
 
 import pytest
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, succeed
 
 from hraftd.client import Refused
+from hraftd.client.sse import Event
+from hraftd.client.streams.read_ahead import ReadAhead
+from hraftd.client.transport.bodies import READ_AHEAD
 from hraftd.common.tuning import Tuning
 from tests.client import HEAD, SILENT, A, FakeResponse, World, chunk
 from tests.client.test_locks import RealWorld
@@ -98,6 +102,22 @@ def test_program_is_not_blamed_for_changes_that_an_outage_has_cost(was_slow, cap
     unread = 0 if was_slow else KEYS
     assert [world.take().kind for _ in range(unread + 1)][-1] == "resync"
     assert "more slowly" not in caplog.text
+
+
+@pytest.mark.parametrize("is_key_long", [True, False])
+def test_short_listing_is_followed_by_a_fixed_amount_of_reading_ahead(is_key_long):
+    changes, feed = 10, Mock()
+    text = "x" * (READ_AHEAD // changes)
+    change = (
+        Event("delete", text, None, 1) if is_key_long else Event("set", "", text, 1)
+    )
+    feed.read.side_effect = [succeed([([change], 1)]) for _ in range(2 * changes)]
+    reader = ReadAhead(feed)
+    reader.limit_to([])
+    reader.start()
+    assert (feed.read.call_count, reader.has_overflowed) == (changes, True)
+    reader.limit_to([])
+    assert not reader.has_overflowed
 
 
 def listed(world, **options):
@@ -229,11 +249,15 @@ def test_waits_that_time_out_share_one_connection():
     assert (watch.take().value, len(world[A].asked)) == ("2", 1)
 
 
-def test_error_after_a_timeout_goes_to_the_next_wait():
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_error_after_an_abandoned_wait_goes_to_the_next_wait(is_cancelled):
     world = World(A)
     world[A].otherwise = SILENT
     watch = world.client.watch()
-    world.result_of(watch.arrived(0.1))
+    waiting = watch.arrived(0.1)
+    if is_cancelled:
+        waiting.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    world.result_of(waiting)
     world[A].open[0].say(FORBIDDEN)
     world.pass_time()
     with pytest.raises(Refused):

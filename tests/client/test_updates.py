@@ -1,6 +1,7 @@
 """Concurrent calls of ``update``, against a real node in memory."""
 
 from collections import Counter
+from functools import partial
 from itertools import pairwise
 
 import pytest
@@ -12,7 +13,7 @@ from twisted.internet.defer import (
     succeed,
 )
 
-from hraftd.client import Closed, PreconditionFailed, Unavailable
+from hraftd.client import Closed, PreconditionFailed, Unavailable, VersionedValue
 from hraftd.client.transport.waiters import sleep
 from hraftd.client.updates import Update
 from tests.client import A, World
@@ -102,6 +103,36 @@ def test_backoff_grows_in_proportion_to_an_attempt(work, counted):
     with pytest.raises(Unavailable, match="timed out updating"):
         world.result_of(updating, 1)
     assert world.clock.calls == []
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "lag", "expected"),
+    [
+        ("n", "next", 0, "next"),
+        ("n", "already seen", 1, "read"),
+        ("n", None, 0, "read"),
+        ("n2", "another key's", 0, "read"),
+    ],
+)
+def test_retry_uses_the_next_value_of_its_key_or_else_reads(key, value, lag, expected):
+    world, attempts, latency = RealWorld(), [], 0.1
+    other, session = world.other, world.client._session
+    rival = VersionedValue("rival", world.result_of(other.set("n", "rival")) + lag)
+    session.rng.uniform = min
+
+    async def replace(_, new, __):
+        attempts.append(new)
+        await sleep(world.clock, latency)
+        if len(attempts) == 1:
+            raise PreconditionFailed("the key has changed", rival)
+
+    def read(_):
+        return succeed(VersionedValue("read", 1))
+
+    write = other.delete if value is None else partial(other.set, value=value)
+    world.clock.callLater(2 * latency, write, key)
+    update = Update(session, "n", str, 60, read=read, replace=replace)
+    assert world.result_of(update.run(), 4.5 * latency).value == expected
 
 
 @pytest.mark.parametrize(("timeout", "turn"), [(1, 0.1), (60, 1)])
