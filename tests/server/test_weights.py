@@ -180,6 +180,55 @@ def test_trailing_log_is_as_long_as_the_options_say(policy, commands, lag, kept)
     assert status.snapshot_index + 1 - status.first_log_index == kept
 
 
+def leave_behind(group, lag):
+    """Write 30 entries of a kilobyte, of which c lacks the last few."""
+    for left in range(30, 0, -1):
+        if left == lag:
+            group.holds = lambda it: it.receiver == "c"
+        group.settled(group.leader().propose(b"%1000d" % 1))
+
+
+def trailing_entries(server):
+    status = server.status()
+    return status.snapshot_index + 1 - status.first_log_index
+
+
+@pytest.mark.parametrize(("threshold", "snapshot"), [(3000, 500), (500, 10_500)])
+def test_log_kept_for_a_slow_member_is_limited_in_size(threshold, snapshot):
+    """The limit is four times the threshold plus the snapshot: twelve entries."""
+    policy = SnapshotPolicy(8192, threshold, 5, 3500, expansion_factor=100)
+    group = three(lambda: Counter(snapshot), policy=policy)
+    group.settled(group.leader().take_snapshot())
+    leave_behind(group, 20)
+    group.settled(group.leader().take_snapshot())
+    # The oldest entry only supplies its term.
+    assert trailing_entries(group.leader()) == 12 - 1
+
+
+@pytest.mark.parametrize(("free_bytes", "kept"), [(None, 20), (10**6, 4)])
+def test_disk_that_fills_during_a_snapshot_keeps_nothing_for_a_slow_member(
+    free_bytes, kept
+):
+    group = three(policy=SnapshotPolicy(trailing_entries=5))
+    leader = group.leader()
+    leave_behind(group, 20)
+    group.disk("a").hold("snapshot")
+    taken = group.settled(leader.take_snapshot())
+    leader.free_disk_bytes = free_bytes
+    group.disk("a").release()
+    group.settled(taken)
+    assert trailing_entries(leader) == kept
+
+
+def test_no_op_that_changes_the_state_is_covered_by_one_snapshot():
+    group = three()
+    group.stores["c"].apply_no_op = lambda *_: True
+    group.settled(group.leader().transfer_leadership("b"))
+    group.ticks(5)
+    write(group, 3, 1)
+    assert [group.servers[name].snapshots_taken for name in "abc"] == [0, 0, 1]
+
+
 def test_snapshot_is_due_exactly_at_the_limit_on_weight():
     group = three()
     group.settled(group.leader().take_snapshot())
