@@ -97,6 +97,23 @@ def test_unused_recovery_of_a_lagging_node_is_older_than_its_waiting_member() ->
     assert (comparison.best(), comparison.at_risk("b")) == ("b", [])
 
 
+def test_recovery_whose_record_is_lost_proves_nothing() -> None:
+    recovered = FIRST.recover(Random(0))
+    forgetful = evolve(recovered, log=replace(recovered.log, recovered_from=()))
+    assert compare(a=FIRST, b=recovered).at_risk("b") == []
+    assert compare(a=FIRST, b=forgetful).at_risk("b") == ["a"]
+
+
+def test_recovery_of_a_restored_copy_is_not_preferred_to_the_original() -> None:
+    rng = Random(0)
+    backup = FIRST.write(rng)
+    end = Position(2, 5)
+    original = evolve(backup, log=replace(backup.log, end=end, committed=end))
+    copy = backup.write(rng)
+    recovered = copy.recover(rng).write(rng)
+    assert compare(a=copy, b=recovered, original=original).best() == "original"
+
+
 def test_higher_term_of_an_uncommitted_entry_proves_nothing() -> None:
     original = FIRST.write(Random(0))
     copy = evolve(FIRST, log=replace(FIRST.log, end=Position(9, 2)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import combinations, permutations, product
+from uuid import UUID
 
 import pytest
 from hypothesis import given
@@ -132,3 +133,13 @@ def test_any_text_from_a_peer_can_be_parsed_as_a_cluster_id(text: str) -> None:
 def test_cluster_id_survives_parsing(text: str) -> None:
     assert str(ClusterId.parse(text)) == text
     assert ClusterId.parse(text).is_pending == (text == PENDING)
+
+
+@pytest.mark.parametrize("version", [4, 5])
+@pytest.mark.parametrize("recovery", ["", ".1.5", ".1.5.1000.aa"])
+def test_cluster_counts_as_imported_until_it_is_recovered(
+    version: int, recovery: str
+) -> None:
+    """An import derives the id from the data, whereas a founder draws it at random."""
+    cluster = ClusterId.parse(f"{UUID(int=2**128 // 3, version=version)}{recovery}")
+    assert cluster.is_imported == (version == 5 and not recovery)

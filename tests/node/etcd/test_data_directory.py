@@ -17,6 +17,7 @@ from attrs import evolve
 
 from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.etcd.translation import EtcdOptions
+from hraftd.kv.indexes import MAX_BUMPED_INDEX
 from hraftd.node.etcd.data_directory import prepare_data_directory
 from hraftd.node.listening import CannotStart
 from hraftd.node.recovery import stopped_node
@@ -252,3 +253,28 @@ def test_log_that_was_restored_elsewhere_is_moved_into_the_directory() -> None:
     elsewhere.rename(target)
     start()
     assert served() == "v"
+
+
+@pytest.mark.parametrize(
+    ("revision", "is_bumped", "is_refused"),
+    [
+        (MAX_BUMPED_INDEX - 1, True, False),
+        (MAX_BUMPED_INDEX, True, True),
+        # No other restore of this snapshot would be lower.
+        (MAX_BUMPED_INDEX, False, False),
+    ],
+)
+def test_only_a_bump_is_refused_for_too_high_a_revision(
+    revision: int, is_bumped: bool, is_refused: bool
+) -> None:
+    written = 5 if is_bumped else revision
+    items, meta = {position(written): key_value(b"k", written, b"v")}, {}
+    if is_bumped:
+        items[position(revision)] = b""
+        meta[b"scheduledCompactRev"] = position(revision)
+    restore(DATA, database(key=items, meta=meta), log(ALONE))
+    if is_refused:
+        assert "a smaller --bump-revision" in refusal()
+    else:
+        start()
+        assert served() == "v"

@@ -19,6 +19,7 @@ from hraftd.security.diagnosis import try_handshake
 from hraftd.security.own_certificates import OwnCertificates
 from tests.cli.test_etcd_flags import PEER_TLS, TLS, settings_for, warnings_for
 from tests.node.etcd.test_etcd_certificates import CA, PEERS, warnings_at_start, write
+from tests.node.test_history_start import Nodes
 
 pytestmark = pytest.mark.medium
 
@@ -121,6 +122,22 @@ def test_new_host_keeps_the_certificate_until_the_advice_is_followed() -> None:
     CERTIFICATE.unlink()
     assert "created the certificate" in warnings_at_start(moved)
     assert "not valid" not in warnings_at_start(moved)
+
+
+def test_peer_that_has_moved_needs_no_new_certificate() -> None:
+    warnings_at_start(LINKS)
+    [warning] = warnings_at_start(LINKS.replace("//b:", "//moved:")).splitlines()
+    assert "authenticates nobody" in warning
+
+
+def test_status_has_the_warnings_about_certificates(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes = Nodes(tmp_path, "a")
+    nodes.boot()
+    monkeypatch.setattr(EtcdPorts, "weaknesses", lambda _: ["it expires"])
+    assert "it expires" in nodes.succeed("GET /status").content["weaknesses"]
+    nodes.kill("a")
 
 
 def test_unwritable_directory_is_reported() -> None:

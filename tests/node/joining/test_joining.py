@@ -257,6 +257,23 @@ class BootstrapTests(SynchronousTestCase):
         for server in self.group.servers.values():
             assert "Start this node with --join old:1." in server.status().waits_for
 
+    @pytest.mark.medium
+    def test_node_that_a_recovered_cluster_expects_does_not_miss_its_founder(
+        self,
+    ) -> None:
+        """The advice to restart the founder would lead to an empty cluster."""
+        for server_id in "abc":
+            self.start(server_id, join="abc")
+        b, c = (self.group.servers[name] for name in "bc")
+        self.until(lambda: {node_of(it.founder or "") for it in (b, c)} == {"a"})
+        self.lose("a")
+        survey = Survey(self.group.clock, self.network.agent, recovered_at="old:1")
+        Deferred.fromCoroutine(survey.statuses_of(["b:11000"]))
+        self.network.settle(*[0.25] * round(4 * (FOUNDER_TIMEOUT + 5)))
+        assert "--join old:1" in b.status().waits_for
+        assert "restart a; " not in b.status().waits_for
+        assert "restart a; " in c.status().waits_for
+
     def test_node_that_expects_no_other_forms_its_cluster_at_once(self) -> None:
         self.start("a", expect=1, join="a")
         self.network.settle(*[LISTEN_SECONDS / 30] * 20)

@@ -166,6 +166,18 @@ def test_recovered_node_announces_itself_often_until_it_has_company(
 
 
 @pytest.mark.medium
+def test_node_that_was_removed_from_a_recovered_cluster_still_finds_another() -> None:
+    cluster = Cluster()
+    assert cluster.ask("a", "DELETE", "/nodes/a").code == 200
+    server = cluster.group.servers["a"]
+    server._identity.cluster_id += RECOVERY
+    respond(cluster, "x:1", SECOND)
+    start_check(cluster, "x:1")
+    next_check(cluster)
+    assert ("x:1",) in [it.addresses for it in server.other_clusters]
+
+
+@pytest.mark.medium
 def test_connected_members_are_not_asked_and_a_stop_cancels_the_check() -> None:
     cluster, agent = Cluster(), SilentAgent()
     check = start_check(cluster, "a:11000", "b:11000", "c:11000", "x:1", agent=agent)
