@@ -335,3 +335,12 @@ def test_older_snapshot_makes_earlier_indexes_old_only_after_a_break(origin):
     assert (attempts.renew("new", index - 1) is None) == has_break
     assert attempts.seconds_unbroken(index) == inf
     assert (attempts.seconds_unbroken(index - 1) < inf) == has_break
+
+
+@pytest.mark.medium
+def test_leader_keeps_a_bounded_number_of_recent_keys():
+    recent = 4
+    writes = Writes("a", Tuning(recent_entries=recent))
+    writes.fill("a", 5 * recent)
+    attempts = writes.cluster.machines["a"].running.gateway.attempts
+    assert len(attempts._recent) == recent + 1
