@@ -14,9 +14,10 @@ from twisted.web.resource import Resource
 from twisted.web.server import Site
 
 from hraftd import __version__
+from hraftd.cli.arguments.parsing import read_options
 from hraftd.cli.client.authorities import missed_steps
 from hraftd.cli.client.members import _ago, _explain_no_tolerance, _member_warnings
-from hraftd.cli.client.survey import Survey
+from hraftd.cli.client.survey import Survey, lacks_leader
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
 from hraftd.client import OutcomeUnknown, Unavailable
 from hraftd.client.transport.transport_errors import NotSent
@@ -165,6 +166,46 @@ def test_stray_recovery_does_not_hide_a_majority_with_a_leader(
     assert re.match(rf"Cluster {cluster}\nLeader: node[12], .*; 2 of 3 members", said)
     assert "first back up node0:" in said
     assert "out of date" not in said
+
+
+def test_status_finds_the_former_members_that_an_endpoint_lists() -> None:
+    shell = Shell()
+    recover_node0(shell)
+    shell.group.cut("node1")
+    shell.group.ticks(200)
+    ran = shell.run("status --json --endpoint localhost:11000,localhost:11002")
+    [former] = json.loads(ran.out)["other_clusters"]
+    assert former["addresses"] == ["localhost:11001", "localhost:11002"]
+
+
+@pytest.mark.parametrize("rival", ["cut off", "recovered"])
+def test_status_with_a_leader_advises_to_continue_from_a_node_that_follows_it(
+    rival: str,
+) -> None:
+    """The rival has the longest log, but the advice must not stop the cluster."""
+    shell = Shell()
+    status = json.loads(shell.run("status --json").out)["members"][2]["status"]
+    status["log"]["end"][1] += 5
+    status["log"]["committed"] = status["log"]["end"]
+    recovered = status | {"cluster": f"{status['cluster']}.1.5.1000.aa"}
+    if rival == "cut off":
+        recovered["leader"] = status["leader"] = None
+    for address, own in ("recovered:1", recovered), ("cut:1", status):
+        shell.network.sites[address] = site = Site(_Stale(own))
+        site.timeOut = None
+    other = "cut:1" if rival == "cut off" else "localhost:11001"
+    said = shell.run(f"status --endpoint localhost:11000,recovered:1,{other}").out
+    assert "\nTo continue from node0: " in said
+
+
+@pytest.mark.parametrize(("timeout", "seconds"), [(0.5, 0.5), (60, 2)])
+def test_search_for_a_leader_after_a_timeout_is_brief(
+    timeout: float, seconds: float
+) -> None:
+    client = Mock(status=Mock(return_value=fail(Unavailable("timed out"))))
+    options = read_options("transfer", [f"--timeout={timeout}", "--endpoint=a:1"])
+    assert Deferred.fromCoroutine(lacks_leader(client, options)).result is False
+    assert client.status.call_args.kwargs["timeout"] == seconds
 
 
 def test_status_does_not_take_the_leader_of_a_new_cluster_for_its_own() -> None:
