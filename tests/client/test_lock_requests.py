@@ -87,6 +87,14 @@ def test_refusal_is_retried_only_once_and_only_if_the_queue_may_be_its_cause(
         world.result_of(world.client.lock("job", 9).acquire(), 0.1)
 
 
+def test_uncontended_lock_takes_one_request_to_release():
+    world = RealWorld()
+    lock = take(world, world.client.lock("job", 60))
+    requests = record_requests(world.client)
+    leave(world, lock)
+    assert requests == ["/txn"]
+
+
 def test_free_lock_is_taken_by_a_program_that_may_not_join_its_queue():
     reserved = {"index": 6, "ran": "else", "results": [{"value": None}]}
     refusal = FakeResponse(403, {"error": "not allowed"})
@@ -181,6 +189,52 @@ def test_waiters_that_move_up_make_no_attempt_while_the_lock_is_held():
     waiting[1].cancel()
     world.pass_time(2 * lock_queue._HANDOVER)
     assert "/txn" not in third
+
+
+def test_waiter_that_gives_up_changes_nobodys_place():
+    world = RealWorld()
+    holder = take(world, world.client.lock("job", 60))
+    # The second waiter is slow, so it would lose a race.
+    locks = [distant_client(world, it).lock("job", 60) for it in (0, 0.03, 0, 0, 0)]
+    waiting = []
+    for lock in locks:
+        waiting.append(lock.acquire().addErrback(lambda _: None))
+        world.pass_time(0.15, step=0.01)
+    first = queue(world)[0]
+    waiting[2].cancel()
+    world.pass_time(0.1, step=0.01)
+    assert queue(world)[0] == first
+    for lock in locks[:2]:
+        leave(world, holder)
+        world.until(lambda lock=lock: lock.is_held, 0.1)
+        holder = lock
+
+
+def test_foremost_waiter_looks_at_the_lock_even_if_its_group_renews_its_entry():
+    world = RealWorld()
+    holder = take(world, world.client.lock("job", 60))
+    watch = world.other.watch
+    world.other.watch = lambda _, **options: watch("another prefix", **options)
+    foremost = world.other.lock("job", 3).acquire()
+    world.pass_time(0.1)
+    world.other.lock("job", 1).acquire()
+    world.pass_time(0.1)
+    leave(world, holder)
+    assert world.result_of(foremost, 1)
+
+
+def test_waiters_of_one_client_check_a_stalled_queue_only_once():
+    world = RealWorld()
+    holder = take(world, world.client.lock("job", 60))
+    add_dead_waiter(world, "job")
+    leave(world, holder)
+    world.other.lock("job", 1).acquire()
+    world.pass_time(0.1)
+    requests = record_requests(world.other)
+    for _ in range(3):
+        world.other.lock("job", 60).acquire()
+    world.pass_time(0.7 * lock_queue._GRACE)
+    assert set(requests) == {"/txn"}
 
 
 def test_roll_call_allows_more_time_in_a_longer_queue_but_at_most_a_renewals():

@@ -4,12 +4,14 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd import AsyncClient, Client
 from hraftd.client import LockLost, NotAcquired, Refused, Set
+from hraftd.client.locking.keepalive import MARKER
 from hraftd.client.transport.waiters import sleep
 from tests.client import A, World
 from tests.client.test_lock_order import distant_client, record_requests
@@ -255,12 +257,15 @@ def test_release_without_a_marker_leaves_a_longer_name_alone():
     assert keys(world) == others
 
 
-def test_release_leaves_an_ordinary_key_that_has_replaced_the_marker():
+@pytest.mark.parametrize("left", [[], ["pool"]])
+def test_release_leaves_whatever_has_replaced_the_marker(left):
     world = RealWorld()
     holder = take(world, semaphore(world))
-    world.result_of(world.client.set("pool", "data"))
+    world.result_of(world.client.delete("pool"))
+    if left:
+        world.result_of(world.client.set("pool", "data"))
     leave(world, holder)
-    assert keys(world) == ["pool"]
+    assert keys(world) == left
 
 
 def test_free_slot_takes_one_listing_and_one_attempt_and_is_chosen_at_random():
@@ -270,6 +275,23 @@ def test_free_slot_takes_one_listing_and_one_attempt_and_is_chosen_at_random():
         slots.append(take(world, held).slot)
         assert requests == ["/key", "/txn"]
     assert max(slots) >= len(slots)
+
+
+def test_attempts_keep_to_one_slot_since_a_lost_one_may_still_take_it():
+    world = RealWorld()
+    world.result_of(world.client.set("pool", f"{MARKER}(limit 5)"))
+    transact = world.other.transact = Mock(wraps=world.other.transact)
+    take(world, world.other.semaphore("pool", 1000, 60))
+    first, *later = (call.args[0][0].key for call in transact.call_args_list)
+    assert set(later) == {first}
+
+
+def test_refusal_that_is_not_about_space_is_raised_at_once():
+    world = RealWorld()
+    transact = world.other.transact = Mock(side_effect=Refused("wrong password", 401))
+    with pytest.raises(Refused):
+        take(world, world.other.semaphore("pool", 2, 60))
+    assert transact.call_count == 1
 
 
 def test_waiter_that_becomes_first_makes_no_attempt_while_all_slots_are_held():
