@@ -72,3 +72,15 @@ def test_every_item_leaves_once_and_ordered_flows_keep_their_order():
     for flow in range(4):
         order = [it for it in served if it[0] == flow]
         assert (order == sorted(order)) == (flow < 2)
+
+
+def test_flow_owes_nothing_for_the_time_when_it_was_alone():
+    queue = FairQueue()
+    for _ in range(50):
+        queue.add(object(), "early")
+    queue.add("last", "early")
+    for _ in range(50):
+        queue.pop()
+    for number in range(50):
+        queue.add(number, "late")
+    assert "last" in drain(queue)[:2]
