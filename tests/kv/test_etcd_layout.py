@@ -7,13 +7,13 @@ from msgspec.structs import asdict, replace
 
 from hraftd.etcd_api.grpc.messages import encode_keys
 from hraftd.etcd_api.protobuf import CLASSES
-from hraftd.kv.etcd.layout import KeyValue, name_of, revisions_in
+from hraftd.kv.etcd.layout import KeyValue, name_of, revisions_in, written
 from hraftd.kv.records import record_of
 
 INDEX = 70_000
 
 #: Anything can be stored through hraftd's own API, so many of these are malformed.
-VALUES = ["", *("v" * size for size in (127, 128, 16_383, 16_384))]
+VALUES = ["", "0 ", *("v" * size for size in (127, 128, 16_383, 16_384))]
 VALUES += [
     f"{created} {version} {lease} {rest}"
     for created, version, lease, rest in product(
@@ -55,5 +55,13 @@ def test_revisions():
 def test_revisions_of_records_that_are_all_alike():
     """No unusual record is among them, which would rule out the bulk method."""
     for record, each in zip(RECORDS, one_by_one(), strict=True):
-        expected = [each.create_revision] * 3, [each.mod_revision] * 3
-        assert revisions_in([record] * 3, signed=True) == expected
+        for count in 1, 3:
+            expected = [each.create_revision] * count, [each.mod_revision] * count
+            assert revisions_in([record] * count, signed=True) == expected
+
+
+def test_revisions_of_a_lock_queue_are_not_read_one_by_one(monkeypatch):
+    monkeypatch.delattr("hraftd.kv.etcd.layout.unpack_index")
+    indexes = [5, 6, 7]
+    records = [record_of(index, written(b"", 0, 1, 2**60)) for index in indexes]
+    assert revisions_in(records, signed=True) == (indexes, indexes)

@@ -6,9 +6,9 @@ import pytest
 
 from hraftd.common.steps import run_to_completion
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Timestamped
+from hraftd.kv.commands import Set, Timestamped
 from hraftd.kv.etcd.commands import EtcdCommand, evaluate
-from hraftd.kv.etcd.layout import LEASES, name_of
+from hraftd.kv.etcd.layout import LEASES, name_of, written
 from hraftd.kv.etcd.leases import expire
 from hraftd.kv.etcd.requests import (
     Compare,
@@ -56,12 +56,12 @@ def view():
     )
     for index, request in enumerate(requests, 1):
         store.apply(index, encode_command(Timestamped(0, EtcdCommand.of(request))))
-    return lambda limit=inf, is_bulk=False: View(
+    return lambda limit=inf, is_bulk=False, step=STEP: View(
         store.etcd_state,
         index,
         index + 1,
         limit,
-        STEP,
+        step,
         get_all=store.etcd_state.get_all if is_bulk else None,
     )
 
@@ -84,6 +84,39 @@ def test_request_with_many_keys_takes_many_steps(view):
 
 def test_sort_by_revision_takes_a_step_for_each_run_of_keys(view):
     assert len([*evaluate(view(), FIRST, None)]) >= len(KEYS) // view().bulk_step > 1
+
+
+def test_sort_by_revision_handles_more_keys_in_a_step_than_other_sorts(view):
+    by_version = Range(*ALL, limit=1, sort_order="ASCEND", sort_target="VERSION")
+    assert not [*evaluate(view(step=len(KEYS) - 1), FIRST, None)]
+    assert [*evaluate(view(step=len(KEYS) - 1), by_version, None)]
+
+
+def test_command_can_read_a_revision_since_which_nothing_has_changed(view):
+    requests = Range(*ALL), Range(*ALL, revision=view().revision)
+    now, then = (run_to_completion(evaluate(view(), it, None)) for it in requests)
+    assert now == then
+
+
+@pytest.mark.parametrize("is_full_etcd", [False, True])
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize("size", [1023, 1024])
+def test_bulk_reads_agree_with_single_reads(is_full_etcd, is_deleted, size):
+    """Wire version 4 knows no negative leases, and each kilobyte counts as work."""
+    store, names = KeyValueStore(), [*map(name_of, KEYS[:2])]
+    value = written(b"", 0, 1, -7).ljust(size)
+    store.apply(1, encode_command(Set(tuple((name, value) for name in names))))
+    state = store.etcd_state
+    bulk, single = (
+        View(state, 1, 2, inf, STEP, is_full_etcd=is_full_etcd, get_all=state.get_all)
+        for _ in range(2)
+    )
+    bulk.records(names, None)
+    leases = [single.key_value(name).lease for name in names]
+    assert bulk._examined == single._examined
+    if is_deleted:
+        bulk.changes[names[0]] = leases[0] = None
+    assert bulk.leases_of(names) == leases
 
 
 @pytest.mark.parametrize("due", [[f"{LEASES}1"], [*map(name_of, KEYS)]])
