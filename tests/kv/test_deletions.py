@@ -22,3 +22,5 @@ def test_churn_under_some_prefixes_does_not_concern_their_siblings():
     for before, key in enumerate(keys):
         span = span_of(key, b"")
         assert deletions.since(span, before) or not deletions.is_complete(span, before)
+    # A range that contains a summarized prefix is in doubt too.
+    assert not deletions.is_complete(span_of(b"/", b"0"), 0)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from msgspec import msgpack
 
 from hraftd.kv.codec import encode_command, weight_of
 from hraftd.kv.codec.weights import share_of_batch
@@ -74,6 +75,12 @@ def test_weight_follows_the_parts_and_not_the_values(kind):
 
 def test_each_of_a_few_shared_puts_counts():
     assert weight_of(encode_command(COMMANDS["shared puts"](3, ""))) == 3
+
+
+def test_malformed_batch_without_writes_still_counts():
+    batch = COMMANDS["shared puts"](3, "")
+    writes, none = msgpack.encode(batch.command.commands), msgpack.encode([])
+    assert weight_of(encode_command(batch).replace(writes, none)) == 1
 
 
 def test_shares_of_writes_add_up_to_their_batch_and_their_keys():
