@@ -171,6 +171,19 @@ def test_auto_tls_does_not_replace_half_of_a_given_pair(flag: str) -> None:
         settings_for(f"{line} {flag}")
 
 
+@pytest.mark.parametrize("flag", ["", "--auto-tls", "--peer-auto-tls"])
+def test_validity_is_ignored_only_without_a_self_signed_certificate(flag: str) -> None:
+    _, warning = warnings_for(f"--self-signed-cert-validity=2 {flag}")
+    assert ("--self-signed-cert-validity is ignored" in warning) == (not flag)
+
+
+@pytest.mark.parametrize("text", ["7", "log-format", "[log-format]"])
+def test_configuration_file_must_be_a_mapping(text: str) -> None:
+    Path("f").write_text(text)
+    with pytest.raises(FlagError, match="--config-file"):
+        settings_for("--config-file f")
+
+
 def test_log_format_has_the_names_of_etcd() -> None:
     assert options_for("--log-format=json").log_format is as_json
     assert options_for("--log-format=console").log_format is as_text

@@ -188,6 +188,7 @@ def test_status_with_a_leader_advises_to_continue_from_a_node_that_follows_it(
     status["log"]["end"][1] += 5
     status["log"]["committed"] = status["log"]["end"]
     recovered = status | {"cluster": f"{status['cluster']}.1.5.1000.aa"}
+    recovered["log"] = status["log"] | {"recovered_from": [status["log"]]}
     if rival == "cut off":
         recovered["leader"] = status["leader"] = None
     for address, own in ("recovered:1", recovered), ("cut:1", status):
@@ -373,6 +374,12 @@ def test_status_reports_a_step_that_all_nodes_have_missed(
     # Without the key, it is a client's directory.
     (tmp_path / "ca.key").unlink()
     assert warnings("old") == []
+
+
+def test_status_check_fails_if_all_nodes_have_missed_a_step(monkeypatch: Any) -> None:
+    monkeypatch.setattr("hraftd.cli.client.members.missed_steps", lambda *_: ["copy"])
+    ran = Shell().run("status --check")
+    assert (ran.status, ran.err.endswith("the check failed: copy")) == (FAILED, True)
 
 
 def test_status_waits_only_two_seconds_for_a_hanging_member() -> None:
