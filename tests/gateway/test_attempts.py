@@ -316,13 +316,15 @@ def test_leader_whose_object_is_held_back_still_accepts_calls():
         assert calls.ask("b", f"{number}{padding}", calls.index("b")) == "ran"
 
 
-@pytest.mark.parametrize("origin", ["founded", "restored", "imported"])
+@pytest.mark.parametrize("origin", ["founded", "restored", "imported", "recovered"])
 def test_older_snapshot_makes_earlier_indexes_old_only_after_a_break(origin):
-    """Snapshots of 1.1.0 do not say where a restore or an import has continued."""
+    """Snapshots of 1.1.0 do not say where the history has continued after a break."""
     node, has_break = OneNode(Clock()), origin != "founded"
     index = node.gateway.applied_index
     node.store.history.forget()
     node.store._contents.history_start = None
+    if origin == "recovered":
+        node.server._identity.cluster_id += f".1.1.{index}.aa"
     with (
         patch.object(KeyValueStore, "was_restored", origin == "restored"),
         patch.object(ClusterId, "is_imported", origin == "imported"),
