@@ -229,6 +229,18 @@ def test_no_op_that_changes_the_state_is_covered_by_one_snapshot():
     assert [group.servers[name].snapshots_taken for name in "abc"] == [0, 0, 1]
 
 
+def test_former_leader_survives_a_truncation_that_shortens_its_log():
+    group = three()
+    group.cut("a")
+    for _ in range(10):
+        group.servers["a"].propose(b"1000").addErrback(lambda _: None)
+    group.until(lambda: group.servers["b"].leads or group.servers["c"].leads)
+    group.heal()
+    group.ticks(40)
+    write(group, 1, 1)
+    assert (group.stores["a"].total, group.failures) == (1, [])
+
+
 def test_snapshot_is_due_exactly_at_the_limit_on_weight():
     group = three()
     group.settled(group.leader().take_snapshot())
