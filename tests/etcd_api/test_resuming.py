@@ -232,6 +232,27 @@ class ResumingTests(WithNode):
             stream = self.watch(key=b64("a"), start_revision=start, prev_kv=True)
             assert self.seen(stream) == expected
 
+    def test_no_watch_gets_part_of_a_revision_that_lacks_a_previous_value(self) -> None:
+        fields = {"key": b64("a"), "range_end": b64("b"), "prev_kv": True}
+        self.put("a2")
+        streams = [self.watch(**fields) for _ in range(3)]
+        for stream in streams:
+            stream.pause()
+        self.put("a0")
+        self.response_to(
+            "kv/txn", success=[{"request_put": kv(f"a{it}")} for it in "12"]
+        )
+        revision = self.revision()
+        undo = self.node.store.undo
+        undo._records.clear()
+        for change in (revision - 1, KEYS + "a0"), (revision, KEYS + "a1"):
+            undo.save_one(*change, None)
+        for stream in streams:
+            stream.resume()
+        for stream in streams:
+            assert self.seen(stream) == ["PUT", "cancelled"]
+            assert int(results(stream)[-1]["compact_revision"]) == revision + 1
+
     def test_headers_revision_stays_readable_after_a_restart_and_a_write(self) -> None:
         revision = self.put("a")
         self.response_to("lease/grant", TTL=60)
@@ -296,6 +317,15 @@ class ResumingTests(WithNode):
         stream = self.watch(key=b64("a"), start_revision=start, progress_notify=True)
         self.clock.pump([ALIVE_SECONDS, 0])
         assert len(results(stream)) == 1
+
+    def test_watch_waits_for_its_start_through_keepalives_and_snapshots(self) -> None:
+        start = self.put("a") + 10
+        stream = self.watch(key=b64("a"), start_revision=start)
+        self.clock.pump([ALIVE_SECONDS, 0])
+        self.reload()
+        while self.put("a") < start:
+            assert self.seen(stream) == []
+        assert self.seen(stream) == ["PUT"]
 
     def test_watch_is_cancelled_if_a_key_came_and_went(self) -> None:
         start = self.put("a")
