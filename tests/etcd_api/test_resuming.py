@@ -111,6 +111,10 @@ class ResumingTests(WithNode):
             self.seen(self.watch(key=b64("a"), range_end=b64("b"), start_revision=2))
             assert counts == expected
             counts.clear()
+        # The size of the previous values is not known in advance.
+        span = {"key": b64("a"), "range_end": b64("b")}
+        self.seen(self.watch(**span, start_revision=2, prev_kv=True))
+        assert counts == [1] * 6
 
     def test_rebuilt_changes_wait_for_room_and_for_their_client(self) -> None:
         budget = self.node.site.output_budget
@@ -147,6 +151,18 @@ class ResumingTests(WithNode):
         stream.lose()
         self.node.store.history.forget()
         assert self.seen(self.watch(**fields)) == ["cancelled"]
+
+    def test_slow_replay_also_gets_what_a_second_snapshot_has_hidden(self) -> None:
+        budget = self.node.site.output_budget
+        self.response_to("kv/put", **kv("a1", "v" * budget.small_bytes))
+        self.reload()
+        budget.add(budget.limit)
+        stream = self.watch(key=b64("a"), range_end=b64("b"), start_revision=2)
+        self.put("a2")
+        self.reload()
+        assert self.seen(stream) == []
+        budget.add(-budget.limit)
+        assert self.seen(stream) == ["PUT", "PUT"]
 
     def test_watch_lets_go_of_its_walk_once_it_has_caught_up(self) -> None:
         self.node = OneNode(self.clock, Tuning(recent_walks=0))
@@ -522,11 +538,16 @@ def test_forgotten_deletions_cast_doubt_on_a_range_but_not_on_an_existing_key() 
             first_changes(span_of(b"a1", b""))
 
 
+def put_each(store: KeyValueStore, keys: str, first: int = 1) -> None:
+    """Put one key in each revision, from the first."""
+    for index, key in enumerate(keys, first):
+        request = Put(key.encode())
+        store.apply(index, encode_command(Timestamped(0, EtcdCommand.of(request))))
+
+
 def test_watches_of_a_range_share_a_walk_that_visits_only_later_changes() -> None:
     store = KeyValueStore(Tuning(etcd_step_keys=2))
-    for index, key in enumerate(b"abcd" * 3, 1):
-        request = Put(bytes([key]))
-        store.apply(index, encode_command(Timestamped(0, EtcdCommand.of(request))))
+    put_each(store, "abcd" * 3)
     walks, span = SharedWalks(store), span_of(b"a", b"z")
 
     def steps(after: int) -> int:
@@ -534,3 +555,34 @@ def test_watches_of_a_range_share_a_walk_that_visits_only_later_changes() -> Non
 
     # A step visits two keys or changes. A walk also serves all later revisions.
     assert [*map(steps, (9, 9, 11, 8, 4, 8))] == [3, 0, 0, 4, 6, 0]
+
+
+def test_watch_that_joins_a_walk_finishes_it_even_if_the_first_has_left() -> None:
+    store = KeyValueStore(Tuning(etcd_step_keys=1))
+    put_each(store, "abcd")
+    walks, span = SharedWalks(store), span_of(b"a", b"z")
+    first = walks.find(span, 1, 4)
+    next(first)
+    first.close()
+    walk = run_to_completion(walks.find(span, 1, 4))
+    assert [index for [(index, *_)] in walk.rebuild_range(2, 4)] == [2, 3, 4]
+
+
+def test_walk_is_not_repeated_for_a_watch_that_it_cannot_help() -> None:
+    store = KeyValueStore()
+    put_each(store, "aabaa")
+    store.undo._records.clear()
+    walks, span = SharedWalks(store), span_of(b"a", b"z")
+    first = run_to_completion(walks.find(span, 4, 5))
+    for after in range(1, 4):
+        assert run_to_completion(walks.find(span, after, 5)) is first
+        assert first.unchanged_until(after) == after
+
+
+def test_walk_skips_no_change_to_a_key_that_it_has_already_passed() -> None:
+    store = KeyValueStore(Tuning(etcd_step_keys=1))
+    put_each(store, "abz")
+    steps = SharedWalks(store).find(span_of(b"a", b"c"), 2, 3)
+    next(steps)
+    put_each(store, "ab", 4)
+    assert run_to_completion(steps).unchanged_until(2) == 3

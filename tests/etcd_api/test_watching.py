@@ -39,6 +39,21 @@ class WatchTests(WithNode):
         assert (event["type"], event["kv"]["key"]) == ("DELETE", b64("m1"))
         assert event["kv"]["mod_revision"] == second["header"]["revision"]
 
+    def test_watch_gets_exactly_the_keys_in_its_range(self) -> None:
+        keys = ["a", "m", "ma", "n", "z"]
+        expected = {
+            ("m", ""): ["m"],
+            ("m", "n"): ["m", "ma"],
+            ("ma", "z"): ["ma", "n"],
+            ("m", "\0"): keys[1:],
+            ("\0", "\0"): keys,
+        }
+        streams = [self.watch(key=b64(it), range_end=b64(end)) for it, end in expected]
+        self.response_to("kv/txn", success=[{"request_put": kv(it)} for it in keys])
+        for stream, watched in zip(streams, expected.values(), strict=True):
+            [_, message] = results(stream)
+            assert [it["kv"]["key"] for it in message["events"]] == [*map(b64, watched)]
+
     def test_large_change_of_an_unwatched_key_needs_no_room(self) -> None:
         budget = self.node.site.output_budget
         stream = self.watch(key=A)
