@@ -1,11 +1,16 @@
 """Which requests a busy node queues, and which it refuses without parsing them."""
 
-import pytest
+import json
 
+import pytest
+from twisted.internet.defer import Deferred
+
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.overload.flood import CROWD
 from hraftd.overload.write_queue import SMALL_BYTES
 from hraftd.web.connections.channel import BUFFER_BYTES, Flow
 from hraftd.web.fast_path.dispatch import SMALL_BODY_BYTES
+from tests.node.test_churn import Node
 from tests.overload.test_flood import StalledNode
 from tests.web import received
 
@@ -26,6 +31,58 @@ def test_only_a_small_body_is_parsed_before_it_is_admitted(path):
     for length, expected in (SMALL_BYTES, [400]), (SMALL_BYTES + 1, []):
         assert codes(node.begin(request(f"POST {path}", length))[1]) == expected
     assert node.site.write_queue.waiting == 1
+
+
+def fill_window(node):
+    """Return a command that leaves no room for writes until it is given a result."""
+    return node.site._gateway._window.track(10**6, 0, Deferred())
+
+
+def padded(content, length):
+    return json.dumps(content).ljust(length)
+
+
+@pytest.mark.parametrize("length", [SMALL_BYTES, SMALL_BYTES + 1])
+@pytest.mark.parametrize(
+    ("line", "content"),
+    [
+        ("PUT /key/k", "v"),
+        ("POST /key", {"k": "v"}),
+        ("POST /txn", {"then": [{"delete": "k"}]}),
+        ("DELETE /key?prefix=k", None),
+    ],
+)
+def test_write_of_any_kind_and_size_waits_for_room(line, content, length):
+    node = Node()
+    command, (_, transport) = fill_window(node), node.connection
+    node.send(line, padded(content, length) if content else "")
+    assert (codes(transport), node.site.write_queue.waiting) == ([], 1)
+    command.callback(None)
+    node.clock.pump([0.025] * 4)
+    assert codes(transport) == [200]
+
+
+def test_long_write_is_not_queued_again_after_it_has_been_parsed():
+    node = Node()
+    channel, transport = node.connection
+    body = json.dumps({f"{it:04}": "v" * 100 for it in range(1000)})
+    assert len(body) > DEFAULT_TUNING.large_body_bytes
+    channel.dataReceived(request("POST /key", len(body))[: -len(body)] + body.encode())
+    node.clock.advance(0)
+    assert node.site.write_queue._parsing
+    fill_window(node)
+    node.clock.pump([0.025] * 40)
+    assert codes(transport) == [200]
+
+
+def test_renewals_do_not_starve_the_writes_that_they_overtake():
+    node = StalledNode()
+    _, transport = node.begin(request("DELETE /key/other"))
+    node.clock.pump([0.025] * 4)
+    assert codes(transport) == []
+    node.ask("PATCH /key/k?ttl=9")
+    node.clock.pump([0.025] * 4)
+    assert codes(transport) == [200]
 
 
 @pytest.mark.parametrize("waiting", [CROWD - 1, CROWD])
@@ -83,6 +140,15 @@ def test_request_waits_with_its_kind_until_its_client_leaves(line, flow, leave):
         node.clock.advance(seconds)
         getattr(channel, leave)()
         assert (slicer.waiting, overload.shed) == (0, shed)
+
+
+def test_body_that_looks_like_a_probe_does_not_wait_with_the_probes():
+    node = StalledNode()
+    slicer, body = node.site.time_slicer, b"GET /readyz"
+    channel, _ = node.begin(request("POST /join", len(body))[: -len(body)])
+    slicer._is_scheduled = True
+    channel.dataReceived(body)
+    assert (slicer.waiting, slicer.count(Flow.PROBES)) == (1, 0)
 
 
 def test_client_that_leaves_after_its_turn_has_not_given_up():
