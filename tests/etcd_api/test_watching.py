@@ -10,8 +10,10 @@ from typing import Any
 from twisted.internet.interfaces import ISystemHandle
 from zope.interface import alsoProvides
 
+from hraftd.common.tuning import Tuning
 from hraftd.etcd_api.execution import WAIT_SECONDS
 from hraftd.server.health import Health
+from hraftd.web.watching.sharing import SentCache
 from hraftd.web.watching.watcher import ALIVE_SECONDS
 from hraftd.web.watching.watchers import MAX_WATCHERS, Watchers
 from tests.etcd_api import WithNode, b64, kv
@@ -79,6 +81,16 @@ class WatchTests(WithNode):
         assert event["kv"]["value"] == b64("2")
         removals = self.watch(key=A, start_revision=revision, filters=["NOPUT"])
         assert len(results(removals)) == 1
+
+    def test_each_replay_ends_with_the_revision_that_is_current_then(self) -> None:
+        """That holds even if another watch has just been sent the same events."""
+        self.patch(SentCache, "poll", lambda *_: None)
+        self.node.site._watchers.tuning = Tuning(small_response_bytes=1)
+        self.response_to("kv/put", **kv("a"))
+        for _ in range(2):
+            current = self.ask("kv/put", **kv("z")).json["header"]["revision"]
+            [_, message] = results(self.watch(key=A, start_revision=2))
+            assert message["header"]["revision"] == current
 
     def test_progress_notifications_are_sent_only_if_requested(self) -> None:
         silent, notified = self.watch(key=A), self.watch(key=A, progress_notify=True)
