@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.node.logs.log_writer import MAX_LENGTH
 from hraftd.web.access.audit import KEYS_LENGTH, AuditLog
@@ -22,13 +23,14 @@ class Audited:
 
     def __init__(self, *, is_secure: bool = False) -> None:
         self.text: list[str] = []
+        self.directory = Directory(app="write:app/") if is_secure else None
         self.node = OneNode(Clock())
         self.node.site = HttpSite(
             self.node.gateway,
             self.node.server,
             self.node.clock,
             load_etcd_api,
-            security=Directory(app="write:app/") if is_secure else None,
+            security=self.directory,
             audit=AuditLog(self.text.append, lambda: 3),
         )
 
@@ -207,6 +209,18 @@ def test_control_characters_in_keys_are_escaped(plain: Audited) -> None:
     # A lone surrogate cannot be part of a key, and would make the line invalid.
     assert plain.ask("PUT /key/%ED%A0%80", None, "1")["keys"] == [r"\xed\xa0\x80"]
     assert plain.ask("POST /key", None, r'{"\ud800": "1"}')["keys"] is None
+
+
+def test_write_that_loses_its_rights_while_it_is_parsed_is_logged_with_keys() -> None:
+    audited = Audited(is_secure=True)
+    pairs = {f"app/{it}": "v" * DEFAULT_TUNING.large_body_bytes for it in range(8)}
+    body = json.dumps(pairs)
+    connection = Connection(audited.node)
+    connection.channel.dataReceived(request("POST /key", "app", body))
+    audited.directory.change(app="")
+    audited.node.clock.pump([0.025] * 5)
+    [found] = map(json.loads, audited.text)
+    assert (found["status"], found["keys"]) == (403, [*pairs])
 
 
 def test_long_key_list_is_truncated_with_a_count_of_the_rest(plain: Audited) -> None:

@@ -62,6 +62,15 @@ def test_write_of_any_kind_and_size_waits_for_room(line, content, length):
     assert codes(transport) == [200]
 
 
+def test_write_is_not_served_before_the_last_byte_of_its_body():
+    node, data = Node(), request("PUT /key/k", 10)
+    channel, transport = node.connection
+    for part, expected in (data[:-1], []), (data[-1:], [200]):
+        channel.dataReceived(part)
+        node.clock.pump([0.025] * 4)
+        assert codes(transport) == expected
+
+
 def test_long_write_is_not_queued_again_after_it_has_been_parsed():
     node = Node()
     channel, transport = node.connection
