@@ -21,6 +21,7 @@ from twisted.logger import capturedLogs
 from twisted.python.failure import Failure
 
 from hraftd.common.reactor_patches import (
+    count_unserved,
     defer_until_polled,
     install_epoll_loop,
     write_directly,
@@ -366,6 +367,21 @@ def test_peers_and_skipped_clients_are_read_first_after_a_slow_reactor_iteration
         read()
     assert all(one.received for one, _ in clients)
     for _, client in [(None, node), *clients]:
+        client.close()
+
+
+def test_skipped_sockets_are_counted_until_they_are_read(
+    reactor: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("hraftd.common.reactor_patches._MAX_SECONDS", -1.0)
+    clients = [connect(reactor) for _ in range(3)]
+    for _, client in clients:
+        client.send(b"x")
+    for unread in 2, 1, 0:
+        reactor.doIteration(0)
+        assert sum(not one.received for one, _ in clients) == unread
+        assert count_unserved(reactor) == unread
+    for _, client in clients:
         client.close()
 
 
