@@ -302,3 +302,18 @@ def test_call_that_turns_to_a_better_node_can_still_try_its_first_choice() -> No
     endpoints.suspects.add(A, Suspect("refused", False))
     assert round_.reconsider() is None
     assert list(iter(round_.next_target, None)) == [(B, False), (A, False)]
+
+
+@pytest.mark.parametrize("has_recovered", [True, False])
+def test_queued_call_skips_a_hung_node_once_its_first_choice_is_back(
+    has_recovered: bool,
+) -> None:
+    """Otherwise a crowd would wait for that node, a few calls at a time."""
+    endpoints = World(A, B).client._session.endpoints
+    round_ = Round(endpoints, RequestKind.LOCAL, lambda: 0.0)
+    for address in A, B:
+        assert round_.next_target() == (address, False)
+        endpoints.suspects.add(address, Suspect())
+    if has_recovered:
+        endpoints.record_success(A)
+    assert round_.reconsider() == (None if has_recovered else (B, False))

@@ -31,7 +31,7 @@ class Round:
     One pass of a request over the nodes. Each target is tried at most once.
 
     :ivar asked: the targets so far.
-    :ivar has_response: whether any node has responded; set by the request.
+    :ivar has_response: whether any node has responded since the round began.
     :ivar skipped: the nodes that were left out because they hang, with the reasons.
     """
 
@@ -90,6 +90,9 @@ class Round:
             self.repeat()
             self._targets.insert(0, (best, False))
             return None
+        if best != address and best not in self._endpoints.suspects:
+            # It failed earlier in this round, but has since responded to another call.
+            self.has_response = True
         if self._skip_if_hanging(address):
             return None
         return address, forward or self._should_forward(address)
