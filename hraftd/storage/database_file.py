@@ -412,9 +412,10 @@ class DatabaseFile:
                 # Closing does this too, but does not report a failure.
                 self._checkpoint(connection)
         if is_first:
+            # A start that finds the database does not sync the parent, so do it first.
+            sync_directory(self._directory.parent)
             os.replace(new_file, self.path)
             sync_directory(self._directory)
-            sync_directory(self._directory.parent)
         else:
             new_file.unlink(missing_ok=True)
         # Apple's SQLite leaves an empty log behind.
@@ -680,6 +681,9 @@ def make_directory(directory: Path) -> None:
     while not exists(directory):
         missing.append(directory)
         directory = directory.parent
+    if missing:
+        # An earlier attempt may have been killed just after it created this directory.
+        sync_directory(directory.parent)
     for path in reversed(missing):
         with suppress(FileExistsError):
             path.mkdir(mode=0o700)

@@ -136,7 +136,10 @@ def by_directory(calls: Sequence[Call]) -> dict[str, list[Call]]:
             name = call.path.removeprefix("in ")
             found[name] = []
             continue
-        if call.operation != "note":
+        # A node may sync the directory's parent, whose path is empty.
+        if call.operation == "sync" and not call.path:
+            continue
+        if call.operation != "note" and call.path:
             prefix = f"{name}/" if call.path != name else name
             assert call.path.startswith(prefix), call
             data = call.data

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import _sqlite3
+import errno
+import math
 import os
 import re
 import shutil
 import sqlite3
 import stat
-from contextlib import closing
+from contextlib import closing, suppress
 from ctypes import CDLL, CFUNCTYPE, byref, c_int, c_void_p
+from itertools import product
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 import hraftd.storage.database_file
-from hraftd.interfaces import PersistentState
+from hraftd.interfaces import PersistentState, StorageError
 from hraftd.raft.messages import Entry, HardState
 from hraftd.storage import log_table
 from hraftd.storage.database import Database
@@ -71,7 +74,7 @@ class TestCreation:
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """
-        After the rename, the directory and its parent are synced.
+        The parent is synced before the rename, and the directory after it.
 
         So is the parent of each directory that is created. A rename that is not synced
         may be lost in a power cut (etcd 6368).
@@ -90,10 +93,37 @@ class TestCreation:
         monkeypatch.setattr(os, "fsync", fsync)
         monkeypatch.setattr(os, "replace", replace)
         reload(tmp_path / "a" / "b")
-        top, a, b = ((tmp_path / name).stat().st_ino for name in (".", "a", "a/b"))
+        names = "..", ".", "a", "a/b"
+        above, top, a, b = ((tmp_path / name).stat().st_ino for name in names)
         file = (tmp_path / "a" / "b" / FILE).stat().st_ino
         # The last three are for the write-ahead log, the stamp and the deleted mark.
-        assert done == [top, a, FILE, b, a, b, file, b]
+        assert done == [above, top, a, a, FILE, b, b, file, b]
+
+    @POSIX
+    @pytest.mark.parametrize("limits", list(product(range(5), repeat=2)), ids=str)
+    def test_path_of_the_database_is_durable_after_interrupted_starts(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limits: tuple[int, int]
+    ) -> None:
+        """A start finds the names that an interrupted one created, but did not sync."""
+        durable: set[tuple[int, str]] = set()
+        syncs_left: float = 0
+
+        def fsync(descriptor: int) -> None:
+            nonlocal syncs_left
+            syncs_left -= 1
+            if syncs_left < 0:
+                raise OSError(errno.EIO, "interrupted")
+            status = os.fstat(descriptor)
+            if stat.S_ISDIR(status.st_mode):
+                durable.update((status.st_ino, name) for name in os.listdir(descriptor))
+
+        monkeypatch.setattr(os, "fsync", fsync)
+        directory = tmp_path / "a" / "b"
+        for syncs_left in *limits, math.inf:  # noqa: B007
+            with suppress(StorageError):
+                reload(directory)
+        for path in directory.parent, directory, directory / FILE:
+            assert (path.parent.stat().st_ino, path.name) in durable
 
     @pytest.mark.parametrize("failing", ["replace", "run_transaction", "connect"])
     def test_interrupted_creation_is_not_treated_as_damage(
