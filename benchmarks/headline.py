@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import re
 from operator import itemgetter
 from textwrap import fill
 from typing import TYPE_CHECKING
 
-from benchmarks.loads import LOADS
+from benchmarks.loads import LOADS, SCENARIOS
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -54,11 +55,25 @@ def headline(results: Results) -> str:
     text = (
         f"{_OPENING} {results.record['machine']['cores']} cores, writes resume about "
         f"{_median(results, 'failover', 'hraftd', 'failover_s'):.1f} s after the "
-        "leader is killed. These are median rates for three nodes, 64 clients and "
-        "each system's own API, unless a row says otherwise. The last row is hraftd's "
-        "worst against etcd:"
+        f"leader is killed. {_overload(results)} These are median rates for three "
+        "nodes, 64 clients and each system's own API, unless a row says otherwise. "
+        "The last row is hraftd's worst against etcd:"
     )
     return f"{fill(text, _WIDTH, break_on_hyphens=False)}\n\n{table}"
+
+
+def _overload(results: Results) -> str:
+    """Return a sentence about all the scenarios of overload."""
+    floods = [each.name for each in SCENARIOS["overload"]]
+    shares = [_median(results, name, "hraftd", "goodput") for name in floods]
+    recovery = max(_median(results, name, "hraftd", "recovery_s") for name in floods)
+    lost = sum(results.total(name, "hraftd", "lost_leases") for name in floods)
+    return (
+        "Offered two to five times its capacity, a cluster still delivered "
+        f"{min(shares):.0f}% to {max(shares):.0f}% of that capacity in time, lost "
+        f"{lost or 'none'} of its clients' leases and locks, and accepted a write "
+        f"within {math.ceil(recovery * 10) / 10} s of the load's end."
+    )
 
 
 def _worst(results: Results) -> Load:

@@ -233,7 +233,13 @@ LOADS: dict[str, tuple[Load, ...]] = {
         _grpc(
             "grpc-update", "Txn as Kubernetes sends it", Kind.UPDATE, etcd_target=0.9
         ),
-        _grpc("grpc-bulk", "Txn of 100 puts", Kind.BULK, clients=16, etcd_target=0.5),
+        _grpc(
+            "grpc-bulk",
+            "Txn of 100 puts from 16 clients",
+            Kind.BULK,
+            clients=16,
+            etcd_target=0.5,
+        ),
         _GRPC_GET,
         _with_etcd_user(_GRPC_GET, "Range with one of etcd's users"),
         _grpc(

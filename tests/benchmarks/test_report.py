@@ -54,6 +54,7 @@ def results(*turns: dict[str, Any], problems: Sequence[str] = ()) -> Results:
 def everything() -> Results:
     """Return a run in which every contender has the same figures."""
     figures = {"rate": 1000.0, "cpu_us": 100.0, "failover_s": [1.0], "catch_up_s": 1.0}
+    figures |= {"goodput": 80.0, "lost_leases": 0, "recovery_s": 0.1}
     others = BASELINE, OTHER_CHECKOUT, "blocking", UNORDERED
     return results(
         *(
@@ -201,6 +202,21 @@ def test_readme_table_ends_with_the_worst_row(
     assert rows[0] == ["Writes", "1,000", "500"]
     assert rows[-1] == [title, "1,000", "4,300"]
     assert len(rows) == count
+
+
+def test_readme_does_not_hide_the_worst_overload() -> None:
+    run = everything()
+    assert "80% to 80% of that capacity in time, lost none" in _unwrapped(headline(run))
+    for each in run.record["turns"]:
+        if each["measurement"] == "overload-posts-5":
+            each["figures"] |= {"goodput": 12.0, "lost_leases": 2, "recovery_s": 3.01}
+    text = _unwrapped(headline(run))
+    assert "12% to 80% of that capacity in time, lost 2 of" in text
+    assert "within 3.1 s" in text
+
+
+def _unwrapped(text: str) -> str:
+    return " ".join(text.split())
 
 
 def test_report_files_are_identical_for_identical_results(tmp_path: Path) -> None:
