@@ -32,6 +32,7 @@ RELEASED = {
     "1.0.0": "85d09472",
     "1.1.0": "0d847395",
     "1.2.0": "951d490b",
+    "1.3.0": "f2377345",
 }
 
 #: The newest release.
@@ -62,9 +63,21 @@ BEFORE_0_9 = *BEFORE_0_8, "0.8.0"
 #: The releases that neither write shared entries nor record where a history starts.
 BEFORE_1_2 = *BEFORE_0_9, "0.9.0", "1.0.0", "1.1.0"
 
+#: The releases without snapshot format 7 and the ``recovery`` marker.
+BEFORE_1_3 = *BEFORE_1_2, "1.2.0"
+
 #: The releases to which the manual promises a rollback. Those before 1.1.0 need a
 #: cluster in which etcd's writes have never shared an entry.
-ROLLBACK_TARGETS = "0.6.0", "0.7.0", "0.8.0", "0.9.0", "1.0.0", "1.1.0", PREVIOUS
+ROLLBACK_TARGETS = (
+    "0.6.0",
+    "0.7.0",
+    "0.8.0",
+    "0.9.0",
+    "1.0.0",
+    "1.1.0",
+    "1.2.0",
+    PREVIOUS,
+)
 
 #: A release of each wire version, for tests that depend on nothing else. Versions from
 #: 4 on are represented by each release that a cluster can be rolled back to.

@@ -123,7 +123,7 @@ def until_abandoned_keys_are_gone(nodes: Sequence[Node]) -> None:
         *(("0.3.0", "old"), ("0.3.0", "new")),
         *(("0.4.0", "new"), ("0.5.0", "old"), ("0.6.0", "new"), ("0.7.0", "new")),
         *(("0.8.0", "old"), ("0.9.0", "new"), ("1.0.0", "old"), ("1.1.0", "new")),
-        (PREVIOUS, "old"),
+        *(("1.2.0", "old"), (PREVIOUS, "new")),
     ],
     indirect=["released"],
 )

@@ -80,7 +80,8 @@ def entries_saved(nodes):
 
 
 @pytest.mark.parametrize(
-    ("origin", "target"), [("1.0.0", "1.1.0"), ("1.1.0", "1.1.0"), (PREVIOUS, PREVIOUS)]
+    ("origin", "target"),
+    [("1.0.0", "1.1.0"), ("1.1.0", "1.1.0"), ("1.2.0", "1.2.0"), (PREVIOUS, PREVIOUS)],
 )
 def test_every_put_keeps_its_revision_through_an_upgrade_and_a_rollback(
     processes, tmp_path_factory, origin, target

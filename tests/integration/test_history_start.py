@@ -12,9 +12,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from hraftd.kv.snapshot_header import BUMP_FORMAT
 from tests.etcd_api.etcd_files import database, key_value, log, position, restore
 from tests.integration.releases import PREVIOUS, transfer_leadership_to
 from tests.integration.test_recovery import members_file
+from tests.tools.disks import reload
 from tests.tools.nodes import ask_leader, until_caught_up, until_compared, write
 from tests.tools.processes import DEADLINE, command, environment, until
 
@@ -140,24 +142,25 @@ def test_late_attempt_is_refused_after_a_rollback_and_an_upgrade(
     processes.assert_no_alarm()
 
 
-@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
+# 1.2.0 ends a bumped import with a recovery, unlike later releases.
+@pytest.mark.parametrize("released", ["1.2.0", PREVIOUS], indirect=True)
 @pytest.mark.parametrize("importers", ["", "ab"])
 @pytest.mark.parametrize("bump", [0, 10**9])
 def test_import_survives_a_rollback_and_an_upgrade(
     processes: Processes, released: Path, importers: str, bump: int
 ) -> None:
-    """:param importers: the members that import with the previous release."""
+    """:param importers: the members that import with the older release."""
     members = Members(processes, released)
     nodes, revision = members.nodes, 100
     members.import_snapshot(revision, bump)
-    highest = revision + bump
+    highest, version = revision + bump, released.parent.name
     for older in (importers, "ab", "a", ""):
         index = members.start(older)
         assert index > highest
         highest = index
         until_caught_up(nodes)
         for node in nodes:
-            assert (node.status()["version"] == PREVIOUS) == (node.id in older)
+            assert (node.status()["version"] == version) == (node.id in older)
             key = {"key": b64encode(b"k").decode()}
             [found] = node.ask("POST", "/v3/kv/range", key).content["kvs"]
             assert int(found["mod_revision"]) == revision
@@ -165,4 +168,22 @@ def test_import_survives_a_rollback_and_an_upgrade(
         # Nobody asks for a snapshot, and the nodes get no time to stop.
         for node in nodes:
             node.kill()
+    processes.assert_no_alarm()
+
+
+@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
+def test_previous_release_completes_a_bumped_import_that_has_had_no_leader(
+    processes: Processes, released: Path
+) -> None:
+    members = Members(processes, released)
+    revision, bump = 100, 10**9
+    members.import_snapshot(revision, bump)
+    for node in members.nodes:
+        node.start()
+        node.kill()
+        assert reload(node.data_dir, node.id).pieces[0][0] == BUMP_FORMAT
+    assert members.start("a") > revision + bump
+    until_caught_up(members.nodes)
+    [start] = {node.status()["history_start"] for node in members.nodes}
+    assert start > revision + bump
     processes.assert_no_alarm()

@@ -15,12 +15,14 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hraftd.client.blocking import Client
+from hraftd.client.errors import NotAcquired
 from hraftd.client.transactions import Absent, Set
 from hraftd.kv.etcd.layout import PAUSED
 from hraftd.security.directory import add_certificate
 from tests.integration.etcd_users import Members, log_in, send
 from tests.integration.programs import Etcdctl, background, needs
 from tests.integration.releases import (
+    BEFORE_1_3,
     PREVIOUS,
     ROLLBACK_TARGETS,
     is_before_0_6,
@@ -295,6 +297,36 @@ def test_previous_release_starts_from_a_recovery_by_this_version(
         node.learns("later", "2")
         assert node.get("kept") == "1"
         assert "Traceback" not in node.log
+    if released.parent.name not in BEFORE_1_3:
+        assert source.status()["log"]["recovered_from"]
+
+
+@pytest.mark.parametrize("released", ROLLBACK_TARGETS, indirect=True)
+def test_semaphore_and_present_key_are_kept_through_a_rollback(
+    processes: Processes, released: Path
+) -> None:
+    node = processes.start("node0")
+    with (
+        Client(node.http, timeout=DEADLINE) as client,
+        client.present("workers/a", "here", ttl=3600),
+        client.semaphore("gpus", limit=2, ttl=3600) as first,
+    ):
+        registered = client.get("workers/a")
+        node.kill()
+        node.prefix = sys.executable, str(released)
+        node.start()
+
+        assert client.transact([first.condition], [Set("held", "yes")]).succeeded
+        with client.semaphore("gpus", limit=2, ttl=3600, wait=0) as second:
+            assert {first.slot, second.slot} == {0, 1}
+            assert second.token > first.token
+            third = client.semaphore("gpus", limit=2, ttl=3600, wait=0)
+            with pytest.raises(NotAcquired), third:
+                pass
+        assert client.get("workers/a").index == registered.index
+    assert node.ask("GET", "/key?prefix=gpus/slots/").content["keys"] == []
+    assert node.get("workers/a") is None
+    assert "Traceback" not in node.log
 
 
 @pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
