@@ -32,7 +32,8 @@ never run, so they are written straight into its log by that version's own code.
     answers that they got.
 ``secure/``, ``secured/``
     From 0.2.0 on: the directory that makes a cluster secure, and the data directory of
-    its node. The user in ``expected.json`` may write ``app/``.
+    its node. The user in ``expected.json`` may write ``app/``. From 1.3.0 on, a dead
+    client holds one of the two slots of the semaphore ``locks/gpus``.
 ``app.crt``, ``app.key``
     From 0.6.0 on: a client certificate of that user, and its key.
 """
@@ -77,6 +78,16 @@ ODD = {
     "empty": "",
     "long": "0123456789" * 900,
 }
+
+#: Takes a slot for ten years, and exits without releasing it.
+HOLDS_A_SLOT = """
+import os, sys
+from hraftd import Client
+
+client = Client(sys.argv[1], secure=sys.argv[2], timeout=60)
+with client.semaphore("locks/gpus", limit=2, previous_limit=1, ttl=315360000):
+    os._exit(0)
+"""
 
 
 def ask(method, path, body=None, **headers):
@@ -237,6 +248,9 @@ def make_secure(folder):
     node = subprocess.Popen([*line, "--secure", secure, folder / "secured"])
     with Client(f"localhost:{HTTP}", secure=secure, timeout=60) as client:
         client.set("app/color", "blue")
+    if hasattr(Client, "semaphore"):
+        holder = [sys.executable, "-c", HOLDS_A_SLOT, f"localhost:{HTTP}", secure]
+        subprocess.run(holder, check=True)
     node.terminate()
     node.wait()
     return user
@@ -271,7 +285,8 @@ def main():
             b"POST /restore HTTP/1.1\r\nHost: localhost\r\n"
             b"Content-Length: %d\r\n\r\n" % len(backup) + first + piece
         )
-        time.sleep(1)
+        # This chunk must precede the next writes, and can take over a second.
+        time.sleep(3)
         retries = write_all_kinds("before")
         (folder / "second.backup").write_bytes(ask("GET", "/backup"))
         retries += write_all_kinds("after")

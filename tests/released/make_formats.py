@@ -18,7 +18,8 @@ the only member of its cluster. The archive holds:
 ``recovered/``, ``recovered.backup``
     The same directory after a second voter was lost and ``hraftd recover`` was run,
     which raises its indexes and, from 0.5.0 on, changes its id. Its log has those
-    commands again, and the backup includes them.
+    commands again, and the backup includes them. From 1.3.0 on, the ``recovery`` marker
+    summarizes the log from before.
 ``journal/``, ``journal.backup``
     The data directory of a member that replicates ``inventory.Inventory``. Its snapshot
     of format 5, which is also the backup, has a checkpoint and later entries. The log

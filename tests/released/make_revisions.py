@@ -5,17 +5,22 @@ Run it like ``make_formats.py``::
 
     PYTHONPATH=. python .../tests/released/make_revisions.py .../tests/released/VERSION
 
-Each data directory belongs to node0, the only member of its cluster. The archive holds:
+The archive holds:
 
 ``log/``
-    A data directory without a snapshot. Its log has a compaction, and a lease with a
-    negative id, which needs wire version 5. A write to an ordinary key comes last, so
-    etcd's revision is lower than the index. From 1.2.0 on, several puts share an entry.
+    The data directory of node0, the only member of its cluster, without a snapshot. Its
+    log has a compaction, and a lease with a negative id, which needs wire version 5. A
+    write to an ordinary key comes last, so etcd's revision is lower than the index.
+    From 1.2.0 on, several puts share an entry.
 ``snapshot/``
     The same directory after a snapshot, which records etcd's revision.
+``imported/``
+    From 1.3.0 on: the data directory of a, one of two members. It has imported the key
+    ``k`` with ``--bump-revision``, and has not had a leader. Its snapshot has format 7.
 ``expected.json``
     The ``revision`` in etcd's headers, the ``compacted`` revision, the ``lease`` and
-    the ``etcd`` keys.
+    the ``etcd`` keys. Under ``imported`` are the ``index`` and ``term`` of the first
+    entry that the member later received, and the ``start`` to which its indexes jumped.
 """
 
 import json
@@ -26,8 +31,10 @@ from tempfile import TemporaryDirectory
 
 from make_formats import YEAR, ask, restart, send_together, start
 
+from tests.integration.test_history_start import Members
+from tests.tools.disks import reload
 from tests.tools.etcd_json import call, encoded, prefix
-from tests.tools.nodes import Processes
+from tests.tools.nodes import Processes, until_caught_up
 from tests.tools.processes import until
 
 LEASE = -7
@@ -55,6 +62,22 @@ def write(node):
     }
 
 
+def make_imported(processes, folder):
+    """Make the directory with a pending bump, and return how the member then jumps."""
+    members = Members(processes, released=Path())
+    node, _ = members.nodes
+    members.import_snapshot(revision=100, bump=10**9)
+    node.start()
+    node.stop()
+    shutil.copytree(node.data_dir, folder / "imported")
+    members.start(older="")
+    until_caught_up(members.nodes)
+    jumped_to = node.status()["history_start"]
+    node.stop()
+    no_op, *_ = reload(node.data_dir, node.id).entries
+    return {"index": no_op.index, "term": no_op.term, "start": jumped_to}
+
+
 def main():
     [version] = sys.argv[1:]
     with TemporaryDirectory() as scratch:
@@ -70,6 +93,7 @@ def main():
             ask(node, "GET", "/backup")
             node.stop()
             shutil.copytree(node.data_dir, folder / "snapshot")
+            expected["imported"] = make_imported(processes, folder)
         finally:
             processes.end()
         (folder / "expected.json").write_text(json.dumps(expected), "utf-8")

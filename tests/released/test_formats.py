@@ -19,12 +19,14 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import pytest
 
+from hraftd.common.markers import MarkerFile
 from hraftd.gateway.backups.backup_file import BackupReader
 from hraftd.kv.codec import decode_command
 from hraftd.kv.etcd.layout import KEYS, span_of
 from hraftd.kv.store import KeyValueStore
 from hraftd.replicated import Member
-from tests.integration.releases import BEFORE_0_7, BEFORE_1_2
+from hraftd.server.identity.comparison import decode_recovery
+from tests.integration.releases import BEFORE_0_7, BEFORE_1_2, BEFORE_1_3
 from tests.released.inventory import Inventory
 from tests.released.test_data import is_ready, listing
 from tests.tools.disks import reload
@@ -260,6 +262,25 @@ def test_start_of_a_recovered_history_is_read_from_a_snapshot(data: Path) -> Non
     store = replay(data / "recovered")
     before, after = (store.get(f"{name}/kept").index for name in ("second", "third"))
     assert before < store.history_start < after
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "data",
+    [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_1_3],
+    ids=lambda archive: archive.parent.name,
+    indirect=True,
+)
+def test_log_from_before_a_recovery_is_read_from_its_marker(data: Path) -> None:
+    """A marker in an unknown format would be ignored without an error."""
+    cluster_id, [log] = decode_recovery(
+        MarkerFile(data / "recovered", "recovery").read()
+    )
+    assert cluster_id == reload(data / "recovered").cluster_id
+    earlier = reload(data / "snapshot")
+    assert log.cluster_id == earlier.cluster_id
+    assert log.end.last_index >= log.committed.last_index > earlier.entries[-1].index
+    assert log.starts
 
 
 @pytest.fixture

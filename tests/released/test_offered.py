@@ -53,7 +53,9 @@ MADE_BY_CLIENTS = {
     *("hraftd.client.blocking.Lock", "hraftd.client.blocking.Election"),
     *("hraftd.client.Presence", "hraftd.client.aio.Presence"),
     *("hraftd.client.blocking.Presence", "hraftd.client.blocking.Mirror"),
-    "hraftd.client.aio.Mirror",
+    *("hraftd.client.aio.Mirror", "hraftd.client.Semaphore"),
+    *("hraftd.client.aio.Semaphore", "hraftd.client.blocking.Semaphore"),
+    *("hraftd.Semaphore", "hraftd.AsyncSemaphore", "hraftd.TwistedSemaphore"),
 }
 
 #: The help for ``--yes`` used to be followed by the fields of the members file. The

@@ -12,14 +12,18 @@ import pytest
 
 from hraftd.kv.codec import decode_command
 from hraftd.kv.etcd.batches import EtcdBatch
-from tests.integration.releases import BEFORE_1_2
+from hraftd.kv.etcd.layout import KEYS
+from tests.integration.releases import BEFORE_1_2, BEFORE_1_3
 from tests.released.test_formats import (  # noqa: F401
     chunks_of,
     commands_of,
+    expected,
+    load,
     node,
     start,
     unwrapped,
 )
+from tests.tools.disks import reload
 from tests.tools.etcd_json import call, encoded, prefix
 
 ARCHIVES = sorted(Path(__file__).parent.glob("*/revisions.zip"))
@@ -51,6 +55,22 @@ def test_log_has_an_entry_that_several_puts_share(data):
     assert {each.put.key for each in batch.commands} == {
         b"app/shared/%d" % number for number in range(3)
     }
+
+
+@pytest.mark.parametrize(
+    "data",
+    [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_1_3],
+    ids=lambda archive: archive.parent.name,
+    indirect=True,
+)
+def test_bumped_import_jumps_to_the_same_index_as_in_its_release(data):
+    """Each member computes the jump by itself, so all releases have to agree."""
+    chunks, seen = reload(data / "imported", "a").pieces, expected(data / "imported")
+    assert chunks[0][0] == 7
+    store = load(chunks)
+    assert store.apply_no_op(seen["index"], seen["term"])
+    assert store.history_start == seen["start"]
+    assert store.get(f"{KEYS}k").index == 100
 
 
 @pytest.mark.slow
