@@ -20,15 +20,19 @@ class EtcdNode(OneNode):
 
     def call(self, method, **fields):
         """Make a request, in the notation of :mod:`tests.tools.etcd_json`."""
+        return decoded(self.request("POST", f"/v3/{method}", encoded(fields)))
+
+    def request(self, method, path, content=None):
+        """Make a request in either API, and return its JSON."""
         answers = []
-        body = json.dumps(encoded(fields)).encode()
-        self.browser.start("POST", f"/v3/{method}", body).addBoth(answers.append)
+        body = b"" if content is None else json.dumps(content).encode()
+        self.browser.start(method, path, body).addBoth(answers.append)
         self.browser.finish_steps()
         if not answers:
             self.browser.network.settle(0.0, 0.025, 0.025)
         [answer] = answers
         assert answer.code == 200, answer.body
-        return decoded(answer.json)
+        return answer.json
 
     def put(self, keys):
         """Write keys, a hundred in each transaction, and return the last revision."""

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING
 import msgspec
 import pytest
 
-from hraftd.common.tuning import Tuning
+from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv.records import OrderedRecords, extra_bytes_of
+from hraftd.kv.state import ITEM_BYTES
 from tests.tools.memory import reachable_bytes
 
 if TYPE_CHECKING:
@@ -71,6 +72,17 @@ def test_map_is_about_as_large_as_a_new_one_with_the_same_keys(
     assert [*records.items("", None)] == [*new.items("", None)]
     assert records.size == new.size
     assert reachable_bytes(records) < 1.5 * reachable_bytes(new)
+
+
+@pytest.mark.medium
+def test_listed_map_stays_within_the_memory_that_the_quota_counts() -> None:
+    """Leaves that have just been split have the largest tables for their keys."""
+    records = OrderedRecords()
+    keys = [f"key{number:09}" for number in range(DEFAULT_TUNING.leaf_keys + 101)]
+    for some in (keys[:-100], keys[-100:]):
+        records.put_all(some, [key.encode() for key in some])
+        listed = sum(1 for _ in records.keys("", ""))
+        assert reachable_bytes(records) <= records.size + listed * ITEM_BYTES
 
 
 def test_only_leaf_gives_up_its_table() -> None:
