@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from itertools import islice
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from hraftd.common.steps import run_in_steps
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.execution import TRY_SECONDS, level_of
 from hraftd.etcd_api.reading import Reader
 from hraftd.etcd_api.response_sizes import etcd_size
-from hraftd.etcd_api.rights import require, require_maintenance, writable_by
+from hraftd.etcd_api.rights import allows, require, require_maintenance, writable_by
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.commands import Set, Transaction
 from hraftd.kv.conditions import Absent, ChangedAt
 from hraftd.kv.etcd.checks import check_no_duplicates, check_part, parts_of
 from hraftd.kv.etcd.errors import future_revision, revision_compacted
-from hraftd.kv.etcd.layout import COMPACTED, KEYS, name_of
+from hraftd.kv.etcd.layout import COMPACTED, KEYS, name_of, span_of
 from hraftd.kv.etcd.requests import DeleteRange, Put, Range, Txn
 from hraftd.kv.etcd.shortcuts import MAX_PARTS, only_put
 from hraftd.kv.results import TransactionResult
@@ -39,6 +40,9 @@ if TYPE_CHECKING:
 
 #: The largest value that a shortcut reads. Its response fits into one HTTP/2 frame.
 SMALL_BYTES = 16_000
+
+#: The most keys that a shortcut reads, so that it takes no longer than another call.
+_FEW_KEYS = 64
 
 #: How many parts of a request are checked before yielding to the reactor.
 _AT_ONCE = 200
@@ -192,6 +196,43 @@ class KeyService:
             and (user is None or user.rights.covers_name(name, is_write=False))
             and len(self._backend.store.record(name) or b"") <= SMALL_BYTES
         )
+
+    def may_list_at_once(self, fields: Range, user: User | None) -> bool:
+        """Return whether a range is valid, readable, and suits :meth:`list_at_once`."""
+        key, end = fields.key, fields.range_end
+        plain = Range(
+            key=key,
+            range_end=end,
+            limit=fields.limit,
+            serializable=fields.serializable,
+            count_only=fields.count_only,
+        )
+        longest = len(KEYS) + max(len(key), len(end))
+        return (
+            bool(key and end and fields == plain)
+            and 2 * longest <= self._backend.limits.max_key_bytes
+            and (user is None or allows(user, key, end, is_write=False))
+            and self.list_at_once(fields) is not None
+        )
+
+    def list_at_once(self, fields: Range) -> tuple[list[str], list[bytes], int] | None:
+        """
+        Return the names and records that a range shows, and its count.
+
+        :return: ``None`` unless those keys are few and small.
+        """
+        state = self._backend.store.etcd_state
+        span = span_of(fields.key, fields.range_end)
+        count = state.count(span)
+        if fields.count_only:
+            return [], [], count
+        shown = min(count, fields.limit) if fields.limit > 0 else count
+        if shown > _FEW_KEYS:
+            return None
+        names = [*islice(state.names(span.prefix, span.first), shown)]
+        records = cast("list[bytes]", state.get_all(names))
+        size = sum(map(len, names)) + sum(map(len, records))
+        return (names, records, count) if size <= SMALL_BYTES else None
 
     def write_at_once(
         self, fields: Put | Txn, user: User | None
