@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from hraftd.client.errors import Compacted, Unavailable
-from hraftd.client.locks import Lock, parse_holder
+from hraftd.client.locking.diagnosis import parse_holder
+from hraftd.client.locks import Lock
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator

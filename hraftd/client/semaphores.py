@@ -30,8 +30,6 @@ class Semaphore(Lock):
     token can fence only the earlier holders of the same ``slot``.
     """
 
-    _has_slots = True
-
     def __init__(
         self,
         client: KeyIterators,
@@ -66,9 +64,9 @@ class Semaphore(Lock):
 
         :raises LockLost: if none has been acquired yet.
         """
-        if self._key == self.name:
+        if self._held.key == self.name:
             self.check()
-        return int(self._key.removeprefix(slots_of(self.name)))
+        return int(self._held.key.removeprefix(slots_of(self.name)))
 
     def _describe_shared(self) -> str:
         return (

@@ -152,7 +152,7 @@ def test_program_may_be_suspended_at_any_point_of_acquiring(readings: int) -> No
     world, ttl = RealWorld(), 3
     lock = world.client.lock("job", ttl)
     offsets = chain(repeat(0, readings), repeat(ttl))
-    lock._seconds = lambda: world.clock.seconds() + next(offsets)
+    lock._held._seconds = lambda: world.clock.seconds() + next(offsets)
     assert world.result_of(lock.acquire())
     with suppress(LockLost):
         world.result_of(lock.release())
@@ -205,7 +205,10 @@ def test_pool_thread_may_enter_context_managers_for_several_callers(
         first, second = held(lock), held(lock)
         calls = [first.__enter__, second.__enter__]
         working = pool.submit(worker)
-        until(lambda: working.done() or lock._kept._turn.waiting, "the second waits")
+        until(
+            lambda: working.done() or lock._kept._sharing._turn.waiting,
+            "the second waits",
+        )
         first.__exit__(None, None, None)
         working.result()
         second.__exit__(None, None, None)
@@ -248,7 +251,11 @@ def test_thread_waits_for_a_lock_that_it_has_handed_over(
         entering = pool.submit(hold_in_generator, second)
         kept = second._kept
         until(
-            lambda: entering.done() or kept._turn.waiting or kept._queue_entry.key,
+            lambda: (
+                entering.done()
+                or kept._sharing._turn.waiting
+                or kept._held._queue_entry.key
+            ),
             "the second caller waits",
         )
         release()
@@ -261,7 +268,7 @@ def test_task_waits_for_a_lock_that_it_has_handed_over(address: str) -> None:
             lock = client.lock("handed over", 60)
 
             async def release_when_wanted() -> None:
-                while not lock._kept._turn.waiting:
+                while not lock._kept._sharing._turn.waiting:
                     await asyncio.sleep(0)
                 await lock.__aexit__(None, None, None)
 

@@ -244,7 +244,7 @@ def test_lock_is_a_context_manager_that_raises_if_the_lock_is_lost(
         with pytest.raises(NotAcquired, match="first"):
             client.lock("lock", 15, wait=0.05).__enter__()
         thread, lost = in_thread(lock.lost)
-        until(lambda: lock._kept._loss_waiters, "the thread waits")
+        until(lambda: lock._kept._held._loss_waiters, "the thread waits")
     thread.join(10)
     assert lost == [None]
     assert client.get("lock") is None

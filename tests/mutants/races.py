@@ -9,7 +9,7 @@ _SAVES = "tests.server.test_crashes_during_saves"
 _LOCKS = "tests.client.test_lock_races"
 _MEMBERS = "tests.etcd_api.test_member_races"
 
-_NEW_VALUE = 'self._value = f"{self._client._session.random_hex(16)} {self._holder}"'
+_NEW_VALUE = 'self.value = f"{self._client._session.random_hex(16)} {self._holder}"'
 _SYNCED_COMMIT = "min(self.committed.last_applied, self._core.stable_index)"
 
 RACE_MUTANTS = (
@@ -74,7 +74,7 @@ RACE_MUTANTS = (
     # A lock object that is used again.
     Mutant(
         "a lock keeps its value after a release",
-        "hraftd.client.locks",
+        "hraftd.client.locking.held_key",
         _NEW_VALUE,
         f"if self._reason != 'released':\n            {_NEW_VALUE}",
         "hraftd",
@@ -82,8 +82,8 @@ RACE_MUTANTS = (
     ),
     Mutant(
         "the cleanup after a cancelled acquisition overtakes its request",
-        "hraftd.client.locks",
-        "                later.addCallback(lambda _: request.pending)\n",
+        "hraftd.client.locking.held_key",
+        "        later.addCallback(lambda _: request.pending)\n",
         "",
         "hraftd",
         test=_LOCKS,

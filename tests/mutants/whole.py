@@ -306,9 +306,9 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a renewed lock's validity is counted from the response",
-        "client.locks",
-        "self._record_renewal(began)\n                    self._on_renewal()",
-        "self._record_renewal(self._seconds())\n                    self._on_renewal()",
+        "client.locking.held_key",
+        "self._record_renewal(began)",
+        "self._record_renewal(self._seconds())",
         only="lock holders",
     ),
     _bug(

@@ -23,7 +23,7 @@ BUGS = {
     "http_api": ("hraftd.web.key_responses.are_satisfied", lambda *_: True),
     "etcd_api": ("hraftd.kv.etcd.keys._has_filters", lambda _: False),
     "client": ("hraftd.client.keys.ttl_options", lambda *_, **__: {}),
-    "coordination": ("hraftd.client.locks.parse_holder", lambda _: ""),
+    "coordination": ("hraftd.client.locking.targets.parse_holder", lambda _: ""),
     "monitoring": ("hraftd.web.access.origin_checks.is_from_page", lambda _: False),
 }
 

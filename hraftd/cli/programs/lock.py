@@ -101,7 +101,7 @@ async def _run(lock: Lock, options: Namespace, screen: Screen) -> int:
     warning = options.ttl * _WARNING_SHARE
     # After a slow acquisition, wait for a renewal, or the program would be stopped
     # right after it starts.
-    while lock.is_held and lock._seconds_left() < 2 * warning:
+    while lock.is_held and lock._held.seconds_left() < 2 * warning:
         await deferLater(options.reactor, _POLL_SECONDS)
     supervisor = Supervisor(
         options.reactor,
@@ -112,7 +112,7 @@ async def _run(lock: Lock, options: Namespace, screen: Screen) -> int:
 
     def extend_deadline() -> None:
         # The clock is read first, so a pause in between makes the deadline earlier.
-        kill_at = now() + lock._seconds_left()
+        kill_at = now() + lock._held.seconds_left()
         supervisor.set_deadline(kill_at - warning, kill_at)
 
     def kill_if_lost(loss: LockLost | None) -> None:
@@ -121,7 +121,7 @@ async def _run(lock: Lock, options: Namespace, screen: Screen) -> int:
             supervisor.expire()
 
     extend_deadline()
-    lock._on_renewal = extend_deadline
+    lock._held.on_renewal = extend_deadline
     lock.lost().addCallback(kill_if_lost)
     variables = {FENCING_TOKEN: str(lock.token), LOCK: lock.name, **FRESH_READS}
     if isinstance(lock, Semaphore):

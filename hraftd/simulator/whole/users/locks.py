@@ -48,9 +48,10 @@ class Locks:
             if (deadline := step.state.deadlines.get(name)) is not None:
                 expiry = step.time + (deadline - step.state.clock) / 1000
                 left = max(expiry - self._cluster.world.now, 0.0)
-            if lock._seconds_left() > left and not history.is_undone_since(start):
+            assumed = lock._held.seconds_left()
+            if assumed > left and not history.is_undone_since(start):
                 details = (
-                    f"the holder of {name} counts on it for {lock._seconds_left():.3f} "
+                    f"the holder of {name} counts on it for {assumed:.3f} "
                     f"s more, but it may expire in {left:.3f} s"
                 )
                 self._cluster.verdict.fail(Promise.LOCKS, details)
