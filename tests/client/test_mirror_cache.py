@@ -13,10 +13,11 @@ from zlib import crc32
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.client import Closed, Refused, Unavailable, mirror_files
-from hraftd.client.mirror_cache import MirrorCache
-from hraftd.client.mirror_files import MAX_OTHER_FILES, CacheFiles, State
-from hraftd.client.mirror_state import MirrorState
+from hraftd.client import Closed, Refused, Unavailable
+from hraftd.client.mirroring import files as mirror_files
+from hraftd.client.mirroring.cache import MirrorCache
+from hraftd.client.mirroring.files import MAX_OTHER_FILES, CacheFiles, State
+from hraftd.client.mirroring.state import MirrorState
 from tests.client import HEAD, SILENT, A, B, C, FakeResponse, World
 from tests.client.test_locks import RealWorld
 from tests.client.test_started_mirrors import OUTAGES, page, serve_one_key

@@ -3,7 +3,7 @@
 import tracemalloc
 from random import Random
 
-from hraftd.client.mirror_state import MirrorState
+from hraftd.client.mirroring.state import MirrorState
 
 
 def test_states_equal_a_dictionary_and_never_change():

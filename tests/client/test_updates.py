@@ -14,8 +14,8 @@ from twisted.internet.defer import (
 )
 
 from hraftd.client import Closed, PreconditionFailed, Unavailable, VersionedValue
+from hraftd.client.methods.update import Update
 from hraftd.client.transport.waiters import sleep
-from hraftd.client.updates import Update
 from tests.client import A, World
 from tests.client.test_lock_order import distant_client
 from tests.client.test_locks import RealWorld

@@ -35,8 +35,8 @@ from hraftd.client.locking.keepalive import Removal
 from hraftd.client.locking.lock_queue import QueueEntry
 from hraftd.client.log import log_loss
 from hraftd.client.responses import VersionedValue
-from hraftd.client.shielding import await_at_shutdown, shield
 from hraftd.client.transactions import HasValue, Set
+from hraftd.client.transport.shielding import await_at_shutdown, shield
 from hraftd.client.transport.waiters import sleep
 from hraftd.clock import sleep_until
 
@@ -288,7 +288,7 @@ class HeldKey:
         return shield(self._removing)
 
     def _abandon(self) -> Removal | None:
-        """See :class:`hraftd.client.shutdown.KeptKey`."""
+        """See :class:`hraftd.client.threaded.shutdown.KeptKey`."""
         if self._target is None:
             return None
         self._reason = "the reactor has stopped"

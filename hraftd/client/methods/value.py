@@ -1,15 +1,15 @@
 """
 The types of the clients' ``value`` method, which depend on its ``default`` argument.
 
-A :class:`~hraftd.client.methods.RequestMethod` can have only one signature, so the
-overloads are declared here.
+A :class:`~hraftd.client.methods.decorators.RequestMethod` can have only one signature,
+so the overloads are declared here.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, overload
 
-from hraftd.client.methods import RequestMethod
+from hraftd.client.methods.decorators import RequestMethod
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -17,7 +17,11 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hraftd.client.messages.validation import Duration, Level
-    from hraftd.client.methods import CoroutineMethods, Methods, WaitingMethods
+    from hraftd.client.methods.decorators import (
+        CoroutineMethods,
+        Methods,
+        WaitingMethods,
+    )
 
 _WithDefault_co = TypeVar("_WithDefault_co", covariant=True)
 _WithoutDefault_co = TypeVar("_WithoutDefault_co", covariant=True)

@@ -1,7 +1,7 @@
 """
 Keeps a mirror's last state on disk, so that the mirror can start during an outage.
 
-This module decides when the files (:mod:`hraftd.client.mirror_files`) change. No
+This module decides when the files (:mod:`hraftd.client.mirroring.files`) change. No
 problem with them is an error, but each is logged, even if logging is not configured.
 """
 
@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.threads import deferToThreadPool
 
-from hraftd.client.mirror_state import MirrorState
-from hraftd.client.shielding import await_at_shutdown, shield
+from hraftd.client.mirroring.state import MirrorState
+from hraftd.client.transport.shielding import await_at_shutdown, shield
 from hraftd.client.transport.waiters import sleep
 from hraftd.common.log_escaping import escape_record
 from hraftd.common.timeouts import with_timeout
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from hraftd.client.mirror_files import CacheFiles
+    from hraftd.client.mirroring.files import CacheFiles
 
 #: A write waits until the keys have not changed for this many seconds, but for at most
 #: this many such pauses, because a program that exits waits for it only briefly.

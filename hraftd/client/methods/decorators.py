@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hraftd.client.failover.retry import Call, Session
-    from hraftd.client.options import ClientOptions
+    from hraftd.client.methods.options import ClientOptions
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")

@@ -1,0 +1,1 @@
+"""How the three clients share their methods, and the work of ``update``."""

@@ -1,0 +1,1 @@
+"""A mirror's keys in memory, and their cache on disk."""
