@@ -41,6 +41,7 @@ type rangeRequest struct {
 	Revision     int64  `protobuf:"varint,4,opt,name=revision,proto3"`
 	Serializable bool   `protobuf:"varint,7,opt,name=serializable,proto3"`
 	KeysOnly     bool   `protobuf:"varint,8,opt,name=keysonly,proto3"`
+	CountOnly    bool   `protobuf:"varint,9,opt,name=countonly,proto3"`
 }
 
 type keyValue struct {
@@ -57,7 +58,8 @@ type revisionsResponse struct {
 }
 
 type rangeResponse struct {
-	Kvs [][]byte `protobuf:"bytes,2,rep,name=kvs,proto3"`
+	Kvs   [][]byte `protobuf:"bytes,2,rep,name=kvs,proto3"`
+	Count int64    `protobuf:"varint,4,opt,name=count,proto3"`
 }
 
 type deleteRequest struct {
@@ -280,6 +282,17 @@ func expect(err error, isGood bool) error {
 	return err
 }
 
+// prefixRange returns a request for the prefix that a key shares with its neighbours.
+// Together they are count keys, which is a power of ten.
+func prefixRange(key []byte, count int64) *rangeRequest {
+	for ; count > 1; count /= 10 {
+		key = key[:len(key)-1]
+	}
+	end := append([]byte{}, key...)
+	end[len(end)-1]++
+	return &rangeRequest{Key: key, RangeEnd: end}
+}
+
 func send(ctx context.Context, connection *grpc.ClientConn, given *settings, key []byte) error {
 	put := func() *putRequest {
 		return &putRequest{Key: key, Value: []byte(given.Value), Lease: given.lease}
@@ -327,6 +340,13 @@ func send(ctx context.Context, connection *grpc.ClientConn, given *settings, key
 			Key: []byte(prefix), RangeEnd: []byte(prefix + ":"), Limit: given.PageKeys, Serializable: true,
 		}
 		return read(request, given.PageKeys)
+	case "range":
+		return read(prefixRange(key, given.PageKeys), given.PageKeys)
+	case "count":
+		request, response := prefixRange(key, given.PageKeys), &rangeResponse{}
+		request.CountOnly = true
+		err := connection.Invoke(ctx, "/etcdserverpb.KV/Range", request, response)
+		return expect(err, response.Count == given.PageKeys)
 	case "local read":
 		return read(&rangeRequest{Key: key, Serializable: true}, 1)
 	case "linearizable read":

@@ -21,7 +21,7 @@ from attrs import asdict
 
 from benchmarks.asking import PASSWORD, USER, TlsPort, UserPort
 from benchmarks.processes import ROOT, run_clients
-from benchmarks.requests import PAGE_KEYS, TTL_SECONDS, Kind
+from benchmarks.requests import TTL_SECONDS, Kind
 from benchmarks.wrk import TIMEOUT, Result, read_output
 
 if TYPE_CHECKING:
@@ -89,7 +89,7 @@ def run_grpc(port: int, workload: Workload) -> Result:
         "kind": workload.kind.value,
         "keys": asdict(workload.keys),
         "value": workload.value,
-        "pageKeys": PAGE_KEYS,
+        "pageKeys": workload.page_keys,
         "ttl": TTL_SECONDS,
     }
     if workload.kind is Kind.WATCH:

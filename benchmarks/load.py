@@ -17,7 +17,7 @@ from attrs import define, evolve, field, frozen
 
 from benchmarks.grpc import why_no_grpc
 from benchmarks.measurements import MIB, Figures, Measurement, Setting, Trial, Turn
-from benchmarks.requests import Keys, Kind, Workload, value_of
+from benchmarks.requests import PAGE_KEYS, Keys, Kind, Workload, value_of
 from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.hraftd import Features, Hraftd
 from benchmarks.wrk import INSTALL
@@ -51,6 +51,8 @@ class Load(Measurement):
     at_follower: bool = False
     #: Whether each call goes to the next node, as with etcd's Go client. Only for gRPC.
     is_spread: bool = False
+    #: How many keys share the prefix of a range; a power of ten. Only for gRPC.
+    page_keys: int = PAGE_KEYS
     setting: Setting = field(factory=Setting)
     features: Features = field(factory=Features)
     #: The number of requests to send before the first round.
@@ -178,6 +180,7 @@ class _Contender:
             load.has_idempotency_key,
             load.headers,
             others if load.is_spread else (),
+            load.page_keys,
         )
         return self.system.run_load(node.http, workload)
 

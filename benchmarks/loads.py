@@ -248,6 +248,23 @@ LOADS: dict[str, tuple[Load, ...]] = {
             Kind.LINEARIZABLE_READ,
             is_secure=True,
         ),
+        _grpc("grpc-range-10", "Prefix of 10 keys", Kind.RANGE, etcd_target=0.8),
+        _grpc(
+            "grpc-range-scattered",
+            "Prefix of 10 keys, anywhere among 600,000",
+            Kind.RANGE,
+            setting=Setting(keys=600_000),
+            etcd_target=0.8,
+        ),
+        _grpc("grpc-range-100", "Prefix of 100 keys", Kind.RANGE, page_keys=100),
+        _grpc("grpc-range-1000", "Prefix of 1,000 keys", Kind.RANGE, page_keys=1000),
+        _grpc(
+            "grpc-count",
+            "Counting 1,000 keys",
+            Kind.COUNT,
+            page_keys=1000,
+            etcd_target=0.6,
+        ),
         _GRPC_PAGES,
         evolve(
             _GRPC_PAGES,

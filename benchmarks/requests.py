@@ -89,6 +89,9 @@ class Kind(Enum):
     PAGES_WITH_WRITES = "pages with writes"
     #: Reads :data:`PAGE_KEYS` keys from the node's own state.
     LIST = "list"
+    #: Reads the keys with a prefix linearizably, or only counts them. Only for gRPC.
+    RANGE = "range"
+    COUNT = "count"
     #: Reads a key from the node's own state, which may be stale.
     LOCAL_READ = "local read"
     LEASE_READ = "lease read"
@@ -136,6 +139,8 @@ class Workload:
     headers: tuple[str, ...] = ()
     #: Other nodes that take turns with the loaded one, call by call. Only for gRPC.
     other_ports: tuple[int, ...] = ()
+    #: How many keys share the prefix of a range; a power of ten. Only for gRPC.
+    page_keys: int = PAGE_KEYS
 
 
 @frozen

@@ -278,6 +278,8 @@ def _request(kind: Kind, value: str) -> Request:
             | Kind.RENEW
             | Kind.PAGES
             | Kind.PAGES_WITH_WRITES
+            | Kind.RANGE
+            | Kind.COUNT
         ):
             raise NotImplementedError(kind)
         case _:

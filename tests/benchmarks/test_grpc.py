@@ -28,6 +28,8 @@ needs_etcd = pytest.mark.skipif(shutil.which("etcd") is None, reason="install et
 
 CLIENTS = 4
 
+PREFIXES = Kind.RANGE, Kind.COUNT
+
 
 @pytest.mark.parametrize("has_go", [False, True])
 @pytest.mark.parametrize("has_library", [False, True])
@@ -95,7 +97,7 @@ def test_only_requests_that_take_effect_count_as_successful(tmp_path: Path) -> N
     with Etcd().cluster(tmp_path) as cluster:
         cluster.start(2)
         port = cluster.until_led().http
-        for kind in (Kind.LOCAL_READ, Kind.LIST, Kind.TRANSACTION):
+        for kind in (Kind.LOCAL_READ, Kind.LIST, Kind.TRANSACTION, *PREFIXES):
             result = load(port, kind)
             assert result.good == 0 < result.bad
 
@@ -108,7 +110,7 @@ def test_only_requests_that_take_effect_count_as_successful(tmp_path: Path) -> N
         assert load(port, Kind.PUT_WITH_TTL, "c").errors == 0
         assert ["lease" in pair for pair in stored(port)] == [True] * 10
         assert load(port, Kind.LINEARIZABLE_READ).good > 0
-        for kind in (Kind.RENEW, Kind.PAGES):
+        for kind in (Kind.RENEW, Kind.PAGES, *PREFIXES):
             result = load(port, kind, "c")
             assert result.good > 0 == result.errors
         before = stored(port)
