@@ -1,8 +1,7 @@
 """
 A program whose tasks queue for one lock, and which prints how fast the queue drains.
 
-Run it as ``python lock_waiters.py WAITERS PORT``. It imports nothing from the
-benchmarks, so that it also runs with the client of an earlier release.
+Run it as ``python lock_waiters.py WAITERS PORT``.
 """
 
 from __future__ import annotations

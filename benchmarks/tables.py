@@ -13,7 +13,6 @@ from attrs import frozen
 from benchmarks.clients import REFERENCE
 from benchmarks.load import BASELINE
 from benchmarks.loads import CLIENTS, HANDOVERS, LIBRARY, LOADS, SCENARIOS
-from benchmarks.locks import UNORDERED
 from benchmarks.measurements import NEVER
 from benchmarks.systems.hraftd import OTHER_CHECKOUT
 
@@ -226,22 +225,42 @@ def _clients(results: Results) -> Table:
 
 
 def _handovers(results: Results) -> Table:
-    rows = [["Queue", "Handovers/s", f"With {UNORDERED}", "Ratio", _TARGET]]
+    rows = [["Queue", "Handovers/s"]]
     for queue in HANDOVERS:
-        if ratio := results.ratio(queue.name, "hraftd", UNORDERED):
-            ours = _medians(results, queue.name, "hraftd", "rate")
-            theirs = _medians(results, queue.name, UNORDERED, "rate")
-            verdict = _at_least(queue.target, ratio)
-            rows.append([queue.title, *ours, *theirs, _range(ratio), verdict])
-    return Table("Locks, compared with a client that keeps no order", rows)
+        if rate := results.summary(queue.name, "hraftd", "rate"):
+            rows.append([queue.title, _range(rate)])
+    return Table("Locks", rows)
+
+
+def _systems(results: Results, scenarios: Iterable[Scenario]) -> list[str]:
+    """Return the systems that ran any of the scenarios."""
+    names = (name for each in scenarios for name in results.contenders(each.name))
+    return list(dict.fromkeys(names))
+
+
+def _overload(results: Results, title: str, scenarios: Sequence[Scenario]) -> Table:
+    """Return a row for each measured scenario, with all systems in each cell."""
+    measured = [each for each in scenarios if results.contenders(each.name)]
+    systems = _systems(results, measured)
+    labels = {name: label for each in measured for name, label in each.LABELS.items()}
+    rows = [["Scenario", *(it[0].upper() + it[1:] for it in labels.values())]]
+    for scenario in measured:
+        row = [scenario.title]
+        for name in labels:
+            cells = [
+                _median(results.summary(scenario.name, it, name)) for it in systems
+            ]
+            while cells and cells[-1] == "-":
+                cells.pop()
+            row.append(" / ".join(cells))
+        rows.append(row)
+    return Table(f"{title}: {' / '.join(systems)}", rows)
 
 
 def _scenarios(results: Results, title: str, scenarios: Sequence[Scenario]) -> Table:
     """Return a row for each figure that was measured, and a column for each system."""
     measured = [each for each in scenarios if results.contenders(each.name)]
-    systems = dict.fromkeys(
-        system for each in measured for system in results.contenders(each.name)
-    )
+    systems = _systems(results, measured)
     rows = [["Scenario", "Figure", *systems]]
     for scenario in measured:
         for name, label in scenario.LABELS.items():
@@ -299,9 +318,8 @@ def tables(results: Results) -> list[Table]:
         _beside_other_checkout(results),
         _beside_pysyncobj(results),
         library_table(results),
-        *(
-            _scenarios(results, name.replace("-", " ").capitalize(), group)
-            for name, group in SCENARIOS.items()
-        ),
     ]
+    for name, group in SCENARIOS.items():
+        build = _overload if name == "overload" else _scenarios
+        found.append(build(results, name.replace("-", " ").capitalize(), group))
     return [table for table in found if len(table.rows) > 1]

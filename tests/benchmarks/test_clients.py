@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from benchmarks.clients import aetcd_version, run_client
-from benchmarks.locks import UNORDERED, Handovers
+from benchmarks.locks import Handovers
 from benchmarks.measurements import Setting, Trial
 from benchmarks.systems import SYSTEMS
 
@@ -38,10 +38,8 @@ def test_client_benchmark_reports_results_only_if_its_requests_succeed(
             assert figures["rate"] > 0 < figures["cpu_us"]
 
 
-def test_lock_benchmark_measures_both_clients(tmp_path: Path) -> None:
+def test_lock_benchmark_drains_its_queue(tmp_path: Path) -> None:
     queue = Handovers("lock", "lock", ("hraftd",), waiters=101)
-    if reason := queue.why_missing():
-        pytest.skip(reason)
     turns = queue.measure([SYSTEMS["hraftd"]], Trial(1, tmp_path))
     served = [turn.contender for turn in turns if turn.figures["rate"] > 0]
-    assert served == ["hraftd", UNORDERED]
+    assert served == ["hraftd"]

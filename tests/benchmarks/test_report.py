@@ -11,7 +11,6 @@ import pytest
 from benchmarks.headline import headline
 from benchmarks.load import BASELINE
 from benchmarks.loads import GROUPS
-from benchmarks.locks import UNORDERED
 from benchmarks.report import as_rst, as_text, write_report
 from benchmarks.results import Results, Summary
 from benchmarks.systems.hraftd import OTHER_CHECKOUT
@@ -55,7 +54,7 @@ def everything() -> Results:
     """Return a run in which every contender has the same figures."""
     figures = {"rate": 1000.0, "cpu_us": 100.0, "failover_s": [1.0], "catch_up_s": 1.0}
     figures |= {"goodput": 80.0, "lost_leases": 0, "recovery_s": 0.1}
-    others = BASELINE, OTHER_CHECKOUT, "blocking", UNORDERED
+    others = BASELINE, OTHER_CHECKOUT, "blocking"
     return results(
         *(
             turn(each.name, contender, **figures)
@@ -179,6 +178,23 @@ def test_every_published_measurement_has_a_row() -> None:
         assert {len(row) for row in table.rows} == {len(table.rows[0])}
     titles = {row[0] for table in found for row in table.rows}
     assert {each.title for group in GROUPS.values() for each in group} <= titles
+
+
+def test_overload_has_one_row_for_each_scenario_that_was_measured() -> None:
+    [table] = tables(
+        results(
+            turn("overload-puts-2", "hraftd", capacity=500.0, lost_leases=0),
+            turn("overload-puts-2", "etcd", capacity=700.0, lost_leases=3),
+            turn("overload-posts-5", "hraftd", capacity=300.0),
+        )
+    )
+    assert table.title == "Overload: hraftd / etcd"
+    head, *rows = table.rows
+    columns = [
+        head.index(it) for it in ("Capacity, requests/s", "Leases and locks lost")
+    ]
+    cells = [[row[it] for it in columns] for row in rows]
+    assert cells == [["500 / 700", "0 / 3"], ["300", ""]]
 
 
 @pytest.mark.parametrize(
