@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import math
 import re
-from operator import itemgetter
+from operator import attrgetter
 from textwrap import fill
 from typing import TYPE_CHECKING
 
-from benchmarks.loads import LOADS, SCENARIOS
+from benchmarks.comparisons import comparisons
+from benchmarks.loads import SCENARIOS
+from benchmarks.measurements import NEVER
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from benchmarks.load import Load
     from benchmarks.results import Results
 
 __all__ = ["headline", "update_readme"]
@@ -40,9 +41,14 @@ def _median(results: Results, name: str, contender: str, figure: str) -> float:
     return summary.median
 
 
+def _rounded(value: float, unit: str = "") -> str:
+    if math.isinf(value):
+        return NEVER
+    return f"{float(f'{value:.2g}'):,.10g} {unit}".rstrip()
+
+
 def _rate(results: Results, name: str, contender: str) -> str:
-    rounded = float(f"{_median(results, name, contender, 'rate'):.2g}")
-    return f"{rounded:,.0f}"
+    return _rounded(_median(results, name, contender, "rate"))
 
 
 def headline(results: Results) -> str:
@@ -63,10 +69,16 @@ def headline(results: Results) -> str:
 
 
 def _overload(results: Results) -> str:
-    """Return a sentence about all the scenarios of overload."""
+    """Return a sentence about all the scenarios of overload that were measured."""
     floods = [each.name for each in SCENARIOS["overload"]]
-    shares = [_median(results, name, "hraftd", "goodput") for name in floods]
-    recovery = max(_median(results, name, "hraftd", "recovery_s") for name in floods)
+
+    def medians(figure: str) -> list[float]:
+        summaries = (results.summary(name, "hraftd", figure) for name in floods)
+        if not (found := [each.median for each in summaries if each is not None]):
+            raise LookupError("overload was not measured")
+        return found
+
+    shares, recovery = medians("goodput"), max(medians("recovery_s"))
     lost = sum(results.total(name, "hraftd", "lost_leases") for name in floods)
     return (
         "Offered two to five times its capacity, a cluster still delivered "
@@ -76,33 +88,23 @@ def _overload(results: Results) -> str:
     )
 
 
-def _worst(results: Results) -> Load:
-    """Return the load for which hraftd has the smallest share of etcd's throughput."""
-    shares = [
-        (ratio.median, load)
-        for group in LOADS.values()
-        for load in group
-        if (ratio := results.ratio(load.name, "hraftd", "etcd"))
-    ]
-    if not shares:
-        raise LookupError("etcd was not measured")
-    _, load = min(shares, key=itemgetter(0))
-    return load
-
-
 def _table(results: Results) -> str:
     """Return the usual rows and then the worst one, as reStructuredText."""
-    worst = _worst(results)
-    title = worst.title.replace(" *", "") + (" (gRPC)" if worst.features.grpc else "")
-    titles = dict(_ROWS)
-    # If the worst row is one of the usual ones, it moves to the end.
-    titles[worst.name] = titles.pop(worst.name, title)
+    worst = min(comparisons(results), key=attrgetter("share"), default=None)
+    if worst is None:
+        raise LookupError("etcd was not measured")
+    titles, last = dict(_ROWS), worst.title[0].upper() + worst.title[1:]
+    if not worst.unit:
+        # If the worst row is one of the usual ones, it moves to the end.
+        last = titles.pop(worst.name, last)
     version = results.record["versions"]["etcd"].partition(" ")[0]
     rows = [("Per second", "hraftd", f"etcd {version}")]
     rows += [
         (title, _rate(results, name, "hraftd"), _rate(results, name, "etcd"))
         for name, title in titles.items()
     ]
+    ours, theirs = (_rounded(it, worst.unit) for it in (worst.ours, worst.theirs))
+    rows.append((last, ours, theirs))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     rule = "  ".join("=" * width for width in widths)
     header, *body = ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)

@@ -220,6 +220,72 @@ def test_readme_table_ends_with_the_worst_row(
     assert len(rows) == count
 
 
+def _last_row(run: Results) -> list[str]:
+    return re.split("  +", headline(run).splitlines()[-2])
+
+
+@pytest.mark.parametrize(
+    ("name", "figure", "ours", "theirs", "row"),
+    [
+        (
+            "overload-pages-2",
+            "capacity",
+            600.0,
+            1800.0,
+            ["Range of 1,000 keys from 24 clients (etcd's API)", "600", "1,800"],
+        ),
+        (
+            "overload-puts-5",
+            "goodput",
+            5.0,
+            20.0,
+            ["Puts, 5 times the capacity: answered in time", "50", "200"],
+        ),
+        (
+            "wan-snapshot",
+            "catch_up_s",
+            1.62,
+            0.84,
+            ["Snapshot of 100 MB, 80 ms: time to catch up", "1.6 s", "0.84 s"],
+        ),
+        (
+            "disk-hung",
+            "outage_s",
+            "never",
+            2.0,
+            ["Leader's disk hangs: longest gap between writes", "never", "2 s"],
+        ),
+        ("post", "p99_ms", 30.0, 10.0, ["POST /key: p99", "30 ms", "10 ms"]),
+    ],
+)
+def test_worst_row_can_come_from_any_table(
+    name: str, figure: str, ours: object, theirs: float, row: list[str]
+) -> None:
+    run = everything()
+    for each in run.record["turns"]:
+        figures, is_ours = each["figures"], each["contender"] == "hraftd"
+        figures["capacity"] = 1000.0
+        # A tenfold difference between two negligible waits is not the worst.
+        figures["recovery_s"] = 0.01 if is_ours else 0.001
+        if each["measurement"] == name:
+            figures[figure] = ours if is_ours else theirs
+    assert _last_row(run) == row
+
+
+def test_worst_row_can_be_that_of_a_python_client() -> None:
+    run = everything()
+    rates = {"asyncio": 900.0, "aetcd": 3000.0, "http.client": 1.0}
+    for client, rate in rates.items():
+        run.record["turns"].append(turn("client-get", client, rate=rate))
+    assert _last_row(run) == ["Get (asyncio client and aetcd)", "900", "3,000"]
+
+
+def test_headline_needs_no_figures_for_a_new_scenario_of_overload() -> None:
+    run = everything()
+    turns = [it for it in run.record["turns"] if it["measurement"] != "overload-puts-5"]
+    assert headline(results(*turns)) == headline(run)
+
+
 def test_readme_does_not_hide_the_worst_overload() -> None:
     run = everything()
     assert "80% to 80% of that capacity in time, lost none" in _unwrapped(headline(run))
