@@ -36,10 +36,9 @@ from hraftd.web.app import new_app
 from hraftd.web.page_files import DIRECTORY, KINDS
 from hraftd.web.parsing.target import query
 from hraftd.web.responses import begin_events, not_modified, raw_answer
+from hraftd.web.watching.stream import Stream
 
 if TYPE_CHECKING:
-    from twisted.internet.defer import Deferred
-
     from hraftd.web.connections.request import Request
     from hraftd.web.responses import Reply
     from hraftd.web.watching.cluster_events import ClusterEvents
@@ -102,14 +101,14 @@ class PageAPI:
         return self._answer(request, request.getHeader(b"if-none-match"), segment)
 
     @app.route("/events", methods=["GET"])
-    def events(self, request: Request) -> Deferred[bytes] | bytes:
+    def events(self, request: Request) -> Stream | bytes:
         """Stream past cluster events, followed by new ones as they happen."""
         query(request)
         self._events.watchers.check_capacity(watches_keys=False)
         begin_events(request)
         if request.method == b"HEAD":
             return b""
-        return self._events.open(request).over
+        return Stream(self._events.open(request))
 
     def _answer(self, request: Reply, known: bytes | None, name: str) -> bytes:
         """Respond with a file, or with a 304 if the browser has this version."""
