@@ -21,6 +21,7 @@ a snapshot replaces).
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from hraftd.raft.configuration import Configuration
@@ -28,7 +29,7 @@ from hraftd.raft.messages import Position
 from hraftd.raft.weights import Weights
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from hraftd.raft.messages import Entry, Snapshot
 
@@ -72,6 +73,7 @@ class Log:
         entries: Sequence[Entry] = (),
         snapshot: Snapshot | None = None,
         weigh: Callable[[bytes], int] | None = None,
+        older: Iterable[Sequence[Entry]] = (),
     ) -> None:
         """
         Create a log from the entries and snapshot that were loaded from disk.
@@ -79,11 +81,22 @@ class Log:
         :param entries: the stored entries. The first few may also be covered by the
             snapshot.
         :param weigh: returns a command's weight; by default, each weighs 1.
+        :param older: batches of entries that precede ``entries``, and are not kept in
+            memory. They count as committed and applied.
         :raises ValueError: if the entries are not consecutive, or if there is a gap
             between the snapshot and the first entry.
         """
         self._weigh = weigh
-        self._begin(entries, snapshot)
+        batches = chain(older, [entries])
+        self._begin(next(batches), snapshot)
+        for batch in batches:
+            self._drop(self.last_index)
+            self.append(batch)
+        if self.last_index < self.snapshot_index:
+            raise ValueError(
+                f"the log ends at index {self.last_index}, before the end of its "
+                f"snapshot at index {self.snapshot_index}"
+            )
 
     def _begin(self, entries: Sequence[Entry], snapshot: Snapshot | None) -> None:
         """Replace the log's contents with these entries and this snapshot."""
@@ -108,11 +121,6 @@ class Log:
         self._start = 0
         self.weights = Weights(self.last_index)
         self.append(entries)
-        if self.last_index < self.snapshot_index:
-            raise ValueError(
-                f"the log ends at index {self.last_index}, before the end of its "
-                f"snapshot at index {self.snapshot_index}"
-            )
 
     @property
     def last_term(self) -> int:

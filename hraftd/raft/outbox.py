@@ -51,7 +51,7 @@ class Outbox(ServerState):
     ) -> None:
         super().__init__(server_id, hard_state, log, timing)
         #: The index of the last entry that was handed out to be applied.
-        self.handed_out = log.snapshot_index
+        self.handed_out = self.commit_index
         #: Received chunks of a snapshot that are to be saved.
         self.pieces: list[Piece] = []
         #: The installed snapshot that is to be saved, and the one from which the state

@@ -132,6 +132,7 @@ class SqliteStorage:
         :param tuning: internal limits, which only tests change.
         """
         self._database = Database(data_dir, node_id, tuning)
+        self._loaded_bytes = tuning.loaded_bytes
         new_thread = new_thread or partial(DiskThread, reactor)
         self._thread = new_thread(self._database.sweep)
         #: Called whenever the log has grown enough to make a check of the space due.
@@ -155,7 +156,7 @@ class SqliteStorage:
             raise RuntimeError(
                 "the storage can be loaded only once, and not after it has been closed"
             )
-        stored = self._database.open()
+        stored = self._database.open(loaded_bytes=self._loaded_bytes)
         self._is_loaded = True
         if self._database.warning is not None:
             _log.warn("{warning}", warning=self._database.warning)

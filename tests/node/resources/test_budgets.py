@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.gateway.limits import Limits
@@ -36,7 +37,8 @@ def test_largest_request_fits_however_little_memory_there_is() -> None:
 
 
 def test_large_node_keeps_the_documented_budgets() -> None:
-    assert fit_to_memory(DEFAULT_TUNING, 5 << 30) == DEFAULT_TUNING
+    documented = evolve(DEFAULT_TUNING, loaded_bytes=64 * MIB)
+    assert fit_to_memory(DEFAULT_TUNING, 5 << 30) == documented
 
 
 def test_node_applies_the_budgets_for_its_memory() -> None:

@@ -62,11 +62,16 @@ class _Model:
         if loaded.snapshot != self.snapshot:
             return f"the snapshot {loaded.snapshot} instead of {self.snapshot}"
         covered = self.snapshot.last_index if self.snapshot else 0
-        log = {entry.index: entry for entry in loaded.entries}
+        log = _whole_log(loaded)
         for index in sorted({*log, *(each for each in self.log if each > covered)}):
             if log.get(index) != self.log.get(index):
                 return f"{log.get(index)} instead of {self.log.get(index)}"
         return None
+
+
+def _whole_log(state: PersistentState) -> dict[int, Entry]:
+    batches = (*state.older_entries, state.entries)
+    return {entry.index: entry for batch in batches for entry in batch}
 
 
 _Change: TypeAlias = "Callable[[_Model], None]"
@@ -96,7 +101,7 @@ class SavedData:
     def loaded(self, state: PersistentState) -> None:
         if difference := self.difference(state):
             self._fail(f"starts with {difference}")
-        log = {entry.index: entry for entry in state.entries}
+        log = _whole_log(state)
         self._model = _Model(state.cluster_id, state.hard_state, state.snapshot, log)
         self._saves, self._compactions = deque(), deque()
         self._committed = state.committed

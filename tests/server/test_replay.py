@@ -1,0 +1,139 @@
+"""A server starts from a long log without holding it in memory."""
+
+from __future__ import annotations
+
+import tracemalloc
+from contextlib import closing, contextmanager
+from math import inf
+from random import Random
+from typing import TYPE_CHECKING
+
+import pytest
+from twisted.internet.task import Clock
+
+from hraftd.common.tuning import Tuning
+from hraftd.interfaces import StorageError
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Set
+from hraftd.kv.store import KeyValueStore
+from hraftd.peers.links import PeerLinks
+from hraftd.raft.messages import Entry, HardState, NoOp, Piece
+from hraftd.server.raft_server import RaftServer
+from hraftd.server.snapshots.lifecycle import SnapshotPolicy
+from hraftd.storage import SqliteStorage
+from hraftd.storage.database import Database
+from tests.tools.disks import ALL, CLUSTER, MEMBERS, NODE, Turns, snapshot_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
+pytestmark = pytest.mark.medium
+
+KIB = 1 << 10
+
+
+def setting(key: str, value: str) -> bytes:
+    return encode_command(Set(((key, value),)))
+
+
+def log_of(payloads: Sequence[bytes | NoOp]) -> list[Entry]:
+    """Return a log that begins with the members; each term has ten entries."""
+    numbered = enumerate([MEMBERS, *payloads], 1)
+    return [Entry(index, 1 + index // 10, payload) for index, payload in numbered]
+
+
+def state_after(entries: Sequence[Entry]) -> list[bytes]:
+    store = KeyValueStore()
+    for entry in entries:
+        if isinstance(entry.payload, bytes):
+            store.apply(entry.index, entry.payload)
+    return list(store.snapshot())
+
+
+def write(path: Path, log: Sequence[Entry], covered: int, committed: int) -> None:
+    """Store a log, all of which is kept beside the snapshot of its first entries."""
+    with closing(Database(path, NODE, Tuning(row_bytes=100))) as database:
+        database.open()
+        database.write(HardState(log[-1].term), log, CLUSTER)
+        if covered:
+            chunk = Piece(0, *state_after(log[:covered]))
+            database.write_piece(chunk)
+            snapshot = snapshot_of([chunk], covered, log[covered - 1].term)
+            database.compact(snapshot, ALL, ALL)
+        database.note_committed(committed)
+
+
+@contextmanager
+def recovered(
+    path: Path, loaded_bytes: float
+) -> Iterator[tuple[RaftServer, KeyValueStore]]:
+    tuning = Tuning(loaded_bytes=loaded_bytes, history_bytes=16 * KIB)
+    clock, turns, store = Clock(), Turns(), KeyValueStore(tuning)
+    storage = SqliteStorage(path, NODE, turns, tuning=tuning)
+    peers = PeerLinks(NODE, clock, clock=clock)
+    policy = SnapshotPolicy(threshold_bytes=100 * KIB)
+    try:
+        yield RaftServer(NODE, storage, store, peers, clock, snapshots=policy), store
+    finally:
+        turns.wait_for(storage.close())
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_each_entry_is_either_applied_or_loaded(tmp_path: Path, seed: int) -> None:
+    rng = Random(seed)
+    log = log_of(
+        [
+            setting(rng.choice("abc"), "x" * rng.randrange(80))
+            if number % 7
+            else NoOp()
+            for number in range(40)
+        ]
+    )
+    covered = rng.choice([0, len(log), rng.randrange(len(log))])
+    committed = rng.choice([0, len(log), rng.randrange(len(log))])
+    write(tmp_path, log, covered, committed)
+    with recovered(tmp_path, rng.choice([0, 1000, 5000, inf])) as (server, store):
+        applied, core = server.last_applied, server.consensus
+        assert covered <= applied <= core.commit_index == max(covered, committed)
+        assert list(store.snapshot()) == state_after(log[:applied])
+        assert list(core.log.between(applied + 1, len(log))) == log[applied:]
+        assert core.log.configuration == MEMBERS
+        assert all(core.log.matches(entry.index, entry.term) for entry in log)
+        following = core.ready().committed
+        assert list(following) == log[applied : core.commit_index]
+
+
+@pytest.mark.parametrize("covered", [0, 200, 400])
+def test_start_needs_a_fraction_of_the_log_in_memory(
+    tmp_path: Path, covered: int
+) -> None:
+    log = log_of([setting("key", "x" * 20 * KIB)] * 400)
+    write(tmp_path, log, covered, committed=len(log))
+    tracemalloc.start()
+    try:
+        with recovered(tmp_path, loaded_bytes=100 * KIB):
+            _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 400 * 20 * KIB / 8
+
+
+def test_replayed_entries_count_towards_the_next_snapshot(tmp_path: Path) -> None:
+    log = log_of([setting("key", "x" * 20 * KIB)] * 6)
+    write(tmp_path, log, covered=0, committed=len(log))
+    with recovered(tmp_path, loaded_bytes=0) as (server, _):
+        assert server._driver.snapshots.is_needed
+
+
+def test_unknown_command_stops_the_start_and_leaves_the_file_unlocked(
+    tmp_path: Path,
+) -> None:
+    log = log_of([b"\xff", *[setting("key", "x" * 200)] * 5])
+    write(tmp_path, log, covered=0, committed=len(log))
+    for _ in range(2):
+        with (
+            pytest.raises(StorageError, match=r"entry 2 .* by a newer hraftd"),
+            recovered(tmp_path, loaded_bytes=0),
+        ):
+            pass
