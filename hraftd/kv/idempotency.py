@@ -235,9 +235,9 @@ class IdempotencyTable:
 
     def load(
         self, idempotency_key: bytes, record: bytes, *, may_share_index: bool
-    ) -> None:
+    ) -> str:
         """
-        Add the next idempotency key from a snapshot.
+        Add the next idempotency key from a snapshot, and return it as it is stored.
 
         :param may_share_index: whether the idempotency key may have the same index
             as the previous one.
@@ -265,6 +265,7 @@ class IdempotencyTable:
         # Decoded only to validate it.
         decode_value(record[_RESULT:])
         self._add(name, index, record)
+        return name
 
     def release(self) -> list[Leaf]:
         """Empty the table, and return its data for the caller to free gradually."""

@@ -6,9 +6,18 @@ import pytest
 
 from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BackupChunk, Delete, Idempotent, Set, Timestamped
+from hraftd.kv.commands import (
+    BackupChunk,
+    Delete,
+    Get,
+    Idempotent,
+    Set,
+    Timestamped,
+    Transaction,
+)
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import restored
+from tests.tools.memory import reachable_bytes
 
 HOUR = 3_600_000
 
@@ -183,3 +192,20 @@ def test_restore_with_a_missing_chunk_is_refused() -> None:
     restored.put("r", pieces[0])
     [result] = restored.put("r", pieces[2], first=2)
     assert result == {"unusable": "a chunk of the backup is missing"}
+
+
+def test_staged_backup_is_held_once_and_saved_unchanged() -> None:
+    source = KeyValueStore(Tuning(chunk_bytes=20_000))
+    for index in range(1, 400, 2):
+        key = f"é{index}"
+        source.apply(index, encode_command(Set(((key, f"{index:05000}"),))))
+        reading = Idempotent(f"token{index}", Transaction((), (Get(key),), ()))
+        source.apply(index + 1, encode_command(reading))
+    pieces = list(source.snapshot())
+    staging = Restored()
+    before = reachable_bytes(staging.store)
+    staging.put("r", *pieces)
+    assert reachable_bytes(staging.store) - before < 1.25 * sum(map(len, pieces))
+    for store in (staging.store, restored(staging.store.snapshot())):
+        saved = state_of(store)
+        assert all(piece in saved for piece in pieces)

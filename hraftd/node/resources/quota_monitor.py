@@ -44,8 +44,8 @@ _log = Logger()
 
 #: The memory that a node needs for everything but its keys, such as its history.
 _BASE_BYTES = 200 << 20
-#: While it restores a backup, a node holds its old data and up to three copies of the
-#: new data.
+#: While it restores a backup, a node holds its old data and the new data. The rest is
+#: for the budgets that grow with the quota, and for a snapshot's view of changed keys.
 _COPIES = 4
 #: While it installs a snapshot, a node holds its old data and the new data.
 _SNAPSHOT_COPIES = 2
