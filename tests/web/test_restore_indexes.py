@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from itertools import pairwise
 from random import Random
 from typing import TYPE_CHECKING
@@ -134,7 +135,8 @@ def test_following_the_warning_about_a_bump_repeats_no_index(backup: bytes) -> N
     lost = Cluster()
     answer = lost.ask("a", "POST", f"/restore?bump_index={9 * 10**13}", backup)
     [warning] = answer.json["warnings"]
-    assert "take a new backup, and use --bump-index again" in warning
+    advice = re.search(r"take a new backup.* --bump-index N, where N is (\d+)", warning)
+    assert advice is not None
     new_backup = lost.ask("a", "GET", "/backup").body
     seen = put(lost)
 
@@ -143,7 +145,9 @@ def test_following_the_warning_about_a_bump_repeats_no_index(backup: bytes) -> N
     assert seen < index_of(from_new) < put(from_new)
 
     from_old = replacement_for(lost)
-    assert from_old.ask("a", "POST", f"/restore?bump_index={seen}", backup).code == 200
+    # The backup has the first two writes of a new cluster.
+    bump = int(advice[1]) - (put(Cluster()) + 1)
+    assert from_old.ask("a", "POST", f"/restore?bump_index={bump}", backup).code == 200
     assert seen < index_of(from_old) < put(from_old)
 
 
