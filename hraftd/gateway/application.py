@@ -54,6 +54,10 @@ class HostedApplication(Protocol):
     def problems(self) -> list[str]:
         """Return warnings to include in the node's status."""
 
+    @property
+    def is_disputed(self) -> bool:
+        """Whether the copies of the object differ, and no majority agrees."""
+
     def until_ready(self) -> Deferred[None]:
         """
         Wait until the application has caught up with the node's store.

@@ -55,12 +55,16 @@ class Comparisons:
     _reports: dict[str, Report] = Factory(dict)
     #: By member and path, the checksums in its last comparable report that differed.
     _differing: dict[str, dict[str, int]] = Factory(dict)
+    #: The other members whose copies have been equal to this member's since a member
+    #: last began to differ. An earlier agreement says nothing about that difference.
+    _agreeing: set[str] = Factory(set)
 
     def reset(self) -> None:
         """Discard all checksums, because this member's copy has been replaced."""
         self.own = self._latest = None
         self._reports.clear()
         self._differing.clear()
+        self._agreeing.clear()
 
     def record_own(self, report: Report) -> None:
         self.own = self._latest = report
@@ -81,14 +85,19 @@ class Comparisons:
 
     def _compare(self) -> None:
         own = self._latest
+        equal = set()
         for member, report in self._reports.items():
             if own is None or report.position != own.position:
                 continue
             if differing := differences(own, report):
+                if member not in self._differing:
+                    self._agreeing.clear()
                 self._differing[member] = differing
             elif member != self._member:
                 # A replay that went differently stays reported until the next restart.
                 self._differing.pop(member, None)
+                equal.add(member)
+        self._agreeing |= equal
 
     def _field(self, name: str) -> str:
         return f"{self._application}.{name}"
@@ -138,6 +147,13 @@ class Comparisons:
                     f"{self._latest.version.advice([name], theirs)}"
                 )
         return None
+
+    def is_disputed(self, others: Collection[str], voters: Collection[str]) -> bool:
+        """Return whether another member's copy differs, and no majority shares ours."""
+        if self._differing.keys().isdisjoint(others):
+            return False
+        sharing = {self._member, *self._agreeing}.intersection(voters)
+        return not _is_majority(len(sharing), voters)
 
     def uneven_change(self, earlier: Collection[str]) -> str | None:
         """

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
 
     from hraftd.common.releases import PeerVersion
+    from hraftd.gateway.application import HostedApplication
     from hraftd.gateway.client_requests import Gateway
     from hraftd.server.monitoring.stats import Durations
     from hraftd.server.monitoring.status import Status
@@ -209,10 +210,11 @@ class Metrics:
         server: RaftServer,
         gateway: Gateway,
         connected_version: Callable[[str], PeerVersion],
+        hosted: Callable[[], HostedApplication | None],
     ) -> None:
         # Not the global registry: a process may run several nodes.
         self._registry = CollectorRegistry()
-        self.add(lambda: _server_metrics(server, gateway))
+        self.add(lambda: _server_metrics(server, gateway, hosted()))
         self.add(lambda: _versions(server, connected_version))
 
     def add_process(self) -> None:
@@ -235,7 +237,9 @@ class Metrics:
         return content_type, encode(self._registry)
 
 
-def _server_metrics(server: RaftServer, gateway: Gateway) -> Iterator[Metric]:
+def _server_metrics(
+    server: RaftServer, gateway: Gateway, hosted: HostedApplication | None
+) -> Iterator[Metric]:
     status, counts = server.status(), server.counts
     yield from _position(status)
     yield from _members(status)
@@ -269,6 +273,7 @@ def _server_metrics(server: RaftServer, gateway: Gateway) -> Iterator[Metric]:
         {(): counts.apply},
     )
     backlog = server.backlog()
+    is_disputed = server.replica_checks.is_disputed or (hosted and hosted.is_disputed)
     yield from gauges(
         hraftd_staleness_seconds=server.health.staleness,
         hraftd_sync_under_way_seconds=backlog.save_seconds,
@@ -286,7 +291,7 @@ def _server_metrics(server: RaftServer, gateway: Gateway) -> Iterator[Metric]:
         hraftd_disk_full=server.health.free_disk_bytes is not None,
         hraftd_comparison_age_seconds=server.replica_checks.age,
         hraftd_outvoted=server.health.is_outvoted,
-        hraftd_replicas_disputed=server.replica_checks.is_disputed,
+        hraftd_replicas_disputed=bool(is_disputed),
         hraftd_tokens=gateway.store.idempotency_keys,
         hraftd_expiring_keys=gateway.store.deadlines,
         # For etcd's standard alerts, which divide the size by the quota.
