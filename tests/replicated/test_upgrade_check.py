@@ -205,6 +205,21 @@ def test_edited_command_is_reported(members, version):
 
 
 @slow
+def test_edited_command_is_only_reported_if_a_backup_has_unchecked_calls(
+    members, version
+):
+    old, backup = version("none"), members.folder / "backup"
+    member = members.start(old, "a")
+    member._service._is_checkpoint_due = lambda: False
+    member.call(old.sell, "1")
+    run("backup", "--endpoint", member.address, str(backup))
+    with pytest.warns(UserWarning, match=r"Hall\.sell was changed"):
+        check_upgrade(version("command"), backup)
+    with pytest.raises(AssertionError, match="row"):
+        check_upgrade(version("required parameter"), backup)
+
+
+@slow
 def test_commands_run_with_the_default_decimal_context(members, version):
     cls = version("none")
     member = members.start(cls, "a")

@@ -54,8 +54,15 @@ class Replay:
     """
 
     def __init__(
-        self, application: Application[Any], versions: Versions, journal: Journal
+        self,
+        application: Application[Any],
+        versions: Versions,
+        journal: Journal,
+        *,
+        allows_edits: bool,
     ) -> None:
+        """:param allows_edits: whether edited code may replay unchecked calls."""
+        self._allows_edits = allows_edits
         self.end = journal.end
         self._application = application
         self._versions = versions
@@ -156,7 +163,7 @@ class Replay:
             if expected.checksums.keys() <= report.checksums.keys():
                 self._edited = None
         has_witness = self._versions.others and not self._is_restored
-        if self._edited is not None and not has_witness:
+        if self._edited is not None and not (has_witness or self._allows_edits):
             self._refuse(
                 f"the code of {name}.{self._edited} was changed, and earlier calls to "
                 "it have to be replayed"

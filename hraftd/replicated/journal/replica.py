@@ -59,8 +59,16 @@ class Replica(Generic[_State]):
         seconds: Callable[[], float],
         lock: ReadWriteLock,
         versions: Versions,
+        *,
+        allows_edits: bool = False,
     ) -> None:
-        """:param lock: held for writing while commands run."""
+        """
+        Create an empty copy.
+
+        :param lock: held for writing while commands run.
+        :param allows_edits: see :class:`hraftd.replicated.journal.replays.Replay`.
+        """
+        self._allows_edits = allows_edits
         self.application = application
         self.checkpointer = Checkpointer(application, store, versions, seconds)
         self.listener: Listener | None = None
@@ -165,7 +173,12 @@ class Replica(Generic[_State]):
                 yield from self._load(journal.epoch, journal.start, journal.checkpoint)
                 continue
             if self._replay is None:
-                self._replay = Replay(self.application, self._versions, journal)
+                self._replay = Replay(
+                    self.application,
+                    self._versions,
+                    journal,
+                    allows_edits=self._allows_edits,
+                )
                 yield from self._replay.prepare()
                 continue
             if self.checkpointer.is_requested:

@@ -150,6 +150,8 @@ def _start(application: Application[_State], data: _Data) -> tuple[_State, set[s
         seconds=lambda: 0.0,
         lock=ReadWriteLock(lambda: None),
         versions=Versions(application, data.member, members.copy),
+        # A member's clean stop saves the calls that were arriving during a backup.
+        allows_edits=not members,
     )
     while replica.has_work:
         replica.poll()

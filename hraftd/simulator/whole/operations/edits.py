@@ -8,7 +8,7 @@ import warnings
 from dataclasses import dataclass, field
 from decimal import Decimal
 from enum import Enum
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import msgspec
 
@@ -121,6 +121,8 @@ def try_edits(user: User, path: Path) -> None:
     for edited in user.rng.sample(edits, 3):
         try:
             _check(user, _load(edited, path))
+        except UserWarning:
+            continue
         except AssertionError as error:
             user.count(Situation.REFUSED_EDIT)
             _follow_advice(user, edited, path, str(error))
@@ -130,8 +132,10 @@ def try_edits(user: User, path: Path) -> None:
 
 
 def _load(cls: type[Guestbook], path: Path) -> Guestbook:
+    # Only a warning can reveal what edited code does to the calls that no check covers.
+    action: Literal["error", "ignore"] = "error" if cls is _OtherCode else "ignore"
     with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "the code of .* was changed")
+        warnings.filterwarnings(action, "the code of .* was changed")
         return check_upgrade(cls, path)
 
 
