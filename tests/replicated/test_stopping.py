@@ -1,8 +1,10 @@
 """However a program normally ends, its member leaves no call to replay."""
 
+import signal
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 
 import pytest
@@ -177,6 +179,41 @@ def test_service_that_cannot_start_raises(options):
     with Member(Counter, **options), pytest.raises(CannotStart):
         member.startService()
     assert not member.running
+
+
+def test_member_that_could_not_start_asks_only_for_a_new_one(options):
+    member = Member(Counter, **options)
+    with Member(Counter, **options), pytest.raises(CannotStart):
+        member.start()
+    with pytest.raises(Closed, match="failed to start; create a new one"):
+        member.call(Counter.add)
+    with pytest.raises(RuntimeError, match="create a new one"):
+        member.start()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("exits", [False, True])
+def test_signal_handler_stops_the_member_during_a_query(options, exits):
+    member = Member(Counter, **options).start()
+    member.call(Counter.add)
+
+    def handler(*_):
+        member.stop()
+        if exits:
+            sys.exit()
+
+    def interrupted(counter):
+        signal.raise_signal(signal.SIGTERM)
+        return counter.total
+
+    previous = signal.signal(signal.SIGTERM, handler)
+    try:
+        with pytest.raises(SystemExit) if exits else nullcontext():
+            assert member.read(lambda _: member.peek(interrupted)) == 1
+        assert restart(options) == (1, 0)
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+        member.stop()
 
 
 def test_closing_a_coroutine_stops_its_member_without_waiting(options):
