@@ -529,6 +529,43 @@ def test_status_reports_that_a_joining_node_has_no_cluster_yet() -> None:
     assert shell.run("status").out.startswith("No cluster yet\nLeader: none")
 
 
+class _LoginRequired(Resource):
+    """A fake node that refuses an anonymous client."""
+
+    isLeaf = True
+
+    def render_GET(self, request: Any) -> bytes:
+        request.setResponseCode(401)
+        return b'{"error": "login required", "code": "not_authenticated"}'
+
+
+@pytest.mark.parametrize("other", ["localhost:11000", "empty:1", "dead:2"])
+def test_status_shows_the_error_of_every_endpoint(other: str) -> None:
+    shell = Shell()
+    status = json.loads(shell.run("status --json").out)["members"][0]["status"]
+    status |= {"cluster": None, "leader": None, "role": "learner", "members": []}
+    for address, node in {"empty:1": _Stale(status), "own:1": _LoginRequired()}.items():
+        shell.network.sites[address] = site = Site(node)
+        site.timeOut = None
+    line = f"status --endpoint {other},own:1,dead:1"
+    ran = shell.run(line)
+    assert re.search("endpoint own:1: .*login required", ran.out + ran.err)
+    assert re.search("endpoint dead:1: .*refused", ran.out + ran.err)
+    assert "No cluster yet" not in ran.out
+    if other == "localhost:11000":
+        # The cluster itself is healthy.
+        checked = shell.run(f"{line} --json --check")
+        assert checked.status == 0
+        assert json.loads(checked.out)["endpoint_errors"].keys() == {"own:1", "dead:1"}
+
+
+def test_status_reports_a_member_that_is_also_an_endpoint_once() -> None:
+    shell = Shell()
+    del shell.network.sites["localhost:11002"]
+    ran = shell.run("status --endpoint localhost:11000,localhost:11002")
+    assert ran.out.count("refused") == 1
+
+
 def test_status_picks_the_higher_term_if_two_nodes_claim_to_be_the_leader() -> None:
     shell = Shell()
     old = json.loads(shell.run("status --json").out)["members"][0]["status"]

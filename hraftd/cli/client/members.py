@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hraftd.cli.client.authorities import missed_steps
-from hraftd.cli.client.survey import Survey, are_unrelated
+from hraftd.cli.client.survey import Survey, are_unrelated, endpoint_addresses
 from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, CommandError
 from hraftd.cli.output import count_keys
 from hraftd.common.spelling import EITHER
@@ -43,7 +43,7 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
 
     :raises CommandError: if there is no leader, or if ``--check`` finds a warning.
     """
-    survey = await Survey.of_endpoints(client, options)
+    survey = await Survey.of_endpoints(client, options, screen)
     endpoints = [survey.statuses[address] for address in survey.ranked()]
     seen = endpoints[0]
     # Members of other recoveries may have data that must be compared, or a leader.
@@ -82,7 +82,8 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
         warnings += _leaderless_nodes(survey, seen["cluster"])
     for other in others:
         warnings.append(f"second cluster: {other.describe(seen['cluster'], EITHER)}")
-    notes = []
+    errors = _endpoint_errors(survey, options, rows)
+    notes = [f"endpoint {address}: {error}" for address, error in errors.items()]
     if leader is not None and leader.get("failures_tolerated") == 0:
         explanation, is_fault = _explain_no_tolerance(leader)
         if is_fault:
@@ -97,10 +98,12 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
             "failures_tolerated": leader and leader.get("failures_tolerated"),
             "members": rows,
             "other_clusters": [other.as_json() for other in others],
+            "endpoint_errors": errors,
         }
         screen.json(document)
     else:
-        _show(screen, seen, leader, term, named, rows)
+        screen.line(_heading(seen, has_errors=bool(errors)))
+        _show(screen, leader, term, named, rows)
         if named is None or others:
             for line in _compare_data(survey, seen["cluster"], has_leader=bool(named)):
                 screen.line(line)
@@ -114,6 +117,18 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
         more = f" (and {len(warnings) - 1} more)" if len(warnings) > 1 else ""
         raise CommandError(FAILED, f"the check failed: {warnings[0]}{more}")
     return DONE
+
+
+def _endpoint_errors(
+    survey: Survey, options: Namespace, rows: Sequence[Mapping[str, Any]]
+) -> dict[str, str]:
+    """Return the errors of the given endpoints, unless a member's row has them."""
+    shown = {(row["http"], row["error"]) for row in rows}
+    return {
+        address: error
+        for address in endpoint_addresses(options)
+        if (error := survey.errors.get(address)) and (address, error) not in shown
+    }
 
 
 def _serving_relative(
@@ -264,19 +279,22 @@ def _row(member: Mapping[str, Any], leader: Mapping[str, Any] | None) -> dict[st
     }
 
 
+def _heading(seen: Mapping[str, Any], *, has_errors: bool) -> str:
+    """Name the cluster. An endpoint that has given no status may belong to one."""
+    nameless = "Cluster unknown" if has_errors else "No cluster yet"
+    cluster = f"Cluster {seen['cluster']}" if seen["cluster"] else nameless
+    application = seen.get("application")
+    return f"{cluster}, replicating {application}" if application else cluster
+
+
 def _show(
     screen: Screen,
-    seen: Mapping[str, Any],
     leader: Mapping[str, Any] | None,
     term: int,
     named: str | None,
     members: Sequence[Mapping[str, Any]],
 ) -> None:
     answering = f"{sum(one['reachable'] for one in members)} of {len(members)}"
-    # Two short lines, so that they fit in a terminal.
-    cluster = f"Cluster {seen['cluster']}" if seen["cluster"] else "No cluster yet"
-    application = seen.get("application")
-    screen.line(f"{cluster}, replicating {application}" if application else cluster)
     # Older nodes do not report how many failures the cluster tolerates.
     tolerated = leader and leader.get("failures_tolerated")
     more = "" if tolerated is None else f"; can lose {tolerated or 'no'} more"

@@ -52,16 +52,29 @@ class Survey:
     untrusted: set[str] = field(factory=set)
 
     @classmethod
-    async def of_endpoints(cls, client: Client, options: Namespace) -> Survey:
-        """Query all endpoints; raise :exc:`HraftdError` if none of them responds."""
+    async def of_endpoints(
+        cls, client: Client, options: Namespace, screen: Screen | None = None
+    ) -> Survey:
+        """
+        Query all endpoints; raise :exc:`HraftdError` if none of them responds.
+
+        :param screen: where to show each endpoint's error in that case.
+        """
         survey = cls(client, min(options.timeout, _STATUS_TIMEOUT))
-        addresses = _addresses(options)
+        addresses = endpoint_addresses(options)
         if len(addresses) == 1:
             survey._record(addresses[0], await client.status())
         await survey.query(addresses)
         if not survey.statuses and len(addresses) > 1:
             # The nodes may be slow or restarting. Wait for one, or fail as usual.
-            await client.status()
+            try:
+                await client.status()
+            except Refused:
+                # Unlike a timeout, a refusal speaks of only one node.
+                if screen is not None:
+                    for address, error in survey.errors.items():
+                        screen.error(f"endpoint {address}: {error}")
+                raise
             survey.errors.clear()
             await survey.query(addresses, options.timeout)
         if not survey.statuses:
@@ -148,7 +161,8 @@ class Survey:
         return find_other_clusters(ours, reported)
 
 
-def _addresses(options: Namespace) -> list[str]:
+def endpoint_addresses(options: Namespace) -> list[str]:
+    """Return the addresses in ``--endpoint``, without their schemes."""
     return sorted({split_https(endpoint)[1] for endpoint in options.endpoint})
 
 
@@ -182,7 +196,7 @@ async def endpoints_of_one_cluster(
         if error.status != 401 or options.user or options.secure:
             raise
         # An anonymous client may have the right to import, but never to see a status.
-        return [scheme + address for address in _addresses(options)]
+        return [scheme + address for address in endpoint_addresses(options)]
     ranked = survey.ranked()
     first = survey.statuses[ranked[0]]
     clusters = {address: survey.statuses[address]["cluster"] for address in ranked}
@@ -206,6 +220,6 @@ async def endpoints_of_one_cluster(
 async def lacks_leader(client: Client, options: Namespace) -> bool:
     """Return whether some endpoints respond, and none of those knows of a leader."""
     survey = Survey(client, min(options.timeout, _STATUS_TIMEOUT))
-    await survey.query(_addresses(options))
+    await survey.query(endpoint_addresses(options))
     leaders = [status["leader"] for status in survey.statuses.values()]
     return bool(leaders) and not any(leaders)
