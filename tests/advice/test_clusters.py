@@ -57,6 +57,52 @@ def test_recover_a_cluster_whose_majority_has_formed_a_second(hosts: Hosts) -> N
     hosts.until_healthy(a.start(), b.start(), c.start())
 
 
+@pytest.mark.parametrize("has_more", [False, True])
+def test_every_member_gives_a_left_out_node_the_same_verdict(
+    hosts: Hosts, has_more: bool
+) -> None:
+    a, b, c = hosts.cluster()
+    hosts.until_healthy(a, b, c)
+    if has_more:
+        a.kill()
+        hosts.write(c, later="1")
+    for host in c, b, a:
+        host.kill()
+    # Only the source has the proof, and c does not know its new address.
+    a.ip = hosts.new_ip()
+    with stopped_node(a.data_dir) as node:
+        node.replace_members([Server(a.id, a.raft, a.http)], now=0)
+    hosts.until_members(a.start(), b.empty().start())
+    c.join = [b, a]
+    c.start().logs("c has no leader: the cluster was recovered")
+    for member in a, b:
+        c.logs(f"cannot join through {member.http}")
+    verdicts = [line for line in c.log if "recovered without c," in line]
+    assert {"may have writes that a lacks" in line for line in verdicts} == {has_more}
+    assert {"out of date" in line for line in verdicts} == {not has_more}
+
+
+@pytest.mark.parametrize("has_twin", [False, True])
+def test_node_behind_a_shared_name_tells_itself_from_a_twin(
+    hosts: Hosts, has_twin: bool
+) -> None:
+    """Kubernetes resolves a headless service to all pods, even to unready ones."""
+    options = ["--expect", "3", "--join", "service:11000"]
+    pods = [hosts.new(name, options=options) for name in "aac"]
+    hosts.network.names |= {"service": [it.ip for it in pods], "pod": [pods[0].ip]}
+    pods[0].options = [*options, "--hadv", "pod:11000"]
+    if has_twin:
+        pods[1].start()
+    pods[0].start()
+    let_pass(hosts, 30)
+    suspected = {
+        host
+        for host in ("service", *(pod.ip for pod in pods))
+        if f"{host}:11000 is missing (it also has" in pods[0].status()["waits_for"]
+    }
+    assert suspected == ({pods[1].ip} if has_twin else set())
+
+
 def recover_from_a_nonvoter(hosts: Hosts) -> tuple[Host, list[Host]]:
     """Return the recovered node, and empty voters whose ``--join`` does not list it."""
     voters = hosts.cluster()

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from twisted.web.iweb import IAgent
 
     from hraftd.client.responses import Reply
+    from hraftd.node.joining.contact import ContactPort
 
 #: Seconds to wait for a node's status.
 STATUS_TIMEOUT = 5.0
@@ -111,6 +112,11 @@ class NodeStatus:
     term: int = 0
     version: str | None = None
     log: LogSummary = _UNKNOWN_LOG
+
+    def addresses(self, port: ContactPort) -> list[str]:
+        """Return the members' addresses at one of their ports, or empty strings."""
+        members = self.members.values()
+        return [(one.raft if port == "raft" else one.http) or "" for one in members]
 
     @classmethod
     def parse(cls, status: Mapping[str, object]) -> NodeStatus:
@@ -200,6 +206,22 @@ class Survey:
         statuses, _ = await self.poll(targets)
         return statuses
 
+    async def logs_in(
+        self, cluster: str | None, addresses: Sequence[str]
+    ) -> dict[str, LogSummary]:
+        """
+        Return the logs of a recovered cluster's members that respond, by id.
+
+        Only the source of the recovery can prove that it has a former member's writes,
+        so a comparison with any other member alone would give another verdict.
+        """
+        statuses = await self.statuses_of([*filter(None, addresses)])
+        return {
+            status.id: status.log
+            for status in statuses.values()
+            if status.id and status.cluster == cluster
+        }
+
     async def poll(
         self, targets: Sequence[str]
     ) -> tuple[dict[str, NodeStatus], dict[str, NotJoined]]:
@@ -270,6 +292,15 @@ async def resolve_targets(reactor: Any, targets: Sequence[str]) -> tuple[str, ..
             if len(found) > 1:
                 addresses.update(found)
     return tuple(addresses)
+
+
+async def may_be_same(reactor: Any, one: str, other: str) -> bool:
+    """Return whether two addresses have their port and an IP address in common."""
+    first, second = parse_address(one), parse_address(other)
+    if first.port != second.port:
+        return False
+    hosts = set(await resolve(reactor, first.host, first.port))
+    return not hosts.isdisjoint(await resolve(reactor, second.host, second.port))
 
 
 def not_hraftd(reply: Reply, spelling: Spelling) -> NotJoined:
