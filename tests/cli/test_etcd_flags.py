@@ -35,10 +35,27 @@ if TYPE_CHECKING:
 _LINES = Path(__file__).with_name("etcd_flags.txt").read_text().splitlines()[1:]
 DEFAULTS = {line.partition("=")[0]: line.partition("=")[2] for line in _LINES}
 
+#: The flags of etcd 3.6's discovery, with values that leave it off.
+DISCOVERY = {
+    "discovery-endpoints": "",
+    "discovery-token": "",
+    "discovery-dial-timeout": "2s",
+    "discovery-request-timeout": "5s",
+    "discovery-keepalive-time": "2s",
+    "discovery-keepalive-timeout": "6s",
+    "discovery-insecure-transport": "true",
+    "discovery-insecure-skip-tls-verify": "false",
+    "discovery-cert": "",
+    "discovery-key": "",
+    "discovery-cacert": "",
+    "discovery-user": "",
+    "discovery-password": "",
+}
+
 #: The flags that the help of etcd 3.5 omits, those of 3.6, and one of hraftd's.
 OTHERS = [
+    *DISCOVERY,
     "config-file",
-    "discovery-endpoints",
     "etcd-version",
     "experimental-max-learners",
     "experimental-snapshot-catchup-entries",
@@ -102,6 +119,16 @@ def test_each_flag_in_the_help_of_the_installed_etcd_is_known() -> None:
     names = set(re.findall(r"^ +--([\w-]+)", text, re.MULTILINE))
     assert "data-dir" in names
     assert names <= flags.ALL
+
+
+def test_discovery_that_is_off_is_accepted_from_every_source() -> None:
+    line = " ".join(f"--{name}={value}" for name, value in DISCOVERY.items())
+    assert warnings_for(line)[1] == warnings_for("")[1]
+    settings_for(**{variable_for(name): value for name, value in DISCOVERY.items()})
+    Path("f").write_text("discovery-config: {token: '', endpoints: [], secure: {}}")
+    settings_for("--config-file f")
+    with pytest.raises(FlagError, match="--discovery-token is not supported"):
+        settings_for(f"{line} --discovery-token=x")
 
 
 def test_repeated_cors_adds_to_the_list() -> None:

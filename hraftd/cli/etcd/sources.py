@@ -171,6 +171,10 @@ def _flatten(settings: object, section: str = "") -> Iterator[tuple[str, str, ob
         key = str(written).lower()
         if key in _SECTIONS and not section:
             yield from _flatten(value, key)
+        elif key == "discovery-config" and isinstance(value, dict):
+            # Its other settings only tune a discovery that these two turn on.
+            wanted = {str(name).lower(): it for name, it in value.items()}
+            yield section, key, wanted.get("endpoints") or wanted.get("token")
         else:
             yield section, key, value
 
