@@ -7,6 +7,7 @@ from random import Random
 from attrs import asdict
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
+from hraftd.simulator.whole.schedule import system_call_seconds
 from hraftd.simulator.whole.small_limits import choose_limits
 
 
@@ -37,3 +38,14 @@ def test_nodes_of_a_schedule_differ_only_in_limits_that_are_not_shared() -> None
     pairs = [(limits.tuning(rng), limits.tuning(rng)) for limits in schedules]
     assert all(one.shared == other.shared for one, other in pairs)
     assert any(one != other for one, other in pairs)
+
+
+def test_tiny_pieces_of_responses_never_meet_slow_system_calls() -> None:
+    rng, slow = Random(1), 1e-4
+    schedules = [choose_limits(rng) for _ in range(200)]
+    least_pieces = {
+        limits.least("small_response_bytes")
+        for limits in schedules
+        if system_call_seconds(rng, limits) >= slow
+    }
+    assert least_pieces == {DEFAULT_TUNING.small_response_bytes}
