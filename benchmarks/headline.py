@@ -61,9 +61,9 @@ def headline(results: Results) -> str:
     text = (
         f"{_OPENING} {results.record['machine']['cores']} cores, writes resume about "
         f"{_median(results, 'failover', 'hraftd', 'failover_s'):.1f} s after the "
-        f"leader is killed. {_overload(results)} These are median rates for three "
-        "nodes, 64 clients and each system's own API, unless a row says otherwise. "
-        "The last row is hraftd's worst against etcd:"
+        f"leader is killed. {_overload(results)} The table has median rates for "
+        "three nodes, 64 clients and each system's own API, unless a row says "
+        "otherwise. The last row is hraftd's worst against etcd:"
     )
     return f"{fill(text, _WIDTH, break_on_hyphens=False)}\n\n{table}"
 
