@@ -67,9 +67,7 @@ _MEANWHILE = {
         cd /tmp && cp /etc/hraftd/secure/ca.pem .
         {_VARIABLES.replace("app:PASSWORD", "$(cat /root/app)")}
         /opt/hraftd/bin/python -c '{_PROGRAM}'""",
-    "hraftd remove": """
-        systemctl disable --now hraftd@node2
-        rm -r /var/lib/hraftd/node2""",
+    "hraftd remove": "rm -r /var/lib/hraftd/node2",
     # The next release is this one under another number.
     "mkdir /opt/hraftd-1.4.0": """
         sed -i 's/^__version__ = .*/__version__ = "1.99.0"/' hraftd/__init__.py""",

@@ -100,6 +100,7 @@ def test_contributing_guide_lists_the_commit_of_each_tested_release() -> None:
 #: Besides the changelog. The benchmarks' figures record which release was measured.
 _MAY_NAME_RELEASES = (
     "docs/reference/upgrading.rst",
+    "docs/reference/upgrading-0x.rst",
     "docs/contributing.rst",
     "docs/benchmarks/figures.rst",
 )
@@ -242,3 +243,18 @@ def test_documented_routes_match_the_http_api() -> None:
 
 def _as_written(rule: str) -> str:
     return re.sub(r"<.+>", lambda _: PARAMETERS[rule.split("/")[1]].upper(), rule)
+
+
+def test_front_page_gives_the_size_of_each_part() -> None:
+    """The parts are those of the table of packages."""
+    table = re.split(r"^=+ =+$", text_of("hraftd/README.rst"), flags=re.M)[1]
+    _, *groups = re.split(r"^\*\*(.+)\*\*$", table, flags=re.M)
+    for part, rows in zip(groups[::2], groups[1::2], strict=True):
+        lines = sum(
+            path.read_bytes().count(b"\n")
+            for name in re.findall(r"^``(\w+)``", rows, re.M)
+            for pattern in (f"{name}.py", f"{name}/**/*.py")
+            for path in (ROOT / "hraftd").glob(pattern)
+        )
+        [stated] = re.findall(rf"^{part}  +([\d,]+) ", text_of("README.rst"), re.M)
+        assert int(stated.replace(",", "")) == pytest.approx(lines, rel=0.1), part
