@@ -550,7 +550,7 @@ def test_status_shows_the_error_of_every_endpoint(other: str) -> None:
     line = f"status --endpoint {other},own:1,dead:1"
     ran = shell.run(line)
     assert re.search("endpoint own:1: .*login required", ran.out + ran.err)
-    assert re.search("endpoint dead:1: .*refused", ran.out + ran.err)
+    assert "endpoint dead:1: connection refused" in ran.out + ran.err
     assert "No cluster yet" not in ran.out
     if other == "localhost:11000":
         # The cluster itself is healthy.

@@ -83,7 +83,7 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
     for other in others:
         warnings.append(f"second cluster: {other.describe(seen['cluster'], EITHER)}")
     errors = _endpoint_errors(survey, options, rows)
-    notes = [f"endpoint {address}: {error}" for address, error in errors.items()]
+    notes = [survey.describe_error(address) for address in errors]
     if leader is not None and leader.get("failures_tolerated") == 0:
         explanation, is_fault = _explain_no_tolerance(leader)
         if is_fault:

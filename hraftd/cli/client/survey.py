@@ -72,8 +72,8 @@ class Survey:
             except Refused:
                 # Unlike a timeout, a refusal speaks of only one node.
                 if screen is not None:
-                    for address, error in survey.errors.items():
-                        screen.error(f"endpoint {address}: {error}")
+                    for address in survey.errors:
+                        screen.error(survey.describe_error(address))
                 raise
             survey.errors.clear()
             await survey.query(addresses, options.timeout)
@@ -109,6 +109,11 @@ class Survey:
             self.statuses[address] = status
         else:
             self.errors[address] = f"{address}: {NOT_HRAFTD}"
+
+    def describe_error(self, address: str) -> str:
+        """Return a line that says why an endpoint has given no status."""
+        error = self.errors[address].removeprefix(f"{address}: ")
+        return f"endpoint {address}: {error}"
 
     def ranked(self) -> list[str]:
         """
