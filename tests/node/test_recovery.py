@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from hraftd.cli.offline.members_file import read_members
 from hraftd.common.markers import MarkerFile
 from hraftd.common.tuning import Tuning
 from hraftd.interfaces import StorageError
@@ -19,7 +20,7 @@ from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BackupChunk, Delete, RequireVersion, Set, Timestamped
 from hraftd.kv.indexes import MAY_BE_LOST
 from hraftd.kv.store import KeyValueStore, Versioned
-from hraftd.node.recovery import CannotRecover, read_members, stopped_node
+from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece, Snapshot
 from hraftd.server.identity.comparison import Comparison
@@ -202,6 +203,7 @@ def test_invalid_member_list_is_refused_with_the_reason(
         (b'[{"id": "a", "raft": "a:1"}] more', "is not JSON"),
         (b'[{"id": "\xe9", "raft": "a:1"}]', "is not valid UTF-8; save it as UTF-8"),
         (b"[" * 200_000, "levels deep"),
+        (b'[{"id": "a", "raft": "a:1"}] /* open', "the comment is not closed"),
         (b'[{"id": "a", "id": "b", "raft": "a:1"}]', "a duplicate field"),
     ],
 )
@@ -222,6 +224,12 @@ def test_members_file_may_use_windows_encodings(tmp_path: Path, encoding: str) -
     text = '[{"id": "a\u00fc",\r\n "raft": "http://a:1/"}]\r\n'
     file.write_bytes(text.encode(encoding))
     assert read_members(file) == [Server("a\u00fc", "a:1")]
+
+
+def test_members_file_may_have_comments_and_trailing_commas(tmp_path: Path) -> None:
+    file = tmp_path / "members.json"
+    file.write_text('// Source:\n[{"id": "a", "raft": "http://a:1",}, /* {} */ ]')
+    assert read_members(file) == [Server("a", "a:1")]
 
 
 def test_unreadable_members_file_is_refused(tmp_path: Path) -> None:

@@ -37,7 +37,7 @@ _TOKEN = re.compile(r'"[^"]*"?|//.*|/\*(?s:.*?)(?:\*/|\Z)|[][{}:,]')
 
 def parse(text: str) -> Table:
     """Parse a JSON object, or the output of ``consul kv export`` or ``etcdctl``."""
-    text, lines = _scan(text)
+    text, lines = to_strict_json(text)
     if not text.strip():
         # A failed export typically leaves an empty file or pipe.
         raise InvalidFile("the input is empty")
@@ -68,7 +68,7 @@ def _reason(error: json.JSONDecodeError) -> str:
     return f"{reason} (column {error.colno})"
 
 
-def _scan(text: str) -> tuple[str, list[int]]:
+def to_strict_json(text: str) -> tuple[str, list[int]]:
     """
     Return strict JSON, and the line of each name, which :mod:`json` does not report.
 

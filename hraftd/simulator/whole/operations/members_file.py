@@ -6,7 +6,8 @@ import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from hraftd.node.recovery import CannotRecover, read_members
+from hraftd.cli.offline.members_file import read_members
+from hraftd.node.recovery import CannotRecover
 from hraftd.simulator.whole.checks.promises import Promise
 
 if TYPE_CHECKING:
