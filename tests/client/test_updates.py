@@ -17,7 +17,7 @@ from hraftd.client import Closed, PreconditionFailed, Unavailable, VersionedValu
 from hraftd.client.methods.update import Update
 from hraftd.client.transport.waiters import sleep
 from tests.client import A, World
-from tests.client.test_lock_order import distant_client
+from tests.client.test_lock_order import distant_client, record_requests
 from tests.client.test_locks import RealWorld
 
 
@@ -186,3 +186,51 @@ def test_long_queue_ends_if_functions_fail_or_the_client_is_closed(closes):
     results = world.result_of(DeferredList(updates, consumeErrors=True))
     expected = (CancelledError, Closed) if closes else (ZeroDivisionError,)
     assert all(failure.check(*expected) for _, failure in results)
+
+
+def sell(stock):
+    if not int(stock):
+        raise LookupError("sold out")
+    return str(int(stock) - 1)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("stock", [0, 5])
+def test_updates_that_decline_share_a_read(stock):
+    world, count = RealWorld(), 1000
+    world.result_of(world.other.set("n", str(stock)))
+    client = distant_client(world, 0.01)
+    requests = record_requests(client)
+    updates = [client.update("n", sell) for _ in range(count)]
+    results = world.result_of(DeferredList(updates, consumeErrors=True))
+    assert all(is_sold for is_sold, _ in results[:stock])
+    assert all(failure.check(LookupError) for _, failure in results[stock:])
+    assert len(requests) <= 2 * stock + 2
+
+
+@pytest.mark.parametrize("delayed", ["the response", "the function"])
+def test_update_never_declines_because_of_a_value_from_before_its_call(delayed):
+    world, resume = RealWorld(), Deferred()
+    world.result_of(world.other.set("n", "0"))
+    get = world.client.get
+
+    async def slow_get(*args, **options):
+        world.client.get = get
+        found = await get(*args, **options)
+        await resume
+        return found
+
+    async def slow_sell(stock):
+        await resume
+        return sell(stock)
+
+    if delayed == "the response":
+        world.client.get = slow_get
+    first = world.client.update("n", slow_sell)
+    world.pass_time(0.1)
+    world.result_of(world.other.set("n", "1"))
+    second = world.client.update("n", sell)
+    resume.callback(None)
+    assert world.result_of(second).value == "0"
+    with pytest.raises(LookupError):
+        world.result_of(first)

@@ -5,6 +5,10 @@ An update reads a key, and writes it on condition that it has not changed. Of al
 attempts that overlap only one succeeds, so one client's updates of a key take turns,
 and separate clients back off. Both only save work: the condition alone makes an update
 atomic.
+
+An update whose function raises writes nothing. It leaves what it has read to the
+updates that were already waiting when that read began, for which it is just as
+linearizable. So any number of them can decline in one round trip.
 """
 
 from __future__ import annotations
@@ -13,6 +17,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
+from attrs import define, field, frozen
 from twisted.internet.defer import Deferred, DeferredLock, maybeDeferred
 from twisted.python.failure import Failure
 
@@ -41,8 +46,27 @@ _FIRST_BACKOFF, _MAX_BACKOFF = 8, 24
 #: spares the cluster, which is idle while a slow function runs.
 _LONGEST_COUNTED = 0.05
 
+
+@frozen
+class _Read:
+    """The result of reading a key."""
+
+    found: VersionedValue | None
+    #: The session's tick when the read began.
+    began: int
+
+
+@define
+class _Queue:
+    """What one client's concurrent updates of a key share."""
+
+    turn: DeferredLock = field(factory=DeferredLock)
+    #: The latest read, unless an update has tried to write since.
+    unused_read: _Read | None = None
+
+
 #: By the id of a session, which its updates keep alive, and a key.
-_turns: WeakValueDictionary[tuple[int, str], DeferredLock] = WeakValueDictionary()
+_queues: WeakValueDictionary[tuple[int, str], _Queue] = WeakValueDictionary()
 
 
 class Update:
@@ -71,7 +95,8 @@ class Update:
         self._replace = replace
         self._deadline = session.seconds() + timeout
         self._reserve = timeout * _RESERVED_SHARE
-        self._turn = _turns.setdefault((id(session), key), DeferredLock())
+        self._began = session.tick()
+        self._queue = _queues.setdefault((id(session), key), _Queue())
         self._has_turn = False
 
     async def run(self) -> VersionedValue:
@@ -84,11 +109,12 @@ class Update:
 
     async def _compete(self) -> VersionedValue:
         seconds, backoff = self._session.seconds, _FIRST_BACKOFF
-        found = await self._read(self._left())
+        found = await self._first_value()
         while True:
             began = seconds()
             value = await self._new_value(found)
             uncounted = max(seconds() - began - _LONGEST_COUNTED, 0)
+            self._queue.unused_read = None
             try:
                 return VersionedValue(
                     value, await self._replace(found, value, self._left())
@@ -102,12 +128,12 @@ class Update:
             found = await self._next_value(found, min(2 * duration, longest))
 
     async def _take_turn(self) -> None:
-        reactor, is_busy = self._session.reactor, self._turn.locked
+        reactor, is_busy = self._session.reactor, self._queue.turn.locked
         reason = "this client's earlier updates of that key have not finished"
         await with_timeout(
             reactor,
             self._left() - self._reserve if is_busy else None,
-            self._turn.acquire(),
+            self._queue.turn.acquire(),
             lambda: Failure(Unavailable(f"timed out updating {self._key!r}: {reason}")),
         )
         self._has_turn = True
@@ -118,7 +144,16 @@ class Update:
     def _end_turn(self) -> None:
         if self._has_turn:
             self._has_turn = False
-            self._turn.release()
+            self._queue.turn.release()
+
+    async def _first_value(self) -> VersionedValue | None:
+        """Return a value that the key has had since this update began."""
+        read = self._queue.unused_read
+        if read is None or read.began < self._began:
+            began = self._session.tick()
+            read = _Read(await self._read(self._left()), began)
+            self._queue.unused_read = read
+        return read.found
 
     async def _next_value(
         self, seen: VersionedValue | None, seconds: float
