@@ -123,10 +123,14 @@ async def _run(lock: Lock, options: Namespace, screen: Screen) -> int:
     extend_deadline()
     lock._held.on_renewal = extend_deadline
     lock.lost().addCallback(kill_if_lost)
-    variables = {FENCING_TOKEN: str(lock.token), LOCK: lock.name, **FRESH_READS}
+    variables = {**os.environ, **FRESH_READS}
+    variables |= {FENCING_TOKEN: str(lock.token), LOCK: lock.name}
     if isinstance(lock, Semaphore):
         variables[SLOT] = str(lock.slot)
-    outcome = await supervisor.start(options.command, {**os.environ, **variables})
+    else:
+        # The slot of an outer command does not go with this name and token.
+        variables.pop(SLOT, None)
+    outcome = await supervisor.start(options.command, variables)
     if not outcome.expired:
         return outcome.exit_status(options.command[0])
     reason = f"the lock {lock.name!r} was not renewed in time"

@@ -76,7 +76,7 @@ def test_only_a_semaphore_tells_the_command_its_slot(world, line, slot, monkeypa
     monkeypatch.setattr(
         "hraftd.cli.programs.lock.Supervisor", lambda *_, **__: supervisor
     )
-    monkeypatch.delenv("HRAFTD_SLOT", raising=False)
+    monkeypatch.setenv("HRAFTD_SLOT", "7")
     world.result_of(begin(world, line)[0])
     _, variables = supervisor.start.call_args.args
     assert variables.get("HRAFTD_SLOT") == slot
