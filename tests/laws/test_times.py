@@ -264,7 +264,7 @@ def hand_over(cluster, seconds, election, turns):
 
 
 def entry_of(lock):
-    return lock._queue_entry
+    return lock._held._queue_entry
 
 
 def slow_waiter_keeps_its_turn(cluster, seconds, election):
