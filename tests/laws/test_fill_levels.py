@@ -3,22 +3,28 @@ The reference's promises hold however full a node's caches and histories are.
 
 A random story changes keys, rights and tokens, among elections and restarts. The judge
 is its own record of what it has done. It repeats the same reads just before and after
-each step, resumes watches in the past, and asks for the hashes of past revisions.
+each step, resumes watches in the past, and asks for the hashes of past revisions. A
+read that overlaps writes must describe the revision that it names.
+
+A second story breaks the history at each fill level of the idempotency table.
 """
 
 import json
 from functools import partial
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from attrs import evolve
 
-from hraftd.common.tuning import Tuning
+from hraftd.common.tuning import SharedTuning, Tuning
+from hraftd.gateway.writes.attempts import Attempts
 from hraftd.web.fast_path.dispatch import FastPath
 from tests.laws import elections
 from tests.laws.nodes import enable_authentication, etcd, log_in, running
 from tests.laws.probes import probing
-from tests.node.test_history_start import Exchange
+from tests.node.test_history_start import LARGE_INDEX, Exchange
+from tests.node.test_history_start import Story as HistoryStory
 from tests.tools.etcd_json import decoded, encoded, prefix
 from tests.tools.seeds import SEED
 
@@ -40,6 +46,10 @@ SMALL = evolve(
 )
 
 KEYS = [f"k{it}" for it in range(5)]
+
+#: A pause between the steps of a long read, in which a write can be applied.
+LONG_PAUSE = 0.05
+WRITES_DURING_A_READ = 4
 
 
 def raw(line, body, headers, version="1.1"):
@@ -98,7 +108,10 @@ class Story:
     # Keys.
 
     def write(self, values):
-        """Set or delete keys in one revision."""
+        self.record_hash(self.commit(values), values)
+
+    def commit(self, values):
+        """Set or delete keys in one revision, and return it."""
         operations = [
             {"request_put": {"key": key, "value": value}}
             if value
@@ -109,6 +122,9 @@ class Story:
         revision = int(reply.content["header"]["revision"])
         self.changes += [(revision, *it) for it in sorted(values.items())]
         self.values |= values
+        return revision
+
+    def record_hash(self, revision, values):
         hashed = self.hash_at(revision).content["hash"]
         is_new = hashed not in self.hashes.values()
         assert is_new or not any(values.values()), "the hash misses a change"
@@ -125,6 +141,67 @@ class Story:
     def write_elsewhere(self):
         for number in range(SMALL.history_changes):
             self.write({f"other{number}": "v"})
+
+    def write_during_reads(self):
+        """Check each read that may take several steps at the revision that it names."""
+        cluster, everything = self.cluster, {"key": "\0", "range_end": "\0"}
+        reads = {
+            etcd("maintenance/hashkv")[0]: ({}, self.check_named_hash),
+            etcd("kv/range")[0]: (encoded(everything), self.check_named_range),
+            etcd("kv/txn")[0]: (
+                encoded({"success": 2 * [{"request_range": everything}]}),
+                self.check_named_transaction,
+            ),
+            "GET /key?prefix=etcd/key/": (b"", self.check_named_listing),
+        }
+        for line, (body, check) in reads.items():
+            with patch("hraftd.common.steps.PAUSE_SECONDS", LONG_PAUSE):
+                exchange = cluster.begin(line, body)
+                for _ in range(WRITES_DURING_A_READ):
+                    cluster.wait(LONG_PAUSE / 2)
+                    values = {self.rng.choice(KEYS): f"v{len(self.changes)}"}
+                    written = self.commit(values)
+                has_overlapped = not exchange.received
+                reply = cluster.finish(exchange)
+            self.record_hash(written, values)
+            assert reply.status == 200, reply
+            revision = check(reply.content)
+            if cluster.tuning is SMALL and line.startswith("POST"):
+                is_overtaken = has_overlapped and revision < written
+                self.probes.record(f"a write during {line}", is_overtaken)
+
+    def values_at(self, revision):
+        values = {key: it for at, key, it in self.changes if at <= revision}
+        return {key: it for key, it in values.items() if it}
+
+    def check_named_hash(self, content):
+        revision = int(content["hash_revision"])
+        assert int(content["header"]["revision"]) == revision
+        last_write = max(it for it in self.hashes if it <= revision)
+        assert content["hash"] == self.hashes[last_write]
+        return revision
+
+    def check_named_range(self, content):
+        content = decoded(content)
+        revision, pairs = content["header"]["revision"], content.get("kvs", ())
+        assert {it["key"]: it["value"] for it in pairs} == self.values_at(revision)
+        assert content.get("count", 0) == len(pairs)
+        return revision
+
+    def check_named_transaction(self, content):
+        revision = int(content["header"]["revision"])
+        for response in content["responses"]:
+            assert self.check_named_range(response["response_range"]) == revision
+        return revision
+
+    def check_named_listing(self, content):
+        # A stored value begins with a header line.
+        values = {
+            it["key"].removeprefix("etcd/key/"): it["value"].partition("\n")[2]
+            for it in content["keys"]
+        }
+        assert values == self.values_at(content["index"])
+        return content["index"]
 
     # Tokens and rights.
 
@@ -280,7 +357,7 @@ class Story:
         self.put()
         steps = 2 * [
             *(self.put, self.delete, self.delete, self.write_elsewhere),
-            partial(self.put, more=3),
+            *(partial(self.put, more=3), self.write_during_reads),
             *(self.replace_user, self.change_password, self.toggle_permission),
             *(partial(self.toggle_role, it) for it in ("reader", "root")),
             partial(self.end_all_tokens, "tokens/revoke"),
@@ -304,3 +381,45 @@ def test_promises_hold_however_much_a_node_remembers(tmp_path, tuning):
         probes.watch(FastPath, "serve", caches)
         with running(tmp_path, "ab", tuning) as cluster:
             Story(cluster, probes, Random(f"{SEED} {tuning is SMALL}")).run()
+
+
+#: The capacity of the idempotency table, as a number of keys or of bytes.
+CAPACITIES = {
+    "keys": SharedTuning(idempotency_keys=16, idempotency_chunk_keys=2),
+    "bytes": SharedTuning(idempotency_bytes=1200, idempotency_chunk_keys=2),
+}
+
+
+@pytest.mark.parametrize(
+    ("capacity", "keys"), [("keys", 1), ("keys", 8), ("keys", 20), ("bytes", 8)]
+)
+@pytest.mark.parametrize("event", ["restore", "replace", "recover", "import_snapshot"])
+def test_no_attempt_runs_again_after_a_break(tmp_path, event, capacity, keys):
+    """The saved table is nearly empty, half full or overflowing."""
+
+    def prepare(cluster):
+        cluster.import_snapshot(LARGE_INDEX, b"")
+
+    def is_undone(attempts, since):
+        return since and since < attempts.history_start
+
+    def forgotten(attempts):
+        return attempts._store.idempotency_table.forgotten_index
+
+    ages = {"an undone attempt": lambda it, _, since: is_undone(it, since)}
+    if keys > 1 and event != "import_snapshot":
+        # An import leaves the table empty.
+        ages["an undone attempt that is newer than all forgotten keys"] = (
+            lambda it, _, since: is_undone(it, since) and 0 < forgotten(it) <= since
+        )
+    tuning = Tuning(shared=CAPACITIES[capacity], recent_entries=4)
+    with running(tmp_path, "a", tuning, prepare) as cluster, probing() as probes:
+        probes.watch(Attempts, "renew", ages)
+        story = HistoryStory(cluster, Random(f"{SEED} {event}"))
+        for _ in range(keys):
+            story.work()
+        story.save()
+        story.work()
+        getattr(story, event)()
+        story.check_late_attempts()
+        story.check_new_clients()

@@ -63,4 +63,37 @@ LAW_MUTANTS = (
         "hraftd",
         law="test_ways_in.py",
     ),
+    Mutant(
+        "a table that has forgotten a key ignores where the history starts",
+        "hraftd.gateway.writes.attempts",
+        "since >= forgotten and since >= self.history_start",
+        "since >= (forgotten or self.history_start)",
+        "hraftd",
+        law="test_fill_levels.py",
+    ),
+    Mutant(
+        "a denied mirror deletes only the file that it has written",
+        "hraftd.client.mirroring.files",
+        "if state.credentials == self._credentials:",
+        "if path == self._file and state.credentials == self._credentials:",
+        "hraftd",
+        law="test_mirror_caches.py",
+    ),
+    Mutant(
+        "a hash names the revision at which its scan has ended",
+        "hraftd.etcd_api.cluster",
+        "        response = omit_defaults(\n            compact_revision=",
+        "        latest = self._backend.revision\n"
+        "        response = omit_defaults(\n            compact_revision=",
+        "hraftd",
+        law="test_fill_levels.py",
+    ),
+    Mutant(
+        "a token keeps its rights until some password changes",
+        "hraftd.security.tokens",
+        "elif users is self._source[0]:",
+        "elif (old := self._source[0]) and {*old.by_digest} == {*users.by_digest}:",
+        "hraftd",
+        law="test_revocation.py",
+    ),
 )
