@@ -5,7 +5,7 @@ Keeps a node working when its clients ask for more than it can do.
 dropped when its caller has gone.* Nothing in the log can be dropped or overtaken, so
 writes have to wait before they get there, and before they are even parsed.
 
-- :mod:`.write_window` decides how much may be in the log, and :mod:`.write_queue` holds
+- :mod:`.concurrency_limit` decides how much may be in the log, and :mod:`.write_queue` holds
   the other writes of both APIs. Renewals never wait there.
 - :mod:`.time_slicer` holds slow work that needs no log, such as listings, so that
   heartbeats and probes get their turns.

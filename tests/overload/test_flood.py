@@ -32,7 +32,7 @@ class StalledNode(Node):
     def __init__(self):
         super().__init__()
         self.ask("PUT /key/k", "first")
-        self.site._gateway._window.track(10**6, 0, Deferred())
+        self.site._gateway._concurrency_limit.track(10**6, 0, Deferred())
 
     def begin(self, data):
         channel, transport = connect(self.site)

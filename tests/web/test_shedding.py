@@ -35,7 +35,7 @@ def test_only_a_small_body_is_parsed_before_it_is_admitted(path):
 
 def fill_window(node):
     """Return a command that leaves no room for writes until it is given a result."""
-    return node.site._gateway._window.track(10**6, 0, Deferred())
+    return node.site._gateway._concurrency_limit.track(10**6, 0, Deferred())
 
 
 def padded(content, length):

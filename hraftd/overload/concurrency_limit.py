@@ -1,10 +1,15 @@
 """
-How much of a node's writes may be in the log without having been applied.
+An adaptive concurrency limit: how much of a node's writes may be unapplied in the log.
 
-The *window* is what the cluster has lately finished for this node in a short time, and
-so follows the speed of the machines and the share that other nodes leave. Waiting for
-slow disks or distant members takes no capacity, so it lengthens that time. Work is
+The limit is what the cluster has lately finished for this node in a *target latency*,
+and so follows the speed of the machines and the share that other nodes leave. Work is
 counted in the weights of :mod:`hraftd.raft.weights`.
+
+Waiting for slow disks or distant members takes no capacity, so the target is a multiple
+of that *base latency*. Waiting behind other work must not count, or a longer queue
+would raise the limit, and so grow longer still. Work can queue to be applied, or to be
+sent and stored. So a command shows the base latency if this node applied little during
+its flight, and had few bytes in flight ahead of it. The cluster need not be quiet.
 """
 
 from __future__ import annotations
@@ -23,10 +28,12 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.server.monitoring.stats import ServerStats
+
 _T = TypeVar("_T")
 
 #: An admitted write should spend no more than this many seconds behind others.
-SOON_SECONDS = 0.25
+TARGET_SECONDS = 0.25
 
 #: Storing and sending this many bytes is one more unit of work.
 _BYTES_PER_UNIT = 8192
@@ -35,37 +42,48 @@ _BYTES_PER_UNIT = 8192
 #: committed, and again before the follower that has forwarded it applies it.
 _SYNCS_PER_WRITE = 4
 
+#: The target is this multiple of the base latency, so that the limit can double in each
+#: round trip until a queue forms.
+_GAIN = 2
+
 #: An abandoned command counts for at most this many seconds after it was sent.
 _ABANDONED_SECONDS = 10.0
 
-#: A command had the log to itself if no more than this weight was applied while it was
-#: in flight. The quickest of a few such commands shows the delay without any load.
-_LIGHT_WEIGHT, _SAMPLES = 8, 3
+#: A command has not queued if applying entries took at most this share of its flight,
+#: and at most this many bytes were in flight when it was sent. The share is small, so
+#: that a much slower leader's queue is not taken for distance.
+_MAX_APPLY_SHARE = 1 / 8
+_MAX_BYTES_AHEAD = 256 << 10
 
-#: A longer wait for a disk or a member is a stall, which must not widen the window.
-_MAX_DELAY_SECONDS = 1.0
+#: The base latency is the shortest of this many samples.
+_SAMPLES = 3
+
+#: A longer target would come from a stall, which must not raise the limit.
+_MAX_TARGET_SECONDS = 4.0
 
 
 class Server(Protocol):
-    """What a window uses of :class:`hraftd.server.raft_server.RaftServer`."""
+    """What a limit uses of :class:`hraftd.server.raft_server.RaftServer`."""
 
     @property
-    def last_applied(self) -> int: ...
+    def counts(self) -> ServerStats: ...
     @property
     def disk_seconds(self) -> float: ...
-    def weight_since(self, index: int) -> int: ...
 
 
 class _Flight(NamedTuple):
     """A command's work, and the state of things when it was sent."""
 
     work: int
+    size: int
     sent_at: float
-    applied_index: int
+    #: The seconds that this node had spent on applying entries.
+    apply_seconds: float
+    bytes_ahead: int
 
 
 @define(eq=False)
-class WriteWindow:
+class ConcurrencyLimit:
     """The work that one node has proposed or forwarded, and its limit."""
 
     _clock: IReactorTime
@@ -76,7 +94,9 @@ class WriteWindow:
     on_change: Callable[[], object] = field(default=lambda: None, init=False)
     #: When a command has last been applied.
     applied_at: float = field(default=-inf, init=False)
+    #: The work and the bytes of the commands that have no outcome yet.
     _in_flight: int = field(default=0, init=False)
+    _bytes_in_flight: int = field(default=0, init=False)
     #: An estimate of the work in batches that are still open, and the room for it.
     _unsent: float = field(default=0.0, init=False)
     _room: float = field(default=0.0, init=False)
@@ -88,12 +108,12 @@ class WriteWindow:
     _rate: float = field(default=0.0, init=False)
     _measured_at: float = field(default=-inf, init=False)
     _applied: int = field(default=0, init=False)
-    #: The seconds of the latest commands that had the log to themselves.
-    _unloaded: deque[float] = field(factory=lambda: deque(maxlen=_SAMPLES), init=False)
+    #: The latest samples of the base latency, in seconds.
+    _latencies: deque[float] = field(factory=lambda: deque(maxlen=_SAMPLES), init=False)
 
     def has_room(self) -> bool:
         """Return whether another write may be admitted, however large it is."""
-        size = max(self._rate, self._least_rate) * self._seconds
+        size = max(self._rate, self._least_rate) * self._target_seconds
         if self._abandoned:
             self._forget_abandoned(self._clock.seconds() - _ABANDONED_SECONDS)
         self._room = size - self._in_flight - self._abandoned_work
@@ -101,10 +121,14 @@ class WriteWindow:
         return self._unsent < self._room or not (self._in_flight or self._unsent)
 
     @property
-    def _seconds(self) -> float:
-        """How long a write may take when the window is full."""
-        delay = max(min(self._unloaded, default=0.0), self._server.disk_seconds)
-        return max(SOON_SECONDS, _SYNCS_PER_WRITE * min(delay, _MAX_DELAY_SECONDS))
+    def _target_seconds(self) -> float:
+        """How long a write may take when the limit has been reached."""
+        seconds = max(
+            TARGET_SECONDS,
+            _GAIN * min(self._latencies, default=0.0),
+            _SYNCS_PER_WRITE * self._server.disk_seconds,
+        )
+        return min(seconds, _MAX_TARGET_SECONDS)
 
     def reserve(self, weight: float, size: int) -> None:
         """Count a write of ``size`` bytes that has joined a batch."""
@@ -120,14 +144,22 @@ class WriteWindow:
     def track(self, weight: int, size: int, command: Deferred[_T]) -> Deferred[_T]:
         """Count a command until it has an outcome, and return it."""
         work = weight + size // _BYTES_PER_UNIT
+        flight = _Flight(
+            work,
+            size,
+            self._clock.seconds(),
+            self._server.counts.apply.total,
+            self._bytes_in_flight,
+        )
         self._in_flight += work
-        now, index = self._clock.seconds(), self._server.last_applied
-        command.addBoth(self._ended, _Flight(work, now, index))
+        self._bytes_in_flight += size
+        command.addBoth(self._ended, flight)
         self.on_change()
         return command
 
     def _ended(self, outcome: _T, flight: _Flight) -> _T:
         self._in_flight -= flight.work
+        self._bytes_in_flight -= flight.size
         if not isinstance(outcome, Failure):
             self._applied += flight.work + self._forget_abandoned(flight.sent_at)
             self.applied_at = self._clock.seconds()
@@ -149,11 +181,18 @@ class WriteWindow:
     def _measure(self, flight: _Flight) -> None:
         """Learn from a command that has just been applied."""
         seconds = self.applied_at - flight.sent_at
-        if self._server.weight_since(flight.applied_index) <= _LIGHT_WEIGHT:
-            self._unloaded.append(seconds)
+        applying = self._server.counts.apply.total - flight.apply_seconds
+        has_queued = (
+            applying > _MAX_APPLY_SHARE * seconds
+            or flight.bytes_ahead > _MAX_BYTES_AHEAD
+        )
+        # Even a command that has queued shows that a longer latency is outdated.
+        if not has_queued or seconds < min(self._latencies, default=0.0):
+            self._latencies.append(seconds)
         if flight.sent_at >= self._measured_at and seconds > 0:
             rate = self._applied / (self.applied_at - self._measured_at)
             # One round may be a fluke, so it at most halves or doubles the rate.
             before = max(self._rate, self._least_rate)
             self._rate = min(max(rate, before / 2), before * 2)
-            self._measured_at, self._applied = self.applied_at, 0
+            self._measured_at = self.applied_at
+            self._applied = 0
