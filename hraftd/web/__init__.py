@@ -14,6 +14,7 @@ Start with the standard path, which can serve every request:
 
 Before any route, :mod:`~hraftd.web.access` rejects requests that an untrusted web page
 may have sent, and those that a user of a secure cluster is not allowed to make.
+:mod:`~hraftd.web.admission` says which requests go first or last on a busy node.
 
 Some routes have supporting packages: :mod:`~hraftd.web.watching` streams changes to
 clients, :mod:`~hraftd.web.monitoring` collects metrics for Prometheus, and

@@ -112,7 +112,7 @@ class RouteTests(SynchronousTestCase):
         clock = Clock()
         node = OneNode(clock, tuning=Tuning(unparsed_bytes=1))
         browser = Browser(node.site, clock)
-        node.site.write_queue.is_open = False
+        node.site.write_queue.has_room = False
         body = json.dumps({f"{number:06}": "v" for number in range(20_000)}).encode()
         answer = self.successResultOf(browser.start("POST", "/key", body))
         assert answer.code == 503

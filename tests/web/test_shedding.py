@@ -6,10 +6,9 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.overload.flood import CROWD
-from hraftd.overload.write_queue import SMALL_BYTES
+from hraftd.overload.load_shedder import FLOOD_THRESHOLD
+from hraftd.web.admission import MAX_CHEAP_BYTES
 from hraftd.web.connections.channel import BUFFER_BYTES, Flow
-from hraftd.web.fast_path.dispatch import SMALL_BODY_BYTES
 from tests.node.test_churn import Node
 from tests.overload.test_flood import StalledNode
 from tests.web import received
@@ -28,7 +27,7 @@ def codes(transport):
 @pytest.mark.parametrize("path", ["/key", "/txn"])
 def test_only_a_small_body_is_parsed_before_it_is_admitted(path):
     node = StalledNode()
-    for length, expected in (SMALL_BYTES, [400]), (SMALL_BYTES + 1, []):
+    for length, expected in (MAX_CHEAP_BYTES, [400]), (MAX_CHEAP_BYTES + 1, []):
         assert codes(node.begin(request(f"POST {path}", length))[1]) == expected
     assert node.site.write_queue.waiting == 1
 
@@ -42,7 +41,7 @@ def padded(content, length):
     return json.dumps(content).ljust(length)
 
 
-@pytest.mark.parametrize("length", [SMALL_BYTES, SMALL_BYTES + 1])
+@pytest.mark.parametrize("length", [MAX_CHEAP_BYTES, MAX_CHEAP_BYTES + 1])
 @pytest.mark.parametrize(
     ("line", "content"),
     [
@@ -94,33 +93,33 @@ def test_renewals_do_not_starve_the_writes_that_they_overtake():
     assert codes(transport) == [200]
 
 
-@pytest.mark.parametrize("waiting", [CROWD - 1, CROWD])
+@pytest.mark.parametrize("waiting", [FLOOD_THRESHOLD - 1, FLOOD_THRESHOLD])
 def test_flood_of_requests_for_many_keys_leaves_other_requests_alone(waiting):
     node = StalledNode()
-    node.give_up(CROWD)
+    node.give_up(FLOOD_THRESHOLD)
     node.site.time_slicer.count = lambda flow: waiting * (flow is Flow.MANY_KEYS)
-    shed = node.site.overload.shed
+    shed = node.site.load_shedder.shed
     for line, length, is_costly in (
         ("GET /key?prefix=k", 0, True),
         ("GET /key/k", 0, False),
-        ("POST /key", SMALL_BODY_BYTES, False),
-        ("POST /key", SMALL_BODY_BYTES + 1, True),
+        ("POST /key", MAX_CHEAP_BYTES, False),
+        ("POST /key", MAX_CHEAP_BYTES + 1, True),
         ("POST /key", BUFFER_BYTES, True),
         ("POST /key", BUFFER_BYTES + 1, False),
         ("PUT /key/k", BUFFER_BYTES // 4, False),
     ):
         channel, transport = node.begin(request(line, length))
-        is_refused = is_costly and waiting == CROWD
+        is_refused = is_costly and waiting == FLOOD_THRESHOLD
         assert (codes(transport) == [503]) == is_refused, (line, length)
         shed += is_refused
-        assert node.site.overload.shed == shed
+        assert node.site.load_shedder.shed == shed
         channel.connectionLost()
 
 
 def test_flood_changes_neither_the_limit_on_bodies_nor_the_end_of_a_connection():
     node = StalledNode()
-    node.give_up(CROWD)
-    node.site.write_queue.count_similar = lambda _: CROWD
+    node.give_up(FLOOD_THRESHOLD)
+    node.site.write_queue.count_similar = lambda _: FLOOD_THRESHOLD
     most = node.site.max_body_bytes
     for length, code in (most, 503), (most + 1, 413):
         head = request("POST /key", length, "Connection: close\r\n")[:-length]
@@ -139,7 +138,7 @@ def test_flood_changes_neither_the_limit_on_bodies_nor_the_end_of_a_connection()
 )
 def test_request_waits_with_its_kind_until_its_client_leaves(line, flow, leave):
     node = StalledNode()
-    slicer, overload = node.site.time_slicer, node.site.overload
+    slicer, overload = node.site.time_slicer, node.site.load_shedder
     # No turn ever comes.
     slicer._is_scheduled = True
     for seconds, shed in (0, 0), (1, 1):
@@ -166,4 +165,4 @@ def test_client_that_leaves_after_its_turn_has_not_given_up():
     channel, transport = node.begin(request("GET /status"))
     node.clock.advance(1)
     channel.connectionLost()
-    assert (codes(transport), node.site.overload.shed) == ([200], 0)
+    assert (codes(transport), node.site.load_shedder.shed) == ([200], 0)

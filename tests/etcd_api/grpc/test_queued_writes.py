@@ -19,7 +19,7 @@ class QueuedWriteTests(WithClient):
         super().setUp()
         self.client.put(b"first")
         #: A command that fills the window until it is given a result.
-        self.large = self.node.gateway._window.track(10**6, 0, Deferred())
+        self.large = self.node.gateway._concurrency_limit.track(10**6, 0, Deferred())
 
     def begin(self, key, method="KV/Put", **metadata):
         call = self.client.begin(method, **metadata)
