@@ -109,6 +109,7 @@ def test_defect_of_a_client_is_named_when_it_connects() -> None:
     write(CA.issue())
     ports = EtcdPorts(settings_for(CLIENTS).etcd, Clock())
     site: Any = Factory.forProtocol(Protocol)
+    site.load_shedder = None
     [listener] = ports.client_listeners(site)
     server, transport = listener._factory.buildProtocol(None), StringTransport()
     server.makeConnection(transport)

@@ -1,0 +1,120 @@
+"""Handshakes that wait for their turn."""
+
+from __future__ import annotations
+
+import ssl
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from twisted.internet.address import IPv4Address
+from twisted.internet.protocol import Factory, Protocol
+from twisted.internet.task import Clock
+from twisted.internet.testing import StringTransport
+
+from hraftd.node.secure_setup import wrap_in_tls
+from hraftd.overload.load_shedder import LoadShedder
+from hraftd.security import contexts
+from hraftd.security.certificates import new_authority, new_certificate
+
+CA, KEY = new_authority()
+PEM = new_certificate(CA, KEY, ["localhost"]).pem
+CONTEXT = contexts.for_http(PEM)
+
+
+class Wire(StringTransport):
+    """A transport on which each step of a handshake takes a whole turn."""
+
+    def __init__(self, port: Port, name: str) -> None:
+        super().__init__(peerAddress=IPv4Address("TCP", name.rstrip("123"), 1))
+        self.port, self.name = port, name
+
+    def write(self, data: bytes) -> None:
+        super().write(data)
+        self.port.answered.append(self.name)
+        self.port.clock.rightNow += 0.003
+
+
+class Port:
+    """A port whose turn has been used up."""
+
+    def __init__(self, context: ssl.SSLContext = CONTEXT) -> None:
+        self.clock = Clock()
+        self.load_shedder = LoadShedder(self.clock)
+        self.answered: list[str] = []
+        above = Factory.forProtocol(Protocol)
+        self.factory = wrap_in_tls(
+            above, lambda: context, self.clock, self.load_shedder
+        )
+        self.connect("first")
+        self.answered.clear()
+
+    def connect(self, name: str, *, cut: int = 0) -> Any:
+        """Send a hello from the host that ``name`` begins with."""
+        sent, client = ssl.MemoryBIO(), contexts.for_clients(None)
+        with suppress(ssl.SSLWantReadError):
+            client.wrap_bio(ssl.MemoryBIO(), sent, server_hostname="x").do_handshake()
+        hello = sent.read()
+        layer: Any = self.factory.buildProtocol(None)
+        layer.makeConnection(Wire(self, name))
+        for part in filter(None, (hello[:cut], hello[cut:])):
+            layer.dataReceived(part)
+        return layer
+
+    def serve(self) -> list[str]:
+        self.clock.advance(0)
+        return self.answered
+
+
+def test_patient_clients_of_one_host_are_answered_in_order() -> None:
+    port = Port()
+    port.connect("a1")
+    port.connect("a2", cut=1)
+    port.connect("a3")
+    assert port.answered == []
+    assert port.serve() == ["a1", "a2", "a3"]
+
+
+def test_client_that_leaves_is_reported_and_the_newest_takes_its_turn() -> None:
+    port = Port()
+    oldest, _, _ = map(port.connect, ["a1", "a2", "a3"])
+    assert oldest.transport.producerState == "producing"
+    port.clock.rightNow += 2
+    oldest.connectionLost()
+    assert port.serve() == ["a3", "a2"]
+    assert port.load_shedder.shed == 1
+
+
+def test_probe_overtakes_the_hosts_of_a_flood() -> None:
+    port = Port()
+    for name in ["a1", "b1", "a2", "b2", "probe", "a3"]:
+        port.connect(name)
+    assert port.serve() == ["probe", "b1", "a1", "b2", "a2", "a3"]
+
+
+@pytest.mark.parametrize("is_retried", [False, True])
+def test_only_the_cheap_end_of_a_handshake_skips_the_queue(is_retried: bool) -> None:
+    """A server that wants another curve does the costly part at the second hello."""
+    context = contexts.for_http(PEM)
+    if is_retried:
+        context.set_ecdh_curve("secp521r1")
+    port = Port(context)
+    received, sent = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = contexts.for_clients(CA)
+    tls = client.wrap_bio(received, sent, server_hostname="localhost")
+    layer: Any = port.factory.buildProtocol(None)
+    layer.makeConnection(Wire(port, "a1"))
+    for _ in range(2):
+        port.serve()
+        port.connect("b1")
+        received.write(layer.transport.value())
+        with suppress(ssl.SSLWantReadError):
+            tls.do_handshake()
+        layer.dataReceived(sent.read())
+    assert (layer._place is not None, layer._is_ready) == (is_retried, not is_retried)
+
+
+def test_waiting_client_cannot_fill_the_memory() -> None:
+    layer = Port().connect("a1")
+    layer.dataReceived(bytes(20_000))
+    assert layer.transport.producerState == "paused"
