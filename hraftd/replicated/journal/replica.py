@@ -39,6 +39,9 @@ _State = TypeVar("_State")
 #: How long one :meth:`Replica.poll` works, unless a single step takes longer.
 SLICE_SECONDS = 0.005
 
+#: About this many of the latest commands count towards their average duration.
+_AVERAGED = 32
+
 
 class Listener(Protocol):
     """Receives the results and exceptions of the calls made in one session."""
@@ -76,6 +79,8 @@ class Replica(Generic[_State]):
         self._max_sessions = store.tuning.shared.sessions
         self._comparisons = comparisons
         self._seconds = seconds
+        #: How long a command has lately taken to run, on average.
+        self.command_seconds = 0.0
         self._lock = lock
         self._versions = versions
         #: Outside :meth:`poll`, the object in it is always between two commands.
@@ -226,7 +231,10 @@ class Replica(Generic[_State]):
                 ) from None
             if not self._lock.try_write():
                 yield from self._wait_for_readers()
+            began = self._seconds()
             outcome = self._run(command, arguments)
+            taken = self._seconds() - began
+            self.command_seconds += (taken - self.command_seconds) / _AVERAGED
             if name in outvoted:
                 if tag:
                     self.remote_calls.record(tag, b"")

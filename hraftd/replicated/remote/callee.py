@@ -6,7 +6,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
-from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from hraftd.client.errors import Closed, Failed
@@ -62,7 +61,7 @@ class MemberCallee:
         self._gateway, self._server = node.gateway, node.server
         self._rng = rng
         self._clock = clock
-        self._time_slicer = TimeSlicer(clock)
+        self._time_slicer = TimeSlicer(clock, load_shedder=node.gateway.load_shedder)
 
     @property
     def applied_index(self) -> int:
@@ -215,12 +214,11 @@ class MemberCallee:
         """
         Run slow work once the time slicer allows it, and return its result.
 
-        A burst of calls therefore cannot delay heartbeats.
+        A burst of calls therefore cannot delay heartbeats, and the work is dropped if
+        its caller leaves.
         """
         if not self._time_slicer.has_time():
-            turn: Deferred[None] = Deferred()
-            self._time_slicer.add(partial(turn.callback, None))
-            await turn
+            await self._time_slicer.wait()
         try:
             return work()
         finally:

@@ -1,0 +1,147 @@
+"""
+The calls that wait for a member's next batch, and admission control for remote ones.
+
+Calls normally go oldest first, in batches that are as large as possible. But if remote
+callers give up behind a backlog, the oldest of the others are about to give up too. For
+a while, batches are then kept short, and for each caller that has left, the newest
+remote call goes first (adaptive LIFO; see :mod:`hraftd.overload`). The program's own
+calls always keep their order.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any
+
+from attrs import define, field
+
+from hraftd.overload.concurrency_limit import TARGET_SECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from hraftd.overload.load_shedder import LoadShedder
+    from hraftd.replicated.classes import Invocation
+
+#: Batches stay short for this many seconds after a caller has given up.
+_OVERLOAD_SECONDS = 5.0
+
+#: A short batch runs for this share of the time that callers have lately waited in
+#: vain. A call may have to wait for a batch of every other member too.
+_BATCH_SHARE = 1 / 8
+
+#: The oldest calls keep this share of a short batch, so that they cannot starve.
+_OLDEST_SHARE = 1 / 8
+
+
+@define(eq=False)
+class Call:
+    """A call that has no outcome yet; see :meth:`.calls.CallSender.add`."""
+
+    invocation: Invocation
+    _on_outcome: Callable[[Any, BaseException | None], object]
+    is_cancelled: Callable[[], bool]
+    queued_at: float
+    deadline: float
+    tag: bytes
+    #: What every member must support before the call is sent.
+    needs: frozenset[str]
+    #: An index up to which this call has not run; ``None`` if nobody can repeat it.
+    since: int | None
+    is_finished: bool = False
+
+    def finish(self, result: object, error: BaseException | None) -> None:
+        if not self.is_finished:
+            self.is_finished = True
+            self._on_outcome(result, error)
+
+
+@define(eq=False)
+class CallQueue:
+    """One member's unsent calls."""
+
+    _max_calls: int
+    #: Returns how many seconds a command has lately taken to run.
+    _command_seconds: Callable[[], float]
+    _load_shedder: LoadShedder
+    #: Oldest first, except while a batch is being chosen.
+    _calls: deque[Call] = field(factory=deque, init=False)
+    #: How many of the newest remote calls are due to go first.
+    _newest_due: int = field(default=0, init=False)
+    #: When a caller has last given up behind a backlog, and how long it had waited.
+    _abandoned_at: float = field(default=-inf, init=False)
+    _abandoned_after: float = field(default=0.0, init=False)
+
+    def __len__(self) -> int:
+        return len(self._calls)
+
+    def add(self, call: Call) -> None:
+        self._calls.append(call)
+
+    def pop(self) -> Call:
+        """Remove and return the call whose turn it is."""
+        return self._calls.popleft()
+
+    def put_back(self, calls: list[Call]) -> None:
+        """Return calls that were not sent after all, and restore the order of age."""
+        self._calls.extendleft(reversed(calls))
+        if self._abandoned_after:
+            self._calls = deque(sorted(self._calls, key=attrgetter("queued_at")))
+
+    def pop_expired(self, now: float) -> Iterator[Call]:
+        """Remove and yield the calls whose deadlines have passed."""
+        while self._calls and self._calls[0].deadline <= now:
+            if self._calls[0].tag and self._has_backlog:
+                self._record_abandoned(self._calls[0], now)
+            yield self.pop()
+
+    def begin_batch(self, now: float) -> int:
+        """
+        Arrange the calls for the next batch, and return how many it may take.
+
+        Finish with :meth:`put_back`, even if there is nothing to return.
+        """
+        if self._has_backlog:
+            self._drop_abandoned(now)
+        if now >= self._abandoned_at + _OVERLOAD_SECONDS:
+            self._abandoned_after = 0.0
+            self._newest_due = 0
+            return self._max_calls
+        seconds = max(TARGET_SECONDS, _BATCH_SHARE * self._abandoned_after)
+        per_call = max(self._command_seconds(), seconds / self._max_calls)
+        size = min(max(round(seconds / per_call), 2), self._max_calls)
+        self._put_newest_first(size - max(round(_OLDEST_SHARE * size), 1))
+        return size
+
+    @property
+    def _has_backlog(self) -> bool:
+        """Whether there is much to run. If not, a wait is due to an outage."""
+        return len(self._calls) * self._command_seconds() > TARGET_SECONDS
+
+    def _drop_abandoned(self, now: float) -> None:
+        calls = self._calls
+        self._calls = deque()
+        for call in calls:
+            if call.tag and call.is_cancelled():
+                self._record_abandoned(call, now)
+            else:
+                self._calls.append(call)
+
+    def _record_abandoned(self, call: Call, now: float) -> None:
+        waited = now - call.queued_at
+        if self._load_shedder.record_abandoned(waited):
+            self._abandoned_at = now
+            self._abandoned_after = waited
+            self._newest_due = min(self._newest_due + 1, self._max_calls)
+
+    def _put_newest_first(self, most: int) -> None:
+        newest: list[Call] = []
+        own: list[Call] = []
+        while self._calls and len(newest) < min(most, self._newest_due):
+            call = self._calls.pop()
+            (newest if call.tag else own).append(call)
+        self._newest_due -= len(newest)
+        self._calls.extend(reversed(own))
+        self._calls.extendleft(newest)
