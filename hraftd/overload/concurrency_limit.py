@@ -108,12 +108,17 @@ class ConcurrencyLimit:
     _rate: float = field(default=0.0, init=False)
     _measured_at: float = field(default=-inf, init=False)
     _applied: int = field(default=0, init=False)
+    #: Whether the latest command has waited behind other work.
+    _has_queued: bool = field(default=False, init=False)
     #: The latest samples of the base latency, in seconds.
     _latencies: deque[float] = field(factory=lambda: deque(maxlen=_SAMPLES), init=False)
 
     def has_room(self) -> bool:
         """Return whether another write may be admitted, however large it is."""
-        size = max(self._rate, self._least_rate) * self._target_seconds
+        target = self._target_seconds
+        # A slow cluster would need far longer than a long target for the least rate.
+        least = self._least_rate * (TARGET_SECONDS if self._has_queued else target)
+        size = max(self._rate * target, least)
         if self._abandoned:
             self._forget_abandoned(self._clock.seconds() - _ABANDONED_SECONDS)
         self._room = size - self._in_flight - self._abandoned_work
@@ -182,12 +187,12 @@ class ConcurrencyLimit:
         """Learn from a command that has just been applied."""
         seconds = self.applied_at - flight.sent_at
         applying = self._server.counts.apply.total - flight.apply_seconds
-        has_queued = (
+        self._has_queued = (
             applying > _MAX_APPLY_SHARE * seconds
             or flight.bytes_ahead > _MAX_BYTES_AHEAD
         )
         # Even a command that has queued shows that a longer latency is outdated.
-        if not has_queued or seconds < min(self._latencies, default=0.0):
+        if not self._has_queued or seconds < min(self._latencies, default=0.0):
             self._latencies.append(seconds)
         if flight.sent_at >= self._measured_at and seconds > 0:
             rate = self._applied / (self.applied_at - self._measured_at)

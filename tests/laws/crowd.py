@@ -1,6 +1,8 @@
 """Callers that do not wait for each other, on nodes whose work takes virtual time."""
 
 import json
+import re
+import ssl
 from functools import partial
 from itertools import count
 
@@ -9,6 +11,8 @@ from hpack import Decoder
 from twisted.internet.protocol import ClientFactory, Protocol
 
 from hraftd.kv.store import KeyValueStore
+from hraftd.replicated.journal.replica import Replica
+from hraftd.security.tls import TlsLayer
 from hraftd.server.requests.proposals import Proposals
 from tests.etcd_api.grpc import frames
 from tests.laws.streams import header_block
@@ -18,27 +22,53 @@ from tests.node.joining.test_founders import host_of
 COSTLY = "job"
 
 
-def charge_for_work(cluster, monkeypatch, *, per_key, per_listing=0.0):
-    """Make applying each costly key, and each listing, take so many seconds."""
-    applied, page = Proposals.applied, KeyValueStore.page
+#: The port on which a node speaks TLS, if it is given these flags.
+TLS_PORT = 2479
+TLS_FLAGS = {
+    "listen-client-urls": f"http://0.0.0.0:2379,https://0.0.0.0:{TLS_PORT}",
+    "auto-tls": "true",
+}
 
-    def spend(seconds):
-        program = cluster.program(cluster.world.current.name)
-        program.now = program.spend_time() + seconds
+
+def _spend(cluster, seconds):
+    program = cluster.program(cluster.world.current.name)
+    program.now = program.spend_time() + seconds
+
+
+def charge_for_work(cluster, monkeypatch, *, per_key, per_listing=0.0, per_call=0.0):
+    """Make each costly key, listing and command of a class take so many seconds."""
+    applied, page, run = Proposals.applied, KeyValueStore.page, Replica._run
 
     def apply_slowly(self, entry, result):
         if isinstance(entry.payload, bytes):
-            spend(per_key * entry.payload.count(COSTLY.encode()))
+            _spend(cluster, per_key * entry.payload.count(COSTLY.encode()))
         applied(self, entry, result)
 
     def list_slowly(self, prefix, *given):
-        spend(per_listing if prefix == COSTLY else 0.0)
+        _spend(cluster, per_listing if prefix == COSTLY else 0.0)
         return page(self, prefix, *given)
+
+    def run_slowly(self, *given):
+        _spend(cluster, per_call)
+        return run(self, *given)
 
     monkeypatch.setattr(Proposals, "applied", apply_slowly)
     monkeypatch.setattr(KeyValueStore, "page", list_slowly)
+    monkeypatch.setattr(Replica, "_run", run_slowly)
     for name in cluster.names:
         cluster.program(name).cost = 0.00001
+
+
+def charge_for_handshakes(cluster, monkeypatch, seconds):
+    """Make a node's answer to each TLS hello take so many seconds."""
+    flush = TlsLayer._flush
+
+    def flush_slowly(self):
+        if self._server_name is None and not self._is_ready and self._to_send.pending:
+            _spend(cluster, seconds)
+        flush(self)
+
+    monkeypatch.setattr(TlsLayer, "_flush", flush_slowly)
 
 
 @define
@@ -57,6 +87,8 @@ class Callers:
 
     def __init__(self, cluster):
         self.cluster, self.outcomes = cluster, []
+        #: Assign another reactor to let the callers come from its host.
+        self.reactor = cluster._user
 
     def attempt(self, node, timeout, ended=lambda _: None):
         cluster = self.cluster
@@ -71,10 +103,10 @@ class Callers:
         def give_up():
             if outcome.result is None:
                 end("late")
-                with cluster.user.running():
+                with self.reactor.program.running():
                     cancel()
 
-        with cluster.user.running():
+        with self.reactor.program.running():
             cancel = self.send(node, outcome.number, timeout, end)
         cluster.world.after(timeout, None, give_up)
 
@@ -108,38 +140,100 @@ class Callers:
         return sum(each.result == result for each in self.outcomes)
 
 
+class _HttpConnection(Protocol):
+    """Carries one request at a time."""
+
+    def __init__(self, request, on_response):
+        self._request, self.on_response, self._received = request, on_response, b""
+
+    def connectionMade(self):
+        self.transport.write(self._request)
+
+    def dataReceived(self, data):
+        self._received += data
+        head, _, body = self._received.partition(b"\r\n\r\n")
+        length = re.search(rb"Content-Length: (\d+)\r", head + b"\r")
+        if length and body and len(body) == int(length[1]):
+            response, self._received = self._received, b""
+            self.on_response(response)
+
+    def connectionLost(self, reason=None):
+        self.on_response(self._received)
+
+
+_UNVERIFIED = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+_UNVERIFIED.check_hostname = False
+_UNVERIFIED.verify_mode = ssl.CERT_NONE
+_UNVERIFIED.set_ecdh_curve("prime256v1")
+
+
 class HttpCallers(Callers):
-    """Callers with a connection for each request."""
+    """
+    Callers that give up by closing their connections.
+
+    :ivar uses_tls: whether they connect to ``TLS_PORT``.
+    :ivar reuses_connections: if not, each request has a connection of its own.
+    :ivar is_behind_proxy: whether the node is never told that a caller has left.
+    """
+
+    uses_tls = reuses_connections = is_behind_proxy = False
 
     def __init__(self, cluster, request, is_ok=lambda _: True):
         """:param request: takes an attempt's number; returns its line and its body."""
         super().__init__(cluster)
         self._request, self._is_ok = request, is_ok
+        self._idle = {name: [] for name in cluster.names}
 
     def send(self, node, number, timeout, end):
         line, body, *_ = self._request(number)
         body = body if isinstance(body, bytes) else json.dumps(body).encode()
-        head = f"Host: x\r\nConnection: close\r\nContent-Length: {len(body)}\r\n\r\n"
-        request, is_ok = f"{line} HTTP/1.1\r\n{head}".encode() + body, self._is_ok
+        head = f"{line} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n"
+        head += "" if self.reuses_connections else "Connection: close\r\n"
+        request = f"{head}\r\n".encode() + body
 
-        class Request(Protocol):
-            received = b""
+        def on_response(response):
+            connection.on_response = lambda _: None
+            if response and self.reuses_connections:
+                self._idle[node].append((connection, close))
+            if response.startswith(b"HTTP/1.1 200") and self._is_ok(response):
+                end("ok")
+            else:
+                is_refused = response.startswith(b"HTTP/1.1 503")
+                end("refused" if is_refused else repr(response))
 
-            def connectionMade(self):
-                self.transport.write(request)
+        if self._idle[node]:
+            connection, close = self._idle[node].pop()
+            connection.on_response = on_response
+            connection.transport.write(request)
+        else:
+            connection = _HttpConnection(request, on_response)
+            close = self._connect(node, connection)
+        return (lambda: None) if self.is_behind_proxy else close
 
-            def dataReceived(self, data):
-                self.received += data
+    def _connect(self, node, protocol):
+        """Return a function that closes the new connection."""
+        if self.uses_tls:
+            protocol = TlsLayer(protocol, _UNVERIFIED, server_name="x")
+            protocol.ready.addErrback(lambda _: None)
+        factory = ClientFactory.forProtocol(lambda: protocol)
+        port = TLS_PORT if self.uses_tls else 2379
+        return self.reactor.connectTCP(host_of(node), port, factory).disconnect
 
-            def connectionLost(self, reason=None):
-                if self.received.startswith(b"HTTP/1.1 200") and is_ok(self.received):
-                    end("ok")
-                else:
-                    is_refused = self.received.startswith(b"HTTP/1.1 503")
-                    end("refused" if is_refused else repr(self.received))
 
-        factory = ClientFactory.forProtocol(Request)
-        return self.cluster._user.connectTCP(host_of(node), 2379, factory).disconnect
+class SlowWatcher(Protocol):
+    """Watches the costly keys, and reads for a moment after each pause."""
+
+    def __init__(self, cluster, pause):
+        self._cluster, self._pause, self.received = cluster, pause, b""
+
+    def connectionMade(self):
+        self.transport.write(f"GET /watch?prefix={COSTLY} HTTP/1.0\r\n\r\n".encode())
+
+    def dataReceived(self, data):
+        self.received += data
+        if self._pause:
+            self.transport.pauseProducing()
+            self._cluster._user.callLater(self._pause, self.transport.resumeProducing)
 
 
 class _GrpcConnection(Protocol):

@@ -81,6 +81,7 @@ class Replica(Generic[_State]):
         self._seconds = seconds
         #: How long a command has lately taken to run, on average.
         self.command_seconds = 0.0
+        self._commands_averaged = 0
         self._lock = lock
         self._versions = versions
         #: Outside :meth:`poll`, the object in it is always between two commands.
@@ -160,6 +161,10 @@ class Replica(Generic[_State]):
         if self._blocked_since is None and (only_reads or not keeps_turn):
             self._lock.end_write()
 
+    def _record_duration(self, seconds: float) -> None:
+        count = self._commands_averaged = min(self._commands_averaged + 1, _AVERAGED)
+        self.command_seconds += (seconds - self.command_seconds) / count
+
     def _wait_for_readers(self) -> Iterator[None]:
         self._blocked_since = self._seconds()
         yield
@@ -233,8 +238,7 @@ class Replica(Generic[_State]):
                 yield from self._wait_for_readers()
             began = self._seconds()
             outcome = self._run(command, arguments)
-            taken = self._seconds() - began
-            self.command_seconds += (taken - self.command_seconds) / _AVERAGED
+            self._record_duration(self._seconds() - began)
             if name in outvoted:
                 if tag:
                     self.remote_calls.record(tag, b"")

@@ -1,11 +1,11 @@
 """
 The calls that wait for a member's next batch, and admission control for remote ones.
 
-Calls normally go oldest first, in batches that are as large as possible. But if remote
-callers give up behind a backlog, the oldest of the others are about to give up too. For
-a while, batches are then kept short, and for each caller that has left, the newest
-remote call goes first (adaptive LIFO; see :mod:`hraftd.overload`). The program's own
-calls always keep their order.
+A batch cannot be dropped or overtaken, so it is limited to what runs in a short time.
+Calls normally go oldest first. But if remote callers give up behind a backlog, the
+oldest of the others are about to give up too. So for each caller that has left, the
+newest remote call goes first (adaptive LIFO; see :mod:`hraftd.overload`). The program's
+own calls always keep their order.
 """
 
 from __future__ import annotations
@@ -25,14 +25,18 @@ if TYPE_CHECKING:
     from hraftd.overload.load_shedder import LoadShedder
     from hraftd.replicated.classes import Invocation
 
-#: Batches stay short for this many seconds after a caller has given up.
+#: A batch may run this many times as long as it takes to commit. The member idles while
+#: it waits for slow disks or distant members, so that must be a small share.
+_RUN_TO_COMMIT_RATIO = 16
+
+#: While callers give up, a batch runs for at most this share of the time that they have
+#: waited. A call may have to wait for a batch of every other member too.
+_PATIENCE_SHARE = 1 / 8
+
+#: That holds for this many seconds after the last of them.
 _OVERLOAD_SECONDS = 5.0
 
-#: A short batch runs for this share of the time that callers have lately waited in
-#: vain. A call may have to wait for a batch of every other member too.
-_BATCH_SHARE = 1 / 8
-
-#: The oldest calls keep this share of a short batch, so that they cannot starve.
+#: The oldest calls keep this share of a batch, so that they cannot starve.
 _OLDEST_SHARE = 1 / 8
 
 
@@ -68,9 +72,12 @@ class CallQueue:
     _load_shedder: LoadShedder
     #: Oldest first, except while a batch is being chosen.
     _calls: deque[Call] = field(factory=deque, init=False)
+    #: The seconds that the latest batches have taken to be committed.
+    _latencies: deque[float] = field(factory=lambda: deque(maxlen=8), init=False)
     #: How many of the newest remote calls are due to go first.
     _newest_due: int = field(default=0, init=False)
     #: When a caller has last given up behind a backlog, and how long it had waited.
+    #: The latter is 0 once the overload is over.
     _abandoned_at: float = field(default=-inf, init=False)
     _abandoned_after: float = field(default=0.0, init=False)
 
@@ -90,6 +97,10 @@ class CallQueue:
         if self._abandoned_after:
             self._calls = deque(sorted(self._calls, key=attrgetter("queued_at")))
 
+    def record_commit(self, seconds: float) -> None:
+        """Record how long a batch has taken to be committed, before it has run."""
+        self._latencies.append(seconds)
+
     def pop_expired(self, now: float) -> Iterator[Call]:
         """Remove and yield the calls whose deadlines have passed."""
         while self._calls and self._calls[0].deadline <= now:
@@ -105,11 +116,13 @@ class CallQueue:
         """
         if self._has_backlog:
             self._drop_abandoned(now)
-        if now >= self._abandoned_at + _OVERLOAD_SECONDS:
+        seconds = _RUN_TO_COMMIT_RATIO * min(self._latencies, default=0.0)
+        if now < self._abandoned_at + _OVERLOAD_SECONDS:
+            seconds = min(seconds, _PATIENCE_SHARE * self._abandoned_after)
+        else:
             self._abandoned_after = 0.0
             self._newest_due = 0
-            return self._max_calls
-        seconds = max(TARGET_SECONDS, _BATCH_SHARE * self._abandoned_after)
+        seconds = max(seconds, TARGET_SECONDS)
         per_call = max(self._command_seconds(), seconds / self._max_calls)
         size = min(max(round(seconds / per_call), 2), self._max_calls)
         self._put_newest_first(size - max(round(_OLDEST_SHARE * size), 1))
