@@ -59,13 +59,16 @@ class TlsPort(UserPort):
         return new
 
 
-def _connection(port: int, timeout: float) -> http.client.HTTPConnection:
+def _connection(
+    port: int, timeout: float, source: str = ""
+) -> http.client.HTTPConnection:
+    options = {"timeout": timeout, "source_address": (source, 0) if source else None}
     if isinstance(port, TlsPort):
         # Pass the socket a plain int rather than this subclass.
         return http.client.HTTPSConnection(
-            "127.0.0.1", int(port), timeout=timeout, context=port.context
+            "127.0.0.1", int(port), context=port.context, **options
         )
-    return http.client.HTTPConnection("127.0.0.1", int(port), timeout=timeout)
+    return http.client.HTTPConnection("127.0.0.1", int(port), **options)
 
 
 class Unanswered(Exception):
@@ -88,18 +91,24 @@ def ask(
 
 
 def ask_bytes(
-    port: int, method: str, path: str, body: bytes | None = None, timeout: float = 5.0
+    port: int,
+    method: str,
+    path: str,
+    body: bytes | None = None,
+    timeout: float = 5.0,
+    source: str = "",
 ) -> bytes:
     """
     Make a request, and return the body of the response.
 
+    :param source: the address to connect from, if it matters.
     :raises Unanswered: if there is no response, or its status is 400 or above.
     """
     headers = {}
     if isinstance(port, UserPort) and port.authorization:
         headers["Authorization"] = port.authorization
     try:
-        connection = _connection(port, timeout)
+        connection = _connection(port, timeout, source)
         with closing(connection):
             connection.request(method, path, body, headers)
             answer = connection.getresponse()

@@ -12,9 +12,9 @@ import asyncio
 import heapq
 import re
 import socket
+import ssl
 import time
 from collections import OrderedDict, deque
-from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +31,10 @@ BACKOFFS = (0.2, 0.4)
 
 _TICK = 0.002
 
+#: With TLS, at most this many attempts begin between two reads of the responses.
+#: Callers that fell behind would otherwise only open connections, and never reuse one.
+_MAX_TLS_ATTEMPTS = 32
+
 # HTTP/2's frame types and flags.
 _DATA, _HEADERS, _RESET, _SETTINGS, _PING, _WINDOW_UPDATE = 0, 1, 3, 4, 6, 8
 _END_STREAM, _ACK, _END_HEADERS = 1, 1, 4
@@ -46,6 +50,8 @@ class Calls:
     #: They are sent in rotation.
     payloads: Sequence[bytes]
     grpc_method: str | None = None
+    #: Whether HTTP connections use TLS.
+    uses_tls: bool = False
 
 
 @define(eq=False)
@@ -55,6 +61,15 @@ class _Attempt:
     deadline: float
     #: Stops the attempt; ``None`` once it has ended.
     cancel: Callable[[], object] | None = None
+
+
+def _cheap_tls() -> ssl.SSLContext:
+    """Return a context whose handshakes cost the callers as little as possible."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    context.set_ecdh_curve("prime256v1")
+    return context
 
 
 def _frame(kind: int, flags: int, stream: int, data: bytes = b"") -> bytes:
@@ -162,27 +177,53 @@ class _HttpConnection:
         self._node, self._loop = node, asyncio.get_running_loop()
         self._socket = socket.socket()
         self._socket.setblocking(False)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket.connect_ex(("127.0.0.1", node.port))
+        self._needs_tls = node.tls is not None
+        self._is_shaking_hands = False
         self._loop.add_reader(self._socket.fileno(), self._read)
         self._attempt: _Attempt | None = None
 
     def send(self, attempt: _Attempt, request: bytes) -> None:
         self._attempt, self._head, self._left = attempt, b"", None
         attempt.cancel = self.close
-        self._write(request)
+        self._unsent = request
+        self._write()
 
-    def _write(self, data: bytes) -> None:
+    def _write(self) -> None:
         self._loop.remove_writer(self._socket.fileno())
-        # If the connection has failed, reading shows that.
-        with suppress(OSError):
-            data = data[self._socket.send(data) :]
-        if data:
-            self._loop.add_writer(self._socket.fileno(), self._write, data)
+        try:
+            if self._needs_tls:
+                self._start_tls()
+            self._unsent = self._unsent[self._socket.send(self._unsent) :]
+        except ssl.SSLWantReadError:
+            # The handshake continues when the node answers.
+            self._is_shaking_hands = True
+            return
+        except OSError:
+            # If the connection has failed, reading shows that.
+            pass
+        self._is_shaking_hands = False
+        if self._unsent:
+            self._loop.add_writer(self._socket.fileno(), self._write)
+
+    def _start_tls(self) -> None:
+        """Wrap the socket; raise ``OSError`` if it is not connected yet."""
+        self._socket.getpeername()
+        self._needs_tls = False
+        tls = self._node.tls
+        self._socket = tls.wrap_socket(self._socket, do_handshake_on_connect=False)
 
     def _read(self) -> None:
-        data = b""
-        with suppress(OSError):
+        if self._is_shaking_hands:
+            self._write()
+            return
+        try:
             data = self._socket.recv(1 << 18)
+        except (ssl.SSLWantReadError, BlockingIOError):
+            return
+        except OSError:
+            data = b""
         if not data:
             self.close()
             self._end(has_succeeded=False)
@@ -218,6 +259,7 @@ class _HttpNode:
 
     port: int
     ended: Callable[[_Attempt, bool], None]
+    tls: ssl.SSLContext | None
     idle: dict[_HttpConnection, None] = field(factory=dict)
 
     def send(self, attempt: _Attempt, request: bytes) -> None:
@@ -253,8 +295,8 @@ class _Callers:
     _attempts: deque[_Attempt] = field(factory=deque)
     _retries: list[tuple[float, int, int]] = field(factory=list)
 
-    async def run(self, ports: Sequence[int]) -> float:
-        """Return the successes per second."""
+    async def run(self, ports: Sequence[int]) -> tuple[float, float]:
+        """Return the successes and the jobs started, per second."""
         for port in ports:
             self._nodes.append(await self._connect(port))
         began = time.monotonic()
@@ -265,23 +307,32 @@ class _Callers:
                 if (attempt := self._attempts.popleft()).cancel is not None:
                     attempt.cancel()
                     self._ended(attempt, False)
-            while self._retries and self._retries[0][0] <= now:
-                self._attempt(*heapq.heappop(self._retries)[1:])
-            while self._started < (now - began) * self._rate:
-                self._start_job()
+            is_behind = self._begin_attempts(now, (now - began) * self._rate)
             for node in self._nodes:
                 node.flush()
-            await asyncio.sleep(_TICK)
+            await asyncio.sleep(0 if is_behind else _TICK)
         for attempt in self._attempts:
             if attempt.cancel is not None:
                 attempt.cancel()
         for node in self._nodes:
             node.close()
-        return self._succeeded / self._seconds
+        return self._succeeded / self._seconds, self._started / self._seconds
+
+    def _begin_attempts(self, now: float, jobs_due: float) -> bool:
+        """Begin the retries and jobs that are due; return whether any are left."""
+        for _ in range(_MAX_TLS_ATTEMPTS) if self._calls.uses_tls else count():
+            if self._started < jobs_due:
+                self._start_job()
+            elif self._retries and self._retries[0][0] <= now:
+                self._attempt(*heapq.heappop(self._retries)[1:])
+            else:
+                return False
+        return True
 
     async def _connect(self, port: int) -> _GrpcNode | _HttpNode:
         if self._calls.grpc_method is None:
-            return _HttpNode(port, self._ended)
+            tls = _cheap_tls() if self._calls.uses_tls else None
+            return _HttpNode(port, self._ended, tls)
         node = _GrpcNode(self._calls.grpc_method, self._ended)
         loop = asyncio.get_running_loop()
         await loop.create_connection(lambda: node, "127.0.0.1", port)
@@ -311,9 +362,16 @@ def measure_capacity(
     ports: Sequence[int], calls: Calls, callers: int, seconds: float
 ) -> float:
     """Return the successes per second of callers that wait for their responses."""
-    return asyncio.run(_Callers(calls, seconds, patient_callers=callers).run(ports))
+    return asyncio.run(_Callers(calls, seconds, patient_callers=callers).run(ports))[0]
 
 
-def flood(ports: Sequence[int], calls: Calls, rate: float, seconds: float) -> float:
-    """Start jobs at a fixed rate, and return how many per second succeeded in time."""
+def flood(
+    ports: Sequence[int], calls: Calls, rate: float, seconds: float
+) -> tuple[float, float]:
+    """
+    Start jobs at a fixed rate.
+
+    :return: how many per second succeeded in time, and how many were started. The
+        latter is less than ``rate`` if this process could not keep up.
+    """
     return asyncio.run(_Callers(calls, seconds, rate).run(ports))

@@ -18,6 +18,7 @@ from benchmarks.measurements import Measurement, Setting
 from benchmarks.recovery import Recovery, Restart
 from benchmarks.relay_server import Link
 from benchmarks.requests import TOKEN, Kind
+from benchmarks.secure_overload import SecureOverload
 from benchmarks.slow_disks import HungLeader, SlowFailover, SlowLeader
 from benchmarks.stalls import PrefixDelete, RangeDelete, Restore, Revocation
 from benchmarks.systems.hraftd import Features
@@ -371,6 +372,26 @@ SCENARIOS: dict[str, tuple[Scenario, ...]] = {
             ("listing 1,000 keys", overload.listings, ("hraftd",), 24),
         )
         for factor in (2, 5)
+    ),
+    "secure-overload": tuple(
+        SecureOverload(
+            f"secure-overload-{load.__name__}-{proxy or 'direct'}",
+            f"{title}, {route}",
+            ("hraftd",),
+            load=load,
+            factor=3,
+            proxy=proxy,
+        )
+        for title, load in (
+            ("POST of 1,000 keys", overload.posts),
+            ("listing 1,000 keys", overload.listings),
+        )
+        for proxy, route in (
+            (None, "no proxy"),
+            ("haproxy-tcp", "HAProxy for TCP"),
+            ("haproxy-http", "HAProxy for HTTP"),
+            ("nginx", "nginx"),
+        )
     ),
     "large-stores": (
         Recovery("recovery", "start with 1,000,000 entries", ("hraftd",)),

@@ -13,14 +13,15 @@ import math
 import time
 from base64 import b64encode
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from multiprocessing import get_context
 from threading import Event
 from typing import TYPE_CHECKING, Any
+from uuid import uuid4
 
 from attrs import define, field, frozen
 
-from benchmarks.asking import Unanswered, ask, ask_bytes
+from benchmarks.asking import PASSWORD, USER, TlsPort, Unanswered, ask, ask_bytes
 from benchmarks.flood import DEADLINE, Calls, flood, measure_capacity
 from benchmarks.scenario import Scenario, three_nodes
 from benchmarks.systems.hraftd import Hraftd
@@ -28,10 +29,11 @@ from hraftd import LockLost
 from hraftd.client.blocking import Client
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
 
     from benchmarks.measurements import Trial
-    from benchmarks.systems.cluster import System
+    from benchmarks.systems.cluster import Cluster, System
 
 __all__ = ["Overload", "listings", "pages", "posts", "puts", "transactions"]
 
@@ -43,8 +45,14 @@ _TTL, _PROBE_SECONDS, _CALL_SECONDS = 10, 1.0, 5.0
 #: Seconds between a bystander's calls, and the longest wait for a cluster to recover.
 _PAUSE, _RECOVERY_SECONDS = 0.25, 60.0
 
+#: Probes come from this address, and everything else from 127.0.0.1.
+_SUPERVISOR = "127.0.0.2"
+
 _VALUE = b"v" * 20
 _LISTED_KEYS = 1000
+
+#: The value of a ``present`` key, which is as long as one with a certificate.
+_DESCRIPTION = "v" * 3000
 
 
 def _field(number: int, data: bytes) -> bytes:
@@ -60,9 +68,14 @@ def _encoded(data: bytes) -> str:
     return b64encode(data).decode()
 
 
-def _http(line: bytes, body: bytes = b"") -> bytes:
-    head = b"%b HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
-    return head % (line, len(body)) + body
+def _http(port: int, line: bytes, bodies: list[bytes]) -> Calls:
+    head = line + b" HTTP/1.1\r\nHost: localhost\r\n"
+    if uses_tls := isinstance(port, TlsPort):
+        head += b"Authorization: %b\r\n" % port.authorization.encode()
+    requests = [
+        b"%bContent-Length: %d\r\n\r\n%b" % (head, len(it), it) for it in bodies
+    ]
+    return Calls(requests, uses_tls=uses_tls)
 
 
 # Each load fills the cluster if necessary, and returns its calls.
@@ -83,9 +96,9 @@ def transactions(port: int) -> Calls:
 def posts(port: int) -> Calls:
     def post(number: int) -> bytes:
         pairs = {f"job/{number:02}/{it:03}": _VALUE.decode() for it in range(1000)}
-        return _http(b"POST /key", json.dumps(pairs).encode())
+        return json.dumps(pairs).encode()
 
-    return Calls([*map(post, range(50))])
+    return _http(port, b"POST /key", [*map(post, range(50))])
 
 
 def pages(port: int) -> Calls:
@@ -103,7 +116,7 @@ def pages(port: int) -> Calls:
 def listings(port: int) -> Calls:
     pairs = {f"flags/{it:04}": _VALUE.decode() for it in range(_LISTED_KEYS)}
     ask(port, "POST", "/key?ttl=600s", pairs)
-    return Calls([_http(b"GET /key?prefix=flags/&limit=1000")])
+    return _http(port, b"GET /key?prefix=flags/&limit=1000", [b""])
 
 
 def _call(port: int, path: str, fields: dict[str, Any], timeout: float) -> Any:
@@ -121,6 +134,8 @@ def _write(port: int, timeout: float) -> bool:
 class _Bystanders:
     """The other clients of a cluster. Each method is one client, and blocks."""
 
+    #: The authority of the nodes, if they use TLS.
+    ca: Path
     is_over: Event = field(factory=Event)
     lost_leases: int = 0
     probes: list[bool] = field(factory=list)
@@ -140,12 +155,15 @@ class _Bystanders:
 
     def keep_lock_and_key(self, port: int) -> None:
         """Hold a lock and a ``present`` key of hraftd's own API."""
-        key = f"server{port}"
+        key = f"server{uuid4()}"
+        options = {}
+        if isinstance(port, TlsPort):
+            options = {"ca": self.ca, "user": f"{USER}:{PASSWORD}"}
         with (
             suppress(LockLost),
-            Client(f"127.0.0.1:{port}") as client,
-            client.present(key, "up", ttl=_TTL),
-            client.lock(f"lock{port}", ttl=_TTL) as lock,
+            Client(f"localhost:{port}", **options) as client,
+            client.present(key, _DESCRIPTION, ttl=_TTL),
+            client.lock(f"lock-{key}", ttl=_TTL) as lock,
         ):
             client.get(key, level="linearizable")
             has_expired = False
@@ -157,7 +175,7 @@ class _Bystanders:
     def probe(self, port: int) -> None:
         while not self.is_over.wait(_PAUSE):
             try:
-                ask_bytes(port, "GET", "/livez", None, _PROBE_SECONDS)
+                ask_bytes(port, "GET", "/livez", None, _PROBE_SECONDS, _SUPERVISOR)
             except Unanswered as error:
                 # An older etcd lacks this probe, but its 404 is an answer too.
                 self.probes.append(str(error).startswith("404"))
@@ -191,27 +209,38 @@ class Overload(Scenario):
     factor: int = 2
     seconds: float = 15.0
 
+    @contextmanager
+    def entrances(
+        self, cluster: Cluster, figures: dict[str, float]
+    ) -> Iterator[list[int]]:
+        """Yield a port for each node's clients, and add any figures about those."""
+        yield [node.http for node in cluster.nodes]
+
     def run(self, system: System, trial: Trial) -> dict[str, float]:
-        others = _Bystanders()
-        clients = [others.keep_lease, others.probe, others.use_key]
-        if isinstance(system, Hraftd):
-            clients.append(others.keep_lock_and_key)
+        figures: dict[str, float] = {}
         with (
             three_nodes(system, trial) as cluster,
+            self.entrances(cluster, figures) as ports,
             ProcessPoolExecutor(1, get_context("spawn")) as process,
-            ThreadPoolExecutor(len(clients) * len(cluster.nodes)) as threads,
+            ThreadPoolExecutor(4 * len(cluster.nodes)) as threads,
         ):
-            calls = self.load(cluster.until_led().http)
-            ports, term = [node.http for node in cluster.nodes], cluster.term()
+            others = _Bystanders(cluster.folder / "secure" / "public.pem")
+            clients = [others.keep_lease, others.use_key]
+            if isinstance(system, Hraftd):
+                clients.append(others.keep_lock_and_key)
+            calls, term = self.load(cluster.until_led().http), cluster.term()
             running = [threads.submit(it, port) for it in clients for port in ports]
+            running += [threads.submit(others.probe, it.http) for it in cluster.nodes]
+            # The subclasses of int cannot be sent to another process.
+            numbers = [*map(int, ports)]
             try:
                 capacity = process.submit(
-                    measure_capacity, ports, calls, self.callers, _CAPACITY_SECONDS
+                    measure_capacity, numbers, calls, self.callers, _CAPACITY_SECONDS
                 ).result()
                 others.probes.clear()
                 others.calls.clear()
-                goodput = process.submit(
-                    flood, ports, calls, self.factor * capacity, self.seconds
+                goodput, offered = process.submit(
+                    flood, numbers, calls, self.factor * capacity, self.seconds
                 ).result()
                 recovery = _seconds_until_write(ports[0])
             finally:
@@ -219,8 +248,9 @@ class Overload(Scenario):
             for client in running:
                 client.result()
             elections = cluster.term() - term
-        return {
+        return figures | {
             "capacity": capacity,
+            "offered": offered / capacity,
             "goodput": 100 * goodput / capacity,
             "lost_leases": others.lost_leases,
             "failed_probes": 100 * others.probes.count(False) / len(others.probes),

@@ -320,6 +320,6 @@ def tables(results: Results) -> list[Table]:
         library_table(results),
     ]
     for name, group in SCENARIOS.items():
-        build = _overload if name == "overload" else _scenarios
+        build = _overload if name.endswith("overload") else _scenarios
         found.append(build(results, name.replace("-", " ").capitalize(), group))
     return [table for table in found if len(table.rows) > 1]

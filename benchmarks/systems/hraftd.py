@@ -29,6 +29,7 @@ from benchmarks.systems.etcd import Etcd, enable_authentication
 from benchmarks.wrk import run_wrk
 from hraftd.security.directory import make_directory
 from hraftd.security.users import user_line
+from tests.security.authority import Authority
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -36,10 +37,13 @@ if TYPE_CHECKING:
     from benchmarks.requests import Workload
     from benchmarks.wrk import Result
 
-__all__ = ["OTHER_CHECKOUT", "Features", "Hraftd", "HraftdCluster"]
+__all__ = ["OTHER_CHECKOUT", "PUBLIC_AUTHORITY", "Features", "Hraftd", "HraftdCluster"]
 
 #: The name of the system that ``--beside`` adds.
 OTHER_CHECKOUT = "other checkout"
+
+#: Issues the certificates that are not hraftd's own.
+PUBLIC_AUTHORITY = Authority("public")
 
 _AUTHORIZATION = f"Bearer {PASSWORD}"
 
@@ -54,6 +58,10 @@ class Features:
     tls: bool = False
     #: Whether clients send a password. Without TLS, the nodes have etcd's users.
     user: bool = False
+    #: What that user may do, with TLS.
+    rights: tuple[str, ...] = ("write:key", "write:etcd/key")
+    #: Whether clients are shown a 4,096-bit RSA key, which makes handshakes costly.
+    large_key: bool = False
     audit_log: bool = False
     #: Whether the nodes replicate a class, whose command takes the place of a ``PUT``.
     remote_calls: bool = False
@@ -84,6 +92,9 @@ class HraftdCluster(Cluster):
             directory = self._secure_directory()
             options += ["--secure", str(directory)]
             context = ssl.create_default_context(cafile=directory / "ca.pem")
+            if self.features.large_key:
+                context.load_verify_locations(cadata=PUBLIC_AUTHORITY.pem.decode())
+                context.check_hostname = False
             http = TlsPort(http, context, _AUTHORIZATION)
         module = "benchmarks.member_node" if self.features.remote_calls else "hraftd"
         return self.add(
@@ -103,7 +114,12 @@ class HraftdCluster(Cluster):
         directory = self.folder / "secure"
         if not directory.exists():
             make_directory(directory)
-            lines = [user_line(USER, PASSWORD, ["write:key", "write:etcd/key"])]
+            lines = [user_line(USER, PASSWORD, self.features.rights)]
+            if self.features.large_key:
+                pem = PUBLIC_AUTHORITY.issue(["localhost"], is_rsa=True, rsa_bits=4096)
+                (directory / "http.pem").touch(0o600)
+                (directory / "http.pem").write_bytes(pem)
+                (directory / "public.pem").write_bytes(PUBLIC_AUTHORITY.pem)
             if not self.features.user:
                 lines.append(user_line("anyone", None, ["write:key"]))
             (directory / "users").write_text("\n".join([*lines, ""]), "utf-8")

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
 
-    from hraftd.server.monitoring.stats import ServerStats
-
 _T = TypeVar("_T")
 
 #: An admitted write should spend no more than this many seconds behind others.
@@ -66,7 +64,7 @@ class Server(Protocol):
     """What a limit uses of :class:`hraftd.server.raft_server.RaftServer`."""
 
     @property
-    def counts(self) -> ServerStats: ...
+    def apply_seconds(self) -> float: ...
     @property
     def disk_seconds(self) -> float: ...
 
@@ -153,7 +151,7 @@ class ConcurrencyLimit:
             work,
             size,
             self._clock.seconds(),
-            self._server.counts.apply.total,
+            self._server.apply_seconds,
             self._bytes_in_flight,
         )
         self._in_flight += work
@@ -186,7 +184,7 @@ class ConcurrencyLimit:
     def _measure(self, flight: _Flight) -> None:
         """Learn from a command that has just been applied."""
         seconds = self.applied_at - flight.sent_at
-        applying = self._server.counts.apply.total - flight.apply_seconds
+        applying = self._server.apply_seconds - flight.apply_seconds
         self._has_queued = (
             applying > _MAX_APPLY_SHARE * seconds
             or flight.bytes_ahead > _MAX_BYTES_AHEAD

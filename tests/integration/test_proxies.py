@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import sys
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
@@ -26,14 +25,13 @@ from tests.tools.etcd_json import decoded, encoded
 from tests.tools.nodes import leader_among
 from tests.tools.ports import free_port
 from tests.tools.processes import DEADLINE, Program, until
+from tests.tools.proxies import PROXIES, command_line, configuration, program_at
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
     from tests.tools.nodes import Node, Processes
-
-PAGES = ("docs/reference/security.rst", "docs/guide/production.rst")
 
 #: An authority that the cluster does not know.
 PUBLIC = Authority("public")
@@ -48,11 +46,6 @@ pytestmark = [
 ]
 
 
-#: What ``docs/reference/security.rst`` says to write for a proxy that speaks HTTP.
-HTTP_MODE = "mode http\n    option forwardfor"
-IN_TLS = "ssl sni str(node.hraftd)"
-
-
 def needs(program: str, package: str) -> pytest.MarkDecorator:
     """Skip a test where a program is not installed."""
     return pytest.mark.skipif(
@@ -61,20 +54,22 @@ def needs(program: str, package: str) -> pytest.MarkDecorator:
     )
 
 
-def program_at(name: str) -> str | None:
-    """Return the path of a program, also searching the ``sbin`` directories."""
-    return shutil.which(name) or shutil.which(name, path="/usr/sbin:/usr/local/sbin")
-
-
-def recipe(language: str, nodes: list[Node], directory: Path) -> str:
-    """Return the code block in a language, adapted to these nodes."""
-    found = (one for page in PAGES for one in blocks(text_of(page), language))
+def scrape_settings(nodes: list[Node], directory: Path) -> str:
+    """Return the guide's settings for Prometheus, adapted to these nodes."""
+    found = blocks(text_of("docs/guide/production.rst"), "yaml")
     [block] = (one for one in found if "hraftd-ca.pem" in one)
     for number, node in enumerate(nodes):
         block = block.replace(f"10.0.0.1{number}:11000", f"127.0.0.1:{node.http_port}")
     assert "10.0.0." not in block
-    block = re.sub(r"/etc/\w+/hraftd-ca\.pem", str(directory / "ca.pem"), block)
-    return block
+    return re.sub(r"/etc/\w+/hraftd-ca\.pem", str(directory / "ca.pem"), block)
+
+
+def settings_of(name: str, port: int, nodes: list[Node], directory: Path) -> str:
+    """Return the manual's configuration of a proxy, which shows the nodes' key."""
+    ports = [node.http_port for node in nodes]
+    return configuration(
+        name, port, ports, directory / "ca.pem", directory / "http.pem"
+    )
 
 
 @pytest.fixture
@@ -173,26 +168,6 @@ def restart_under_load(nodes, connect, passwords):
         loading.result()
 
 
-def nginx(directory: Path, port: int, locations: str, nodes: list[Node]) -> Program:
-    [server] = re.findall(r"``(server 10\.[^`]+)``", text_of(PAGES[0]))
-    servers = "".join(
-        server.replace("10.0.0.11:11000", f"127.0.0.1:{it.http_port}") for it in nodes
-    )
-    folders = "".join(
-        f"{name}_temp_path {directory / name};\n"
-        for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    )
-    configuration = directory / "nginx.conf"
-    configuration.write_text(
-        f"daemon off; pid {directory / 'nginx.pid'};\nevents {{}}\n"
-        f"http {{\naccess_log off;\n{folders}upstream hraftd {{{servers}}}\n"
-        f"server {{\nlisten 127.0.0.1:{port};\n"
-        f"{locations}\n}}\n}}\n"
-    )
-    line = (program_at("nginx"), "-c", str(configuration), "-e", "stderr")
-    return Program(directory / "nginx", line=line)
-
-
 @needs("nginx", "nginx-light")
 def test_client_works_under_a_path_prefix_of_nginx_that_drops_etags(
     nodes: list[Node], secure_directory: Path, passwords: dict[str, str], tmp_path: Path
@@ -200,13 +175,21 @@ def test_client_works_under_a_path_prefix_of_nginx_that_drops_etags(
     """The user may read only some keys, which must not prevent the listing."""
     port = free_port()
     user = b64encode(f"app:{passwords['app']}".encode()).decode()
-    settings = recipe("nginx", nodes, secure_directory).replace(";", "/;", 1)
-    locations = (
-        f"location /hraftd/ {{\n{settings}proxy_hide_header ETag;\n"
-        f'client_max_body_size 1k; proxy_set_header Authorization "Basic {user}";\n}}'
-    )
+    text = settings_of("nginx", port, nodes, secure_directory)
+    for old, new in {
+        " ssl backlog": " backlog",
+        "client_max_body_size 8m": "client_max_body_size 1k",
+        "location /": "location /hraftd/",
+        "https://hraftd;": (
+            "https://hraftd/; proxy_hide_header ETag; "
+            f'proxy_set_header Authorization "Basic {user}";'
+        ),
+    }.items():
+        assert old in text
+        text = text.replace(old, new)
+    line = command_line("nginx", text, tmp_path)
     with (
-        nginx(tmp_path, port, locations, nodes).running(),
+        Program(tmp_path / "nginx", line=line).running(),
         Client(f"http://127.0.0.1:{port}/hraftd", timeout=DEADLINE) as client,
     ):
         index = client.set("app/x", "1", ttl=3600)
@@ -217,59 +200,32 @@ def test_client_works_under_a_path_prefix_of_nginx_that_drops_etags(
             client.set("app/x", "x" * 2000)
 
 
-@needs("nginx", "nginx-light")
-def test_nginx_verifies_nodes_and_passes_on_logins_and_watches(
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=needs(it[0], it[0])) for name, it in PROXIES.items()],
+)
+def test_proxy_passes_on_logins_and_watches_and_outlasts_restarts(
+    name: str,
     nodes: list[Node],
     secure_directory: Path,
     passwords: dict[str, str],
     tmp_path: Path,
 ) -> None:
     port = free_port()
-    locations = f"location / {{\n{recipe('nginx', nodes, secure_directory)}}}"
-    with nginx(tmp_path, port, locations, nodes).running():
-        use(lambda: HTTPConnection("127.0.0.1", port, DEADLINE, CLIENT), passwords)
-        restart_under_load(
-            nodes, lambda: HTTPConnection("127.0.0.1", port, DEADLINE), passwords
-        )
-    until(lambda: addresses(nodes) == {CLIENT[0]}, "the nodes know where it came from")
-
-
-@needs("haproxy", "haproxy")
-def test_haproxy_health_checks_and_proxying_work_in_tcp_and_http_mode(
-    nodes: list[Node],
-    secure_directory: Path,
-    passwords: dict[str, str],
-    tmp_path: Path,
-) -> None:
-    port, http_port = free_port(), free_port()
-    text = recipe("text", nodes, secure_directory).replace("bind :", "bind 127.0.0.1:")
-    http = text.replace("listen hraftd", "listen http").replace("mode tcp", HTTP_MODE)
-    configuration = tmp_path / "haproxy.cfg"
-    configuration.write_text(
-        "global\n    log stdout format raw local0\n"
-        "defaults\n    log global\n    option log-health-checks\n"
-        "    timeout connect 5s\n    timeout client 60s\n    timeout server 60s\n"
-        + text.replace(":11000", f":{port}")
-        + http.replace(":11000", f":{http_port}").replace("check-ssl", IN_TLS)
+    text = settings_of(name, port, nodes, secure_directory)
+    connect = partial(
+        HTTPSConnection,
+        "localhost",
+        port,
+        timeout=DEADLINE,
+        source_address=CLIENT,
+        context=for_clients(PUBLIC.pem),
     )
-    context = for_clients(PUBLIC.pem)
-    line = (program_at("haproxy"), "-f", str(configuration))
-    with Program(tmp_path / "haproxy", line=line).running() as haproxy:
-        until(
-            lambda: all(
-                f"server {name}/{node.id} succeeded" in haproxy.log
-                for node in nodes
-                for name in ("hraftd", "http")
-            ),
-            "all nodes are ready",
-        )
-        use(lambda: HTTPConnection("localhost", http_port, DEADLINE, CLIENT), passwords)
-        until(lambda: addresses(nodes) == {CLIENT[0]}, "they know where it came from")
-        over_tcp = partial(
-            HTTPSConnection, "localhost", port, timeout=DEADLINE, context=context
-        )
-        use(over_tcp, passwords)
-        restart_under_load(nodes, over_tcp, passwords)
+    with Program(tmp_path / "proxy", line=command_line(name, text, tmp_path)).running():
+        use(connect, passwords)
+        seen = "127.0.0.1" if name == "haproxy-tcp" else CLIENT[0]
+        until(lambda: addresses(nodes) == {seen}, "the nodes know where it came from")
+        restart_under_load(nodes, connect, passwords)
 
 
 @needs("prometheus", "prometheus")
@@ -283,7 +239,7 @@ def test_prometheus_scrapes_all_nodes_and_alerts_when_they_are_down(
     port = free_port()
     password = tmp_path / "password"
     password.write_text(passwords["prometheus"] + "\n")
-    text = recipe("yaml", nodes, secure_directory)
+    text = scrape_settings(nodes, secure_directory)
     configuration = tmp_path / "prometheus.yml"
     rules = text_of("conf/hraftd.rules.yml")
     (tmp_path / "rules.yml").write_text(re.sub(r"(?m)for: \d+.$", "for: 0s", rules))

@@ -14,6 +14,7 @@ from hraftd.kv.store import KeyValueStore
 from hraftd.replicated.journal.replica import Replica
 from hraftd.security.tls import TlsLayer
 from hraftd.server.requests.proposals import Proposals
+from hraftd.web.watching.watcher import Watcher
 from tests.etcd_api.grpc import frames
 from tests.laws.streams import header_block
 from tests.node.joining.test_founders import host_of
@@ -69,6 +70,17 @@ def charge_for_handshakes(cluster, monkeypatch, seconds):
         flush(self)
 
     monkeypatch.setattr(TlsLayer, "_flush", flush_slowly)
+
+
+def charge_for_sending(cluster, monkeypatch, seconds):
+    """Make each turn of a watcher take so many seconds."""
+    send_next = Watcher.send_next
+
+    def send_slowly(self):
+        _spend(cluster, seconds)
+        return send_next(self)
+
+    monkeypatch.setattr(Watcher, "send_next", send_slowly)
 
 
 @define

@@ -72,10 +72,11 @@ class Authority:
         days: float = 100,
         *,
         is_rsa: bool = False,
+        rsa_bits: int = 2048,
     ) -> bytes:
         """Return a certificate and its key, in one PEM."""
         key: Any = (
-            rsa.generate_private_key(65537, 2048)
+            rsa.generate_private_key(65537, rsa_bits)
             if is_rsa
             else ec.generate_private_key(ec.SECP256R1())
         )
