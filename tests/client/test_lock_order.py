@@ -13,32 +13,8 @@ from hraftd.client.locking import lock_queue, queue_reader
 from hraftd.client.locking.waiter_group import WaiterGroup
 from hraftd.client.transport.waiters import sleep
 from tests.client import A, FakeResponse, World
+from tests.client.real_world import distant_client, record_requests
 from tests.client.test_locks import RealWorld, leave, take
-
-
-def distant_client(world, seconds):
-    """Return a client whose requests take some time to arrive."""
-    client = world.new_client((A,))
-    exchange = client._session.connections.exchange
-
-    async def delayed(*arguments):
-        await sleep(world.clock, seconds)
-        return await exchange(*arguments)
-
-    client._session.connections.exchange = delayed
-    return client
-
-
-def record_requests(client):
-    """Return a list that collects the paths of a client's requests."""
-    paths, exchange = [], client._session.connections.exchange
-
-    def recording(address, request, *rest):
-        paths.append(request.path)
-        return exchange(address, request, *rest)
-
-    client._session.connections.exchange = recording
-    return paths
 
 
 def add_dead_waiter(world, name):
@@ -245,7 +221,7 @@ def test_search_finds_the_entry_two_ahead_among_ties_and_other_keys(
     world.result_of(world.client.set_all(dict.fromkeys(keys + others, "")))
     reader = queue_reader.QueueReader(world.client, "q/")
     for ahead, key in zip(keys[::3], keys[2::3], strict=False):
-        assert world.result_of(reader.two_ahead(key, keys[0])) == ahead
+        assert world.result_of(reader.ahead_of(key, 2, keys[0])) == ahead
 
 
 @pytest.mark.parametrize("may_use_queue", [True, False])
@@ -315,8 +291,8 @@ def test_handover_costs_few_requests_and_the_last_holder_cleans_up(limit):
     for lock in locks:
         waiting = lock.acquire().addErrback(lambda _: None)
         world.pass_time(0.1, step=0.01)
-    # The last to arrive has listed the queue once, and a semaphore's slots twice.
-    assert requests[-1].count("/key") == (3 if limit else 1)
+    # The last to arrive has listed the queue once, and a semaphore's slots once.
+    assert requests[-1].count("/key") == (2 if limit else 1)
     for holder, successor in pairwise(locks[:-1]):
         for paths in requests:
             paths.clear()

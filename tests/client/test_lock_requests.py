@@ -266,7 +266,7 @@ def test_reading_a_long_queue_takes_few_requests_and_few_entries(spread):
     for place in 20, len(keys) - 1:
         pages.clear()
         assert (
-            world.result_of(reader.two_ahead(keys[place], keys[0])) == keys[place - 2]
+            world.result_of(reader.ahead_of(keys[place], 2, keys[0])) == keys[place - 2]
         )
         assert len(pages) <= 3
         assert sum(pages) <= len(keys) / 2

@@ -4,13 +4,13 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
-from unittest.mock import Mock
+from unittest.mock import DEFAULT, Mock
 
 import pytest
 from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd import AsyncClient, Client
-from hraftd.client import LockLost, NotAcquired, Refused, Set
+from hraftd.client import LockLost, NotAcquired, OutcomeUnknown, Refused, Set
 from hraftd.client.locking.keepalive import MARKER
 from hraftd.client.transport.waiters import sleep
 from tests.client import A, World
@@ -281,9 +281,10 @@ def test_attempts_keep_to_one_slot_since_a_lost_one_may_still_take_it():
     world = RealWorld()
     world.result_of(world.client.set("pool", f"{MARKER}(limit 5)"))
     transact = world.other.transact = Mock(wraps=world.other.transact)
+    transact.side_effect = DEFAULT, OutcomeUnknown("no response"), DEFAULT
     take(world, world.other.semaphore("pool", 1000, 60))
-    first, *later = (call.args[0][0].key for call in transact.call_args_list)
-    assert set(later) == {first}
+    _, lost, repeated = (call.args[0][0].key for call in transact.call_args_list)
+    assert repeated == lost
 
 
 def test_refusal_that_is_not_about_space_is_raised_at_once():

@@ -313,9 +313,9 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a request takes a free lock without regard to its waiters",
-        "client.locking.lock_queue",
-        "return [] if self._is_first else [Absent(self.flag)]",
-        "return []",
+        "client.locking.acquisition",
+        "is_behind = gives_way and not entry.is_first",
+        "is_behind = False",
         only="lock holders",
     ),
     _bug(

@@ -78,7 +78,7 @@ class Promise(Enum):
     #: holders than its limit.
     LOCKS = "a lock has one holder"
     #: Whatever the faults, a request that can still wait never passes a waiter that has
-    #: been in the queue since before it began. This includes semaphores.
+    #: been in the queue since before it began, unless a semaphore has a slot for both.
     LOCK_ORDER = "waiters get a lock in order"
     #: This holds for each way of reading, without a level, through a load balancer.
     HOLDERS = "a lock's holder sees the writes of earlier holders"

@@ -102,7 +102,7 @@ class Locks:
             user.say(who, f"holds slot {slot.slot} with token {slot.token}")
             user.cluster.transcript.seen["Judged a semaphore's holder"] += 1
             if user.now - start.time < wait * _SURELY_WAITING:
-                self._check_order(user, who, slot, start)
+                self._check_order(user, who, slot, start, _LIMIT)
             self._claims[slot] = start
             self._check_limit(user)
             await self._hold(user, who, slot, start)
@@ -128,14 +128,16 @@ class Locks:
             user.verdict.fail(Promise.LOCKS, details)
 
     @staticmethod
-    def _check_order(user: User, who: str, lock: Lock, start: Start) -> None:
-        """Check that nobody was queued from before a request until it succeeded."""
-        queues = [
-            set(step.state.values(f"{lock.name}/waiting/"))
-            for step in start.timeline.since(start.time)
-        ]
+    def _check_order(
+        user: User, who: str, lock: Lock, start: Start, limit: int = 1
+    ) -> None:
+        """Check that a slot was free for each waiter that a request has passed."""
+        states = [step.state for step in start.timeline.since(start.time)]
+        queues = [set(it.values(f"{lock.name}/waiting/")) for it in states]
         passed = queues[0].intersection(*queues)
-        if passed and not user.history.is_undone_since(start):
+        most_free = limit - min(len(it.values(f"{lock.name}/slots/")) for it in states)
+        has_jumped = passed and len(passed) >= most_free
+        if has_jumped and not user.history.is_undone_since(start):
             details = f"{who} got {lock.name} ahead of {min(passed)}"
             user.verdict.fail(Promise.LOCK_ORDER, details)
 

@@ -1,0 +1,63 @@
+"""Clients of a real node in memory, on a virtual clock."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hraftd.client.transport.waiters import sleep
+from hraftd.gateway.expiry import Expiry
+from tests.client import A, World
+from tests.web import OneNode
+
+if TYPE_CHECKING:
+    from hraftd.client import VersionedValue
+
+
+class RealWorld(World):
+    """A client of a real cluster of one."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(A, **options)
+        self.node = OneNode(self.clock)
+        Expiry(self.node.server, self.node.store, self.clock).startService()
+        self.open_gate()
+        self.other = self.new_client((A,), **options)
+
+    def open_gate(self) -> None:
+        """Make the node reachable."""
+        self.network.sites[A] = self.node.site
+
+    def close_gate(self) -> None:
+        """Make the node unreachable."""
+        del self.network.sites[A]
+        for connection in self.network.open_connections:
+            connection.server.reset()
+        self.pass_time()
+
+    def get(self, key: str) -> VersionedValue | None:
+        return self.result_of(self.other.get(key))
+
+
+def distant_client(world, seconds):
+    """Return a client whose requests take some time to arrive."""
+    client = world.new_client((A,))
+    exchange = client._session.connections.exchange
+
+    async def delayed(*arguments):
+        await sleep(world.clock, seconds)
+        return await exchange(*arguments)
+
+    client._session.connections.exchange = delayed
+    return client
+
+
+def record_requests(client):
+    """Return a list that collects the paths of a client's requests."""
+    paths, exchange = [], client._session.connections.exchange
+
+    def recording(address, request, *rest):
+        paths.append(request.path)
+        return exchange(address, request, *rest)
+
+    client._session.connections.exchange = recording
+    return paths
