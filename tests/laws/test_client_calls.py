@@ -238,9 +238,7 @@ def begin_in_outage(call, outage, client_timeout, **options):
 
 @pytest.mark.parametrize("call", CALLS)
 def test_call_ends_within_its_timeout_and_says_what_it_knows(call):
-    limits = [(SHORT, {})]
-    if call not in ("backup", "restore", "snapshot"):
-        limits.append((LONG, {"timeout": SHORT}))
+    limits = [(SHORT, {}), (LONG, {"timeout": SHORT})]
     for outage, (timeout, options) in product(OUTAGES, limits):
         world, failures = begin_in_outage(call, outage, timeout, **options)
         world.pass_time(SHORT, step=0.25)
@@ -251,6 +249,16 @@ def test_call_ends_within_its_timeout_and_says_what_it_knows(call):
             assert failure.check(Failed), outage
         elif call in WRITES:
             assert failure.check(OutcomeUnknown), outage
+
+
+@pytest.mark.parametrize("call", sorted({*CALLS} - {"backup", "restore", "status"}))
+def test_timeout_includes_the_search_for_a_node(call):
+    """The timeout of a backup or a restore starts again with each sign of progress."""
+    world, failures = begin_in_outage(call, SILENT, LONG, timeout=SHORT)
+    status = FakeResponse(200, {"role": "leader"})
+    world[B].otherwise = lambda asked: status if asked.target == "/status" else SILENT
+    world.pass_time(SHORT, step=0.25)
+    assert failures
 
 
 @pytest.mark.parametrize("call", CALLS)
