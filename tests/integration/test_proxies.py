@@ -7,7 +7,7 @@ import re
 import sys
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from http.client import HTTPConnection, HTTPSConnection
 from threading import Event
@@ -226,6 +226,35 @@ def test_proxy_passes_on_logins_and_watches_and_outlasts_restarts(
         seen = "127.0.0.1" if name == "haproxy-tcp" else CLIENT[0]
         until(lambda: addresses(nodes) == {seen}, "the nodes know where it came from")
         restart_under_load(nodes, connect, passwords)
+
+
+@needs("nginx", "nginx-light")
+def test_nginx_keeps_its_connections_to_the_nodes(
+    nodes: list[Node], secure_directory: Path, tmp_path: Path
+) -> None:
+    """Otherwise, every request would cost a node a TLS handshake."""
+
+    def connections() -> float:
+        texts = (node.ask("GET", "/metrics").body.decode() for node in nodes)
+        pattern = r"\nhraftd_http_connections (\S+)"
+        return sum(float(re.search(pattern, text)[1]) for text in texts)
+
+    def probe() -> bool:
+        context = for_clients(PUBLIC.pem)
+        connection = HTTPSConnection("localhost", port, context=context)
+        with closing(connection), suppress(ConnectionRefusedError):
+            connection.request("GET", "/healthz")
+            return connection.getresponse().status == 200
+        return False
+
+    port = free_port()
+    text = settings_of("nginx", port, nodes, secure_directory)
+    line = command_line("nginx", text, tmp_path)
+    with Program(tmp_path / "nginx", line=line).running():
+        until(probe, "the proxy passes requests on")
+        assert all(probe() for _ in range(30))
+        # Each node has one connection from the proxy, and one from this test.
+        until(lambda: connections() == 2 * len(nodes), "only the pool is left")
 
 
 @needs("prometheus", "prometheus")

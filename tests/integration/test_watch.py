@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import sys
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.tools.processes import until
+from tests.tools.processes import DEADLINE, until
 
 from .watching import WatcherPool
 
@@ -35,6 +37,32 @@ def test_hundreds_of_watchers_are_notified_without_leaking_connections(
     until(lambda: open_files(node) <= before, "all connections are closed")
     assert node.set(a="x").status == 200
     assert "Traceback" not in node.log
+
+
+def test_ten_fast_watchers_survive_an_expiry_that_exceeds_the_history(
+    processes: Processes,
+) -> None:
+    keys = 100_000
+    node = processes.start("node0")
+    until(lambda: node.ask("GET", "/readyz").status == 200, "it is ready")
+
+    def count_expiries(events: HTTPResponse) -> int:
+        count = 0
+        while count < keys and (line := events.readline()):
+            count += line == b"event: expire\n"
+        return count
+
+    with ExitStack() as stack, ThreadPoolExecutor(10) as pool:
+        counts = []
+        for number in range(10):
+            connection = HTTPConnection("127.0.0.1", node.http_port, timeout=DEADLINE)
+            stack.enter_context(closing(connection))
+            # With different prefixes, they cannot share their messages.
+            connection.request("GET", f"/watch?prefix={'k' * (number + 1)}")
+            counts.append(pool.submit(count_expiries, connection.getresponse()))
+        pairs = {f"{'k' * 10}/{it}": "v" for it in range(keys)}
+        assert node.ask("POST", "/key?ttl=1", pairs).status == 200
+        assert [it.result() for it in counts] == [keys] * 10
 
 
 def open_files(node: Node) -> int:
