@@ -42,7 +42,11 @@ if TYPE_CHECKING:
 
 _log = Logger()
 
-#: The memory that a node needs for everything but its keys, such as its history.
+#: The least memory in which a node with full histories can restore a backup.
+LEAST_MEMORY_BYTES = 350 << 20
+
+#: The memory that the default quota sets aside. Raising it would lower the quota of
+#: running clusters, and the spare copies below cover the rest of a node's needs.
 _BASE_BYTES = 200 << 20
 #: While it restores a backup, a node holds its old data and the new data. The rest is
 #: for the budgets that grow with the quota, and for a snapshot's view of changed keys.
@@ -113,6 +117,13 @@ class QuotaMonitor(Periodic):
             source=self._memory.source,
             quota="off" if self._quota == inf else format_size(self._quota),
         )
+        if self._memory.size < LEAST_MEMORY_BYTES:
+            _log.warn(
+                "this node may run out of memory once its histories are full, even "
+                "with little data; give it at least {least} MiB, plus three times the "
+                "data",
+                least=LEAST_MEMORY_BYTES >> 20,
+            )
         if self._exceeds_memory:
             _log.warn(
                 "this node's memory is enough for {size} of data, which is less than "

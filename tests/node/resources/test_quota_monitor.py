@@ -25,7 +25,7 @@ class Store:
         return self.data_bytes + self.object_bytes
 
 
-def start(directory, size, *, quota=None, is_new=False, others=(), extra=0):
+def start(directory, size, *, quota=None, is_new=False, others=(), extra=0, memory=GIB):
     """
     Return a monitor, and the store and the clock that it watches.
 
@@ -43,7 +43,7 @@ def start(directory, size, *, quota=None, is_new=False, others=(), extra=0):
     settings = evolve(SETTINGS, data_dir=directory, quota=quota)
     monitor = QuotaMonitor(
         settings,
-        MemoryLimit(GIB, "/memory.max"),
+        MemoryLimit(memory, "/memory.max"),
         server,
         store,
         clock,
@@ -61,6 +61,13 @@ def start(directory, size, *, quota=None, is_new=False, others=(), extra=0):
 def test_default_follows_from_the_memory() -> None:
     assert default_quota(GIB) == DEFAULT
     assert default_quota(128 << 20) == 16 << 20
+
+
+def test_node_with_too_little_memory_warns_at_its_start(tmp_path, events) -> None:  # noqa: F811
+    start(tmp_path, 0, memory=350 << 20)
+    assert not [event for event in events if "run out of memory" in event]
+    start(tmp_path, 0, memory=349 << 20)
+    assert "give it at least 350 MiB" in events.pop()
 
 
 def test_default_holds_across_restarts_once_the_data_was_within_it(tmp_path) -> None:
