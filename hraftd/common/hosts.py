@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from zope.interface import implementer
 
 from hraftd.common.resolver import resolve
+from hraftd.common.tracebacks import start_coroutine
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -72,7 +73,7 @@ class Host:
     def connect(self, protocolFactory: Any) -> Deferred[IProtocol]:
         # Otherwise Twisted would log the start and the end of each connection.
         protocolFactory.noisy = False
-        return Deferred.fromCoroutine(self._connect(protocolFactory))
+        return start_coroutine(self._connect(protocolFactory))
 
     async def _connect(self, factory: IProtocolFactory) -> IProtocol:
         try:

@@ -52,7 +52,7 @@ def read_ahead(txn: Txn, view: View) -> Steps[ReadAhead]:
             results[id(each)] = yield from KeyEvaluation(view, None).run(each)
         except EtcdError as error:
             # This matters only if the range's branch is chosen.
-            results[id(each)] = error
+            results[id(each)] = error.with_traceback(None)
         if view.should_yield():
             yield
     return ReadAhead(txn, results)

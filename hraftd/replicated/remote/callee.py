@@ -11,6 +11,7 @@ from twisted.python.failure import Failure
 from hraftd.client.errors import Closed, Failed
 from hraftd.client.failover.retry import REPEATED_FOR
 from hraftd.common.parsing import quote_briefly
+from hraftd.common.tracebacks import without_traceback
 from hraftd.gateway import availability
 from hraftd.gateway.availability import Need
 from hraftd.gateway.forwarding import OnFollower
@@ -278,7 +279,7 @@ def _resolve(
     try:
         result = _result(outcome, error)
     except Refusal as refusal:
-        pending.resolve(Failure(refusal))
+        pending.resolve(without_traceback(Failure(refusal), Refusal))
     else:
         pending.resolve(result)
 

@@ -1,0 +1,44 @@
+"""
+Keeps expected errors from holding on to the data of the calls that they ended.
+
+When a coroutine fails, or awaits a Deferred that fails, Twisted leaves a reference
+cycle through the traceback. That holds the variables of every frame that the error has
+passed, and of their callers, until the cycle collector finds it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+    from twisted.python.failure import Failure
+
+_T = TypeVar("_T")
+
+
+def drop_traceback(error: BaseException) -> None:
+    """Drop the traceback of an error, and of the errors that led to it."""
+    each: BaseException | None = error
+    while each is not None:
+        each.__traceback__ = None
+        each = each.__context__
+
+
+def without_traceback(failure: Failure, *expected: type[BaseException]) -> Failure:
+    """Pass a failure on, without its traceback if it is of an expected type."""
+    if isinstance(failure.value, expected):
+        drop_traceback(failure.value)
+        failure.tb = None
+    return failure
+
+
+def start_coroutine(
+    coroutine: Coroutine[Any, Any, _T], *expected: type[BaseException]
+) -> Deferred[_T]:
+    """Run a coroutine; a cancellation or an expected error loses its traceback."""
+    running = Deferred.fromCoroutine(coroutine)
+    return running.addErrback(without_traceback, CancelledError, *expected)
