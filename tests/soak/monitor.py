@@ -6,6 +6,7 @@ import mmap
 import re
 from collections import Counter
 from pathlib import Path
+from statistics import median
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
@@ -22,11 +23,16 @@ _EXPECTED = re.compile(
     r"slow: |no status: |a copy of \w+ is running|this node's data may be a copy"
 )
 
+#: The rise in the second half of a run that counts as noise.
+_NOISE_MEGABYTES = 10
+
 
 class Monitor:
     def __init__(self, nodes: Sequence[Node]) -> None:
         #: How many polls found each alarm. Numbers are masked, to group similar ones.
         self.alarms: Counter[str] = Counter()
+        #: The memory of the first node, which is never stopped, at each poll.
+        self.megabytes: list[int] = []
         self._nodes = nodes
         self._log_offsets = dict.fromkeys(nodes, 0)
 
@@ -38,6 +44,7 @@ class Monitor:
                 masked = re.sub(r"\b\d[\d.,]*", "N", alarm)
                 self.alarms[f"{node.id}: {masked}"] += 1
                 assert _EXPECTED.match(alarm), f"alarm of {node.id}: {alarm}"
+        self.megabytes.append(resident_megabytes(self._nodes[0]))
 
     def _alarms_of(self, node: Node) -> Iterator[str]:
         with node.log_file.open("rb") as log:
@@ -58,6 +65,15 @@ class Monitor:
 def resident_megabytes(node: Node) -> int:
     pages = Path(f"/proc/{node.pid}/statm").read_text().split()[1]
     return int(pages) * mmap.PAGESIZE // 10**6
+
+
+def check_levels_off(megabytes: Sequence[int]) -> None:
+    """Fail if memory is higher in the last quarter of a run than in the third."""
+    quarter = len(megabytes) // 4
+    third = median(megabytes[-2 * quarter : -quarter])
+    last = median(megabytes[-quarter:])
+    is_level = last <= third + _NOISE_MEGABYTES
+    assert is_level, f"memory is still rising, from {third:.0f} to {last:.0f} MB"
 
 
 def are_replicas_equal(nodes: Sequence[Node]) -> bool:

@@ -14,7 +14,7 @@ from tests.faults.run import check_log
 from tests.tools.processes import until
 
 from .load import Load
-from .monitor import Monitor, are_replicas_equal, resident_megabytes
+from .monitor import Monitor, are_replicas_equal, check_levels_off, resident_megabytes
 from .operations import Operator
 
 if TYPE_CHECKING:
@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 
 #: Seconds between two lines of the report, and between two polls of the nodes.
 _REPORT_SECONDS, _POLL_SECONDS = 60.0, 1.0
+
+#: In a shorter run, the histories may still be filling during the second half.
+_LEVEL_SECONDS = 1800.0
 
 
 class Soak:
@@ -70,6 +73,8 @@ class Soak:
         self._cluster.assert_no_alarm()
         for node in self._nodes:
             check_log(node)
+        if seconds >= _LEVEL_SECONDS:
+            check_levels_off(self._monitor.megabytes)
 
     def _operate(self, name: str) -> None:
         """Carry out an operation, after which the cluster must recover by itself."""
