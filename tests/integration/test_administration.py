@@ -174,7 +174,7 @@ def test_documented_scripts_restore_one_prefix_and_delete_another(
     page = sections(text_of("docs/reference/recovery.rst"))
     for program in blocks(page["Restore some of the keys"], "python"):
         here = program.replace("localhost:11009", copy.http)
-        here = here.replace("localhost:11000", node.http)
+        here = here.replace("from_env()", f"from_env(endpoints=[{node.http!r}])")
         done = real.run_line([sys.executable, "-c", here])
         assert (done.returncode, done.stderr) == (0, "")
     run("delete", "--prefix", "session/", "--endpoint", node.http)
