@@ -40,9 +40,10 @@ _BYTES_PER_UNIT = 8192
 #: committed, and again before the follower that has forwarded it applies it.
 _SYNCS_PER_WRITE = 4
 
-#: The target is this multiple of the base latency, so that the limit can double in each
-#: round trip until a queue forms.
+#: The target is this multiple of the base latency, and the rate grows by at most this
+#: factor in a round trip. As in TCP's slow start, it is higher until a queue forms.
 _GAIN = 2
+_STARTUP_GAIN = 4
 
 #: An abandoned command counts for at most this many seconds after it was sent.
 _ABANDONED_SECONDS = 10.0
@@ -124,11 +125,15 @@ class ConcurrencyLimit:
         return self._unsent < self._room or not (self._in_flight or self._unsent)
 
     @property
+    def _gain(self) -> int:
+        return _GAIN if self._has_queued else _STARTUP_GAIN
+
+    @property
     def _target_seconds(self) -> float:
         """How long a write may take when the limit has been reached."""
         seconds = max(
             TARGET_SECONDS,
-            _GAIN * min(self._latencies, default=0.0),
+            self._gain * min(self._latencies, default=0.0),
             _SYNCS_PER_WRITE * self._server.disk_seconds,
         )
         return min(seconds, _MAX_TARGET_SECONDS)
@@ -194,8 +199,8 @@ class ConcurrencyLimit:
             self._latencies.append(seconds)
         if flight.sent_at >= self._measured_at and seconds > 0:
             rate = self._applied / (self.applied_at - self._measured_at)
-            # One round may be a fluke, so it at most halves or doubles the rate.
+            # One round may be a fluke, so it changes the rate only so much.
             before = max(self._rate, self._least_rate)
-            self._rate = min(max(rate, before / 2), before * 2)
+            self._rate = min(max(rate, before / 2), before * self._gain)
             self._measured_at = self.applied_at
             self._applied = 0
