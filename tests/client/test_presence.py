@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraftd.client import ChangedAt, Expire, HasValue, Set
+from hraftd.client import ChangedAt, Expire, HasValue, Refused, Set
 from hraftd.client.transport.waiters import sleep
 from hraftd.gateway.writes.version_gate import VersionGate
 from tests.client import LOST, RENEWED, A, FakeResponse, World, found
@@ -290,3 +290,14 @@ def test_write_after_a_refused_one_belongs_to_another_program() -> None:
     world.until(lambda: not world[A].script)
     leave(world, presence)
     assert deletions(world) == []
+
+
+def test_key_is_registered_at_a_full_quota_while_locks_have_room() -> None:
+    world = RealWorld()
+    world.result_of(world.client.set("data", "x" * 100_000))
+    world.node.gateway.quota.limit = lambda: 100_000
+    register(world)
+    assert_stays(world, 2 * TTL)
+    for key in "k", "other":
+        with pytest.raises(Refused, match="quota"):
+            take(world, world.other.present(key, "too large for a lock" * 200, TTL))

@@ -30,6 +30,9 @@ from hraftd.client.messages.fallbacks import NO_SUCH_KEY, is_from_old_node
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+#: The codes with which a node refuses a write for lack of room.
+OUT_OF_SPACE = "quota_exceeded", "disk_full"
+
 #: The values of :class:`hraftd.server.requests.error_codes.ErrorCode`. Gateways have
 #: codes too.
 CODES = frozenset(
