@@ -14,6 +14,7 @@ import time
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
 from attrs import define, field
@@ -197,6 +198,15 @@ def test_every_recipe_recovers_after_an_outage(trio: list[Node]) -> None:
             await client.close()
 
     asyncio.run(main())
+
+
+def test_watchdog_is_stopped_when_its_step_raises(monkeypatch) -> None:
+    """``test_recipe_trials.py`` lets it fire."""
+    faulthandler = Mock()
+    monkeypatch.setitem(RECIPES._names, "faulthandler", faulthandler)
+    with pytest.raises(LookupError), RECIPES.watchdog(5):
+        raise LookupError
+    faulthandler.cancel_dump_traceback_later.assert_called_once()
 
 
 @pytest.mark.medium

@@ -28,6 +28,7 @@ pydantic = find_spec("pydantic_settings") and import_module("settings_for_pydant
 reports = import_module("a_lock_around_work_that_must_not_be_done_twice")
 job = import_module("a_job_that_every_machine_starts")
 election = import_module("leader_election")
+time_limit = import_module("a_time_limit_for_each_step")
 services = import_module("service_registration")
 queue = import_module("a_work_queue")
 partitions = import_module("partitions_shared_among_workers")
@@ -106,6 +107,11 @@ def test_leader_election(run):
             await showing
 
     with_client(main)
+
+
+def test_a_time_limit_for_each_step(run):
+    with pytest.raises(LookupError), time_limit.watchdog(600):
+        raise LookupError
 
 
 def test_service_registration(run):
