@@ -11,6 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, fai
 from twisted.python.failure import Failure
 
 from hraftd.client.errors import LockLost
+from hraftd.client.transport.tracebacks import drop_traceback
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -44,7 +45,10 @@ def guard(held: HeldKey, sharing: Sharing, work: Awaitable[_T]) -> Deferred[_T]:
 
     def done(result: Any) -> Any:
         lost.cancel()
-        return Failure(losses[0]) if losses else result
+        if not losses:
+            return result
+        drop_traceback(result)
+        return Failure(losses.pop())
 
     lost = _on_loss(held, losses, running.cancel)
     return running.addBoth(done)
@@ -60,8 +64,7 @@ def guard_inline(held: HeldKey, work: Awaitable[_T]) -> Generator[Any, Any, _T]:
     # Like "yield from", but it remembers what to cancel.
     step = partial(steps.send, None)
     try:
-        if (loss := held.loss()) is not None:
-            raise loss
+        held.check()
         while True:
             awaited = None
             awaited = step()
@@ -73,13 +76,15 @@ def guard_inline(held: HeldKey, work: Awaitable[_T]) -> Generator[Any, Any, _T]:
                 step = partial(steps.throw, error)
     except Exception as end:
         if losses:
-            raise losses[0] from None
+            raise losses.pop() from None
         if isinstance(end, StopIteration):
             return cast("_T", end.value)
         raise
     finally:
         lost.cancel()
         steps.close()
+        # It may hold an error, whose traceback refers to this frame.
+        del step
 
 
 def _on_loss(

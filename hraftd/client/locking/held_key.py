@@ -37,6 +37,7 @@ from hraftd.client.log import log_loss
 from hraftd.client.responses import VersionedValue
 from hraftd.client.transactions import HasValue, Set
 from hraftd.client.transport.shielding import await_at_shutdown, shield
+from hraftd.client.transport.tracebacks import drop_traceback
 from hraftd.client.transport.waiters import sleep
 from hraftd.clock import sleep_until
 
@@ -115,6 +116,12 @@ class HeldKey:
             reason = _TOO_LATE
         return LockLost(f"the lock {self.name!r} is not held: {reason}")
 
+    def check(self) -> None:
+        """Raise ``LockLost`` unless the key is held. Thread-safe."""
+        if (loss := self.loss()) is not None:
+            # A copy, because an error in a variable forms a cycle with its traceback.
+            raise LockLost(*loss.args)
+
     def lost(self) -> Deferred[LockLost | None]:
         """Wait for the error if the key is lost, or for ``None`` if it is released."""
         if (loss := self.loss()) is not None:
@@ -180,6 +187,7 @@ class HeldKey:
         # closed.
         later: Deferred[Any] = sleep(self._reactor, 0)
         later.addCallback(lambda _: request.pending)
+        later.addErrback(drop_traceback)
         later.addBoth(lambda _: Deferred.fromCoroutine(remove()))
         self._removing = await_at_shutdown(self._reactor, later)
 
@@ -191,7 +199,7 @@ class HeldKey:
             self._was_lost = False
             _log.info("the lock %r was reacquired", self.name)
         self._renewing = Deferred.fromCoroutine(self._renew_periodically(sent))
-        self._renewing.addErrback(self._renewal_ended)
+        self._renewing.addErrback(drop_traceback).addErrback(self._renewal_ended)
         self._poll()
 
     # Renewing it.

@@ -13,6 +13,7 @@ from contextvars import ContextVar, Token
 from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR
 from traceback import walk_stack
 from typing import TYPE_CHECKING, TypeAlias
+from weakref import ref
 
 from attrs import frozen
 
@@ -30,8 +31,8 @@ _ENTER = frozenset(("__enter__", "__aenter__"))
 class Caller:
     """The code that is asking for a lock."""
 
-    #: The thread or task.
-    task: object
+    #: Weak, because a task that ends with an error refers to this by the traceback.
+    _task: ref[object]
     #: The caller's own frame, and the frames that use it through ``@contextmanager``,
     #: as far as they are safe to keep.
     blocks: Blocks
@@ -39,6 +40,11 @@ class Caller:
     stack: frozenset[int]
     #: Whether the caller is a generator, whose thread may go on to serve others.
     is_generator: bool
+
+    @property
+    def task(self) -> object:
+        """The thread or task, or a stand-in if it no longer exists."""
+        return self._task() or _Task()
 
     def is_inside(self, blocks: Blocks) -> bool:
         """Return whether this caller runs inside one of the blocks."""
@@ -60,7 +66,7 @@ def caller_in(task: object) -> Caller:
         users.append(user)
     blocks = {it: it.f_lasti for it in users if _is_safe_to_keep(it.f_code)}
     stack = frozenset(map(id, frames))
-    return Caller(task, blocks, stack, any(map(_is_generator, users)))
+    return Caller(ref(task), blocks, stack, any(map(_is_generator, users)))
 
 
 def _is_generator(frame: FrameType) -> bool:

@@ -30,6 +30,7 @@ from __future__ import annotations
 import atexit
 import gc
 import os
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -51,10 +52,12 @@ from hraftd.client.threaded.threadless import (
     install_resolver,
     is_too_late_for_threads,
 )
+from hraftd.client.transport.tracebacks import drop_traceback
 from hraftd.clock import use_monotonic_time
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
+    from types import FrameType, TracebackType
 
     from twisted.internet.base import ReactorBase
 
@@ -123,7 +126,7 @@ class _Job:
     def _ended(self, result: object) -> None:
         self.is_done, self._running = True, None
         self._has_succeeded = not isinstance(result, Failure)
-        self._notify_caller(result)
+        self._notify_caller(drop_traceback(result))
 
     def cancel(self) -> None:
         """Cancel the work if it is running, or undo it if it has succeeded."""
@@ -265,6 +268,9 @@ class Background:
         except BaseException:
             self.reactor.callFromThread(job.cancel)
             raise
+        finally:
+            # An error's traceback refers to this frame.
+            message = answer = None
 
     def _next_in(self, inbox: SimpleQueue[Any]) -> Any:
         if self._threadless is not None:
@@ -441,10 +447,22 @@ def result_of(message: Any) -> Any:
     if message.check(CancelledError):
         # A call that is still being waited for is cancelled only by closing the client.
         raise closed_error(may_have_happened=True)
-    if isinstance(message.value, HraftdError):
-        # The client's internal frames would tell the application nothing.
-        raise message.value.with_traceback(None)
-    message.raiseException()
+    error: Any = message.value
+    try:
+        raise error.with_traceback(_from_callback(message.tb, sys._getframe(1)))
+    finally:
+        # The traceback refers to this frame.
+        del message, error
+
+
+def _from_callback(
+    trace: TracebackType | None, waiting: FrameType
+) -> TracebackType | None:
+    """Skip the client's frames, if the error is from a callback that a frame ran."""
+    entry = trace
+    while entry is not None and entry.tb_frame is not waiting:
+        entry = entry.tb_next
+    return trace if entry is None else entry.tb_next
 
 
 _creation_lock = RLock()

@@ -39,8 +39,11 @@ def await_at_shutdown(reactor: IReactorTime, pending: Deferred[Any]) -> Deferred
         return with_timeout(stopping, _END_SECONDS, shield(pending), lambda: None)
 
     def ended(result: Any) -> Any:
+        nonlocal trigger
         if trigger is not None:
             stopping.removeSystemEventTrigger(trigger)
+            # It refers to the function that refers to it.
+            trigger = None
         return result
 
     trigger = stopping.addSystemEventTrigger("before", "shutdown", wait)
