@@ -163,3 +163,16 @@ def test_waiter_is_not_taken_for_dead_because_it_leaves_a_slot_above_its_limit(w
 
     assert world.result_of(first_removal()) == dead._held._queue_entry.key
     world.until(lambda: live.is_held, 5.1)
+
+
+@pytest.mark.parametrize("dead", [1, 2])
+def test_dead_waiters_between_those_of_one_client_are_soon_passed(world, dead):
+    limit, client = dead + 1, distant_client(world, 0)
+    holders = [request(world, limit) for _ in range(limit)]
+    first = request(world, limit, client)
+    for waiter in [request(world, limit) for _ in range(dead)]:
+        waiter._client._session.connections.exchange = lambda *_: Deferred()
+    last = request(world, limit, client)
+    for holder in holders:
+        holder.release()
+    world.until(lambda: first.is_held and last.is_held, dead + 0.6)
