@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, gatherResults
 
+from hraftd.client import Refused
 from hraftd.client.locking.allotment import allot
 from hraftd.client.transport.waiters import sleep
 from tests.client.real_world import RealWorld, distant_client, record_requests
@@ -176,3 +177,16 @@ def test_dead_waiters_between_those_of_one_client_are_soon_passed(world, dead):
     for holder in holders:
         holder.release()
     world.until(lambda: first.is_held and last.is_held, dead + 0.6)
+
+
+def test_request_behind_many_of_its_client_lists_slots_only_if_limits_differ(world):
+    client = distant_client(world, 0)
+    claims = [request(world, 2, client) for _ in range(4)]
+    requests = record_requests(client)
+    claims.append(request(world, 2, client))
+    assert requests == ["/txn", "/txn"]
+    with pytest.raises(Refused, match="a limit of 2, not 1"):
+        world.result_of(client.semaphore("pool", 1, 60).acquire(), 0.1)
+    for claim in claims:
+        world.until(lambda claim=claim: claim.is_held, 0.1)
+        claim.release()
