@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 _log = Logger()
 
 #: The least memory in which a node with full histories can restore a backup.
-LEAST_MEMORY_BYTES = 350 << 20
+LEAST_MEMORY_BYTES = 384 << 20
 
 #: The memory that the default quota sets aside. Raising it would lower the quota of
 #: running clusters, and the spare copies below cover the rest of a node's needs.

@@ -64,10 +64,10 @@ def test_default_follows_from_the_memory() -> None:
 
 
 def test_node_with_too_little_memory_warns_at_its_start(tmp_path, events) -> None:  # noqa: F811
-    start(tmp_path, 0, memory=350 << 20)
+    start(tmp_path, 0, memory=384 << 20)
     assert not [event for event in events if "run out of memory" in event]
-    start(tmp_path, 0, memory=349 << 20)
-    assert "give it at least 350 MiB" in events.pop()
+    start(tmp_path, 0, memory=383 << 20)
+    assert "give it at least 384 MiB" in events.pop()
 
 
 def test_default_holds_across_restarts_once_the_data_was_within_it(tmp_path) -> None:
