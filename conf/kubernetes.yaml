@@ -107,7 +107,8 @@ spec:
               # Meanwhile the service sends new connections elsewhere.
               exec: {command: [sleep, "3"]}
           resources:
-            requests: {cpu: 100m, memory: 128Mi}
+            # A node's memory grows with age, and a pod above its request may be evicted.
+            requests: {cpu: 100m, memory: 1Gi}
             # This gives a quota of 216 MB for keys and values.
             limits: {memory: 1Gi}
           securityContext:
