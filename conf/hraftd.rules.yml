@@ -239,11 +239,14 @@ groups:
           description: Nodes may give different answers. hraftd status says what to do.
 
       - alert: HraftdFilesRunOut
-        expr: process_open_fds{job="hraftd"} / process_max_fds{job="hraftd"} > 0.8
+        # Watchers are refused from 65% of the descriptors, or from 50,000 connections.
+        expr: >-
+          process_open_fds{job="hraftd"} / process_max_fds{job="hraftd"} > 0.6
+          or (hraftd_http_connections > 45000 and hraftd_watchers > 45000)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is about to run out of file descriptors"
+          summary: "{{ $labels.instance }} is about to refuse watchers or run out of file descriptors"
 
       - alert: HraftdCertificateExpires
         expr: hraftd_certificate_expires_seconds < 30 * 86400

@@ -62,6 +62,27 @@ RECORDED = {
 #: respond.
 CASES = {
     "nothing is wrong": ({}, []),
+    "watchers near their share of the descriptors": (
+        {
+            "process_open_fds{job='hraftd', instance='a'}": "640x40",
+            "process_max_fds{job='hraftd', instance='a'}": "1024x40",
+        },
+        ["HraftdFilesRunOut"],
+    ),
+    "watchers near their own limit": (
+        {
+            "hraftd_http_connections{instance='a'}": "46000x40",
+            "hraftd_watchers{instance='a'}": "46000x40",
+        },
+        ["HraftdFilesRunOut"],
+    ),
+    "many watchers share a few connections": (
+        {
+            "hraftd_http_connections{instance='a'}": "100x40",
+            "hraftd_watchers{instance='a'}": "46000x40",
+        },
+        [],
+    ),
     "the leader is down": (
         {
             "up{job='hraftd', instance='a'}": "1x35 0x5",
