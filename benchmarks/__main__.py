@@ -88,7 +88,7 @@ def _list() -> str:
     lines = []
     for heading, group in GROUPS.items():
         lines.append(heading)
-        lines += [f"  {each.name:<24}{each.title}" for each in group]
+        lines += [f"  {each.name:<23} {each.title}" for each in group]
     return "\n".join(lines)
 
 
