@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 
-def drop_traceback(error: BaseException) -> None:
+def clear_traceback(error: BaseException) -> None:
     """Drop the traceback of an error, and of the errors that led to it."""
     each: BaseException | None = error
     while each is not None:
@@ -31,7 +31,7 @@ def drop_traceback(error: BaseException) -> None:
 def without_traceback(failure: Failure, *expected: type[BaseException]) -> Failure:
     """Pass a failure on, without its traceback if it is of an expected type."""
     if isinstance(failure.value, expected):
-        drop_traceback(failure.value)
+        clear_traceback(failure.value)
         failure.tb = None
     return failure
 

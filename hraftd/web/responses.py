@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 import msgspec
 from twisted.logger import Logger
 
-from hraftd.common.tracebacks import drop_traceback
+from hraftd.common.tracebacks import clear_traceback
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
 
@@ -269,7 +269,7 @@ def refuse(request: Reply, code: ErrorCode, message: str, **more: Any) -> bytes:
 
 def refused(request: Reply, refusal: Refusal) -> bytes:
     """Respond to a request that was refused, or whose outcome is unknown."""
-    drop_traceback(refusal)
+    clear_traceback(refusal)
     if refusal.leader is not None and refusal.status == 307:
         scheme = b"https://" if request.isSecure() else b"http://"
         location = scheme + refusal.leader.http.encode("ascii") + request.uri
