@@ -190,3 +190,18 @@ def test_request_behind_many_of_its_client_lists_slots_only_if_limits_differ(wor
     for claim in claims:
         world.until(lambda claim=claim: claim.is_held, 0.1)
         claim.release()
+
+
+def test_burst_that_outnumbers_the_connections_wastes_few_attempts(world):
+    """The semaphore is empty at times, and then loses its marker."""
+    burst, client = 400, distant_client(world, 0.025)
+    requests = record_requests(client)
+
+    async def use():
+        async with client.semaphore("pool", 100, 15):
+            await sleep(world.clock, 0.05)
+
+    uses = [Deferred.fromCoroutine(use()) for _ in range(burst)]
+    world.result_of(gatherResults(uses))
+    # Each arrives, joins the queue, takes a slot and releases it.
+    assert requests.count("/txn") / burst < 4.25

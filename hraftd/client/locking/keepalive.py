@@ -79,7 +79,7 @@ class Removal:
             found = None if outcome.succeeded else outcome.results[0]
             has_waiter = outcome.succeeded and self.successor and outcome.results[-1]
             if self.flag is not None and not has_waiter:
-                await _remove_unused_flag(client, self.flag, deadline)
+                has_waiter = await _remove_unused_flag(client, self.flag, deadline)
             if self.marker is not None and not has_waiter:
                 await remove_marker(client, self.marker, deadline)
         if session.is_closed:
@@ -102,12 +102,17 @@ def _transaction(
     )
 
 
-async def _remove_unused_flag(client: KeyIterators, flag: str, deadline: float) -> None:
-    """Remove a queue's flag, unless there is a waiter or one arrives meanwhile."""
+async def _remove_unused_flag(client: KeyIterators, flag: str, deadline: float) -> bool:
+    """
+    Remove a queue's flag, unless there is a waiter or one arrives meanwhile.
+
+    :return: whether there is a waiter.
+    """
     # This prefix covers the entries too, and they sort before the flag.
     first = await _first_item(client, flag.removesuffix("~"), deadline)
     if first is not None and first.key == flag:
         await _remove_if_unchanged(client, first, deadline)
+    return first is not None and first.key.startswith(flag.removesuffix("~") + "/")
 
 
 async def remove_marker(client: KeyIterators, name: str, deadline: float) -> bool:
