@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from attrs import define, field, frozen
-from twisted.internet.defer import Deferred, DeferredLock, maybeDeferred
+from twisted.internet.defer import DeferredLock, maybeDeferred
 from twisted.python.failure import Failure
 
 from hraftd.client.errors import HraftdError, PreconditionFailed, Unavailable
@@ -26,6 +26,7 @@ from hraftd.client.responses import VersionedValue
 from hraftd.client.transport.waiters import sleep
 from hraftd.client.watching import Watch
 from hraftd.common.timeouts import with_timeout
+from hraftd.common.tracebacks import start_coroutine
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -184,7 +185,7 @@ class Update:
 
         if seen is None:
             return await self._read(self._left())
-        watching = Deferred.fromCoroutine(watch(seen.index))
+        watching = start_coroutine(watch(seen.index))
         found = await with_timeout(
             self._session.reactor, seconds, watching, lambda: None
         )

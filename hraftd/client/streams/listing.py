@@ -15,7 +15,6 @@ past it.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -23,9 +22,12 @@ from twisted.internet.defer import CancelledError, Deferred
 from hraftd.client.errors import Compacted, HraftdError
 from hraftd.client.responses import pages
 from hraftd.client.sse import Event
+from hraftd.common.tracebacks import start_coroutine
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
+
+    from twisted.python.failure import Failure
 
     from hraftd.client.responses import Page
     from hraftd.client.streams.feed import Feed
@@ -74,14 +76,13 @@ async def list_consistently(
                 feed.skip_to(page.index)
             elif page.index != indexes[0] and following is None:
                 # A long listing could otherwise outlast the nodes' history.
-                following = Deferred.fromCoroutine(follow())
+                following = start_coroutine(follow())
             indexes.append(page.index)
     finally:
         if following is not None:
             following.cancel()
             # The reads below run into any error that lasts.
-            with suppress(CancelledError, HraftdError):
-                await following
+            await following.addErrback(_ignore_expected)
     if indexes != sorted(indexes):
         raise Compacted(_REPLACED, None)
     feed.expect(indexes[-1])
@@ -89,3 +90,8 @@ async def list_consistently(
         await read_changes()
     latest = listed | changed
     return [latest[key] for key in sorted(latest) if latest[key].value is not None]
+
+
+def _ignore_expected(failure: Failure) -> Failure | None:
+    """Swallow an error without raising it, which would tie the listing into a cycle."""
+    return None if failure.check(CancelledError, HraftdError) else failure

@@ -15,6 +15,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from hraftd.client.errors import HraftdError, Unavailable
 from hraftd.client.transport.bodies import READ_AHEAD
+from hraftd.common.tracebacks import start_coroutine
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -57,7 +58,7 @@ class ReadAhead:
     def start(self) -> None:
         """Read until the limit is reached, unless that is already in progress."""
         if self._filling is None or self._filling.called:
-            self._filling = Deferred.fromCoroutine(self._fill())
+            self._filling = start_coroutine(self._fill())
 
     def stop(self) -> None:
         """Stop reading in the background, which closes the feed's connection."""

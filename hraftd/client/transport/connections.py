@@ -46,6 +46,7 @@ from hraftd.client.transport.transport_errors import (
 from hraftd.client.transport.waiters import ReactorWaiter
 from hraftd.clock import steady_seconds
 from hraftd.common.timeouts import with_timeout
+from hraftd.common.tracebacks import start_coroutine
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
@@ -261,7 +262,7 @@ class Connections:
         def is_unsent() -> bool:
             return body is not None and not body.was_begun
 
-        pending = Deferred.fromCoroutine(_translated(whole(), body))
+        pending = start_coroutine(_translated(whole(), body))
         exchanging = timeout.enforce(self._reactor, elapsed, pending, is_unsent)
         return exchanging.addErrback(_blame, peer)
 
@@ -294,7 +295,7 @@ class Connections:
             opening = AttemptTimeout(seconds, seconds, limit).enforce(
                 self._reactor,
                 lambda: self._seconds() - began,
-                Deferred.fromCoroutine(_translated(head)),
+                start_coroutine(_translated(head)),
                 is_unsent=lambda: False,
             )
         opening.addErrback(_blame, peer)
@@ -316,7 +317,7 @@ class Connections:
             assert seconds is not None
             return Failure(timed_out(seconds, is_unsent=False))
 
-        pending = Deferred.fromCoroutine(_translated(work))
+        pending = start_coroutine(_translated(work))
         return with_timeout(self._reactor, seconds, pending, on_timeout)
 
     async def _read_whole(

@@ -12,7 +12,6 @@ from functools import partial
 from ssl import SSLError
 from typing import TYPE_CHECKING
 
-from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionClosed
 from twisted.python.failure import Failure
 
@@ -30,11 +29,13 @@ from hraftd.client.transport.transport_errors import (
     classify,
 )
 from hraftd.clock import steady_seconds
+from hraftd.common.tracebacks import start_coroutine
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from typing import Any
 
+    from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.client.messages.request import Request
@@ -139,7 +140,7 @@ class SocketTransport:
         def elapsed() -> float:
             return self._seconds() - began
 
-        opening = Deferred.fromCoroutine(self._connect(address, peer))
+        opening = start_coroutine(self._connect(address, peer))
         opening.addErrback(failed)
         return timeout.enforce(self._reactor, elapsed, opening, lambda: is_unsent)
 
