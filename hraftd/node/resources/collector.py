@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-#: See :func:`gc.set_threshold`. These are the defaults of Python 3.13. A hundred
-#: pending requests exceed the first threshold of earlier versions.
-THRESHOLDS = (2_000, 10, 10)
-_WITHOUT_FULL_COLLECTIONS = (*THRESHOLDS[:2], 1 << 30)
+#: See :func:`gc.set_threshold`. A hundred pending requests exceed Python's own first
+#: threshold, so a busy node would keep collecting in vain.
+_THRESHOLDS = (5_000, 5, 10)
+WITHOUT_FULL_COLLECTIONS = (*_THRESHOLDS[:2], 1 << 30)
 
 #: Up to this number, a full collection takes less than half of an election timeout.
 FEW_CONNECTIONS = 4_000
@@ -52,10 +52,10 @@ class Collector(Periodic):
     def _poll(self) -> None:
         connections = self._connections()
         if connections <= FEW_CONNECTIONS:
-            gc.set_threshold(*THRESHOLDS)
+            gc.set_threshold(*_THRESHOLDS)
             self._baseline = None
         elif self._baseline is None:
-            gc.set_threshold(*_WITHOUT_FULL_COLLECTIONS)
+            gc.set_threshold(*WITHOUT_FULL_COLLECTIONS)
             self._baseline = sys.getallocatedblocks(), connections
         else:
             blocks, earlier_connections = self._baseline
