@@ -197,7 +197,7 @@ def test_waiter_that_its_group_renews_gives_up_on_time():
 @pytest.mark.parametrize("is_refused", [False, True])
 def test_shared_renewal_leaves_no_entry_behind_and_wakes_on_failure(is_refused):
     world = RealWorld()
-    group, member = WaiterGroup.of(world.client, "q/"), Mock()
+    group, member = WaiterGroup.of(world.client, "q/", None), Mock()
     member.delegate_renewal.return_value = Set("q" * (9999 if is_refused else 1), "")
     group.add("q", member)
     group.renew()

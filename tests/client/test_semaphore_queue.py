@@ -130,13 +130,17 @@ def test_full_semaphore_serves_in_order_and_a_release_wakes_few_waiters(world):
         assert sum(map(bool, requests)) <= count / 8
 
 
+@pytest.mark.parametrize("is_one_program", [False, True])
 @pytest.mark.parametrize("old_waiters", [1, 4, 40])
 def test_raised_limit_admits_a_waiter_behind_those_that_cannot_use_the_new_slots(
-    world, old_waiters
+    world, old_waiters, is_one_program
 ):
-    holders = [request(world, 2) for _ in range(2)]
-    old = [request(world, 2) for _ in range(old_waiters)]
-    first, second, third = (request(world, 4, previous_limit=2) for _ in range(3))
+    client = distant_client(world, 0) if is_one_program else None
+    holders = [request(world, 2, client) for _ in range(2)]
+    old = [request(world, 2, client) for _ in range(old_waiters)]
+    first, second, third = (
+        request(world, 4, client, previous_limit=2) for _ in range(3)
+    )
     assert {first.slot, second.slot} == {2, 3}
     assert not third.is_held
     holders[0].release()
