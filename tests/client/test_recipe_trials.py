@@ -398,6 +398,20 @@ def assert_carries_on(program, recipe):
     assert program.error is None, recipe
 
 
+def test_rate_limit_can_use_up_the_margin_of_a_full_quota(node):
+    section, names = SECTIONS["A rate limit"], {}
+    assert "use up the margin that locks need" in " ".join(section.split())
+    exec("\n".join(blocks(section, "python")), names)
+    with Client(node.http, timeout=DEADLINE) as client:
+        fill_quota(client)
+        assert names["is_allowed"](client, "first", 1)
+        with suppress(Refused):
+            for user in range(1000):
+                names["is_allowed"](client, user, 1)
+        with pytest.raises(Refused, match="quota"):
+            client.lock("locks/report", TTL).acquire()
+
+
 def test_every_section_with_code_is_on_trial():
     has_code = re.compile("code-block:: python|literalinclude").search
     on_trial = {recipe.section for recipe in RECIPES} | {TIME_LIMIT}
@@ -409,8 +423,10 @@ def test_time_limit_lets_another_worker_replace_a_leader_that_hangs(node):
     sources = (SECTIONS[title] for title in ("Leader election", TIME_LIMIT))
     source = "\n".join(block for text in sources for block in blocks(text, "python"))
     main = f"""
-import asyncio, threading
+import asyncio, io, sys, threading
 from hraftd import AsyncClient
+
+sys.stderr = io.StringIO()  # As in a Celery worker, it has no file descriptor.
 
 async def lead(token):
     with watchdog(0.5):
