@@ -9,7 +9,7 @@ Waiting for slow disks or distant members takes no capacity, so the target is a 
 of that *base latency*. Waiting behind other work must not count, or a longer queue
 would raise the limit, and so grow longer still. Work can queue to be applied, or to be
 sent and stored. So a command shows the base latency if this node applied little during
-its flight, and had few bytes in flight ahead of it. The cluster need not be quiet.
+its flight, and had few bytes in flight with it. The cluster need not be quiet.
 """
 
 from __future__ import annotations
@@ -49,10 +49,10 @@ _STARTUP_GAIN = 4
 _ABANDONED_SECONDS = 10.0
 
 #: A command has not queued if applying entries took at most this share of its flight,
-#: and at most this many bytes were in flight when it was sent. The share is small, so
+#: and at most this many bytes were in flight, including its own. The share is small, so
 #: that a much slower leader's queue is not taken for distance.
 _MAX_APPLY_SHARE = 1 / 8
-_MAX_BYTES_AHEAD = 256 << 10
+_MAX_UNQUEUED_BYTES = 256 << 10
 
 #: The base latency is the shortest of this many samples.
 _SAMPLES = 3
@@ -78,7 +78,8 @@ class _Flight(NamedTuple):
     sent_at: float
     #: The seconds that this node had spent on applying entries.
     apply_seconds: float
-    bytes_ahead: int
+    #: Its own bytes, and those of the commands ahead of it.
+    bytes_in_flight: int
 
 
 @define(eq=False)
@@ -114,15 +115,21 @@ class ConcurrencyLimit:
 
     def has_room(self) -> bool:
         """Return whether another write may be admitted, however large it is."""
-        target = self._target_seconds
-        # A slow cluster would need far longer than a long target for the least rate.
-        least = self._least_rate * (TARGET_SECONDS if self._has_queued else target)
-        size = max(self._rate * target, least)
+        size = self._usable_rate * self._target_seconds
         if self._abandoned:
             self._forget_abandoned(self._clock.seconds() - _ABANDONED_SECONDS)
         self._room = size - self._in_flight - self._abandoned_work
         # One write may always find out whether the abandoned ones are done.
         return self._unsent < self._room or not (self._in_flight or self._unsent)
+
+    @property
+    def _usable_rate(self) -> float:
+        """The measured rate, but enough for the lowest limit."""
+        least = self._least_rate
+        if self._has_queued:
+            # The cluster may really be that slow, so a long target must not raise it.
+            least *= TARGET_SECONDS / self._target_seconds
+        return max(self._rate, least)
 
     @property
     def _gain(self) -> int:
@@ -157,7 +164,7 @@ class ConcurrencyLimit:
             size,
             self._clock.seconds(),
             self._server.apply_seconds,
-            self._bytes_in_flight,
+            self._bytes_in_flight + size,
         )
         self._in_flight += work
         self._bytes_in_flight += size
@@ -190,17 +197,17 @@ class ConcurrencyLimit:
         """Learn from a command that has just been applied."""
         seconds = self.applied_at - flight.sent_at
         applying = self._server.apply_seconds - flight.apply_seconds
-        self._has_queued = (
-            applying > _MAX_APPLY_SHARE * seconds
-            or flight.bytes_ahead > _MAX_BYTES_AHEAD
-        )
-        # Even a command that has queued shows that a longer latency is outdated.
-        if not self._has_queued or seconds < min(self._latencies, default=0.0):
+        was_busy = applying > _MAX_APPLY_SHARE * seconds
+        self._has_queued = was_busy or flight.bytes_in_flight > _MAX_UNQUEUED_BYTES
+        # Any command shows that a longer latency is outdated. If all are large, the
+        # quickest is the best estimate that there is.
+        is_quicker = seconds < min(self._latencies, default=0.0 if was_busy else inf)
+        if is_quicker or not self._has_queued:
             self._latencies.append(seconds)
         if flight.sent_at >= self._measured_at and seconds > 0:
             rate = self._applied / (self.applied_at - self._measured_at)
             # One round may be a fluke, so it changes the rate only so much.
-            before = max(self._rate, self._least_rate)
+            before = self._usable_rate
             self._rate = min(max(rate, before / 2), before * self._gain)
             self._measured_at = self.applied_at
             self._applied = 0
