@@ -114,6 +114,33 @@ def test_only_the_cheap_end_of_a_handshake_skips_the_queue(is_retried: bool) -> 
     assert (layer._place is not None, layer._is_ready) == (is_retried, not is_retried)
 
 
+def test_end_of_a_resumed_handshake_skips_the_queue_too() -> None:
+    port, client, session = Port(), contexts.for_clients(CA), None
+    client.maximum_version = ssl.TLSVersion.TLSv1_2
+    layers = []
+    for _ in range(2):
+        received, sent = ssl.MemoryBIO(), ssl.MemoryBIO()
+        tls = client.wrap_bio(
+            received, sent, server_hostname="localhost", session=session
+        )
+        layer: Any = port.factory.buildProtocol(None)
+        layers.append(layer)
+        layer.makeConnection(Wire(port, "a1"))
+        for _ in range(3):
+            port.serve()
+            port.connect("b1")
+            received.write(layer.transport.value())
+            layer.transport.clear()
+            with suppress(ssl.SSLWantReadError):
+                tls.do_handshake()
+            if sent.pending:
+                layer.dataReceived(sent.read())
+                is_queued = layer._place is not None
+        session = tls.session
+    assert tls.session_reused
+    assert not is_queued
+
+
 def test_waiting_client_cannot_fill_the_memory() -> None:
     layer = Port().connect("a1")
     layer.dataReceived(bytes(20_000))
