@@ -5,12 +5,13 @@ A batch cannot be dropped or overtaken, so it is limited to what runs in a short
 Calls normally go oldest first. But if remote callers give up behind a backlog, the
 oldest of the others are about to give up too. So for each caller that has left, the
 newest remote call goes first (adaptive LIFO; see :mod:`hraftd.overload`). The program's
-own calls always keep their order.
+own calls always keep their order, and may then take half of each batch.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from itertools import islice
 from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
@@ -76,6 +77,8 @@ class CallQueue:
     _latencies: deque[float] = field(factory=lambda: deque(maxlen=8), init=False)
     #: How many of the newest remote calls are due to go first.
     _newest_due: int = field(default=0, init=False)
+    #: How many of the oldest calls are due. A batch may be too small to have any.
+    _oldest_due: float = field(default=0.0, init=False)
     #: When a caller has last given up behind a backlog, and how long it had waited.
     #: The latter is 0 once the overload is over.
     _abandoned_at: float = field(default=-inf, init=False)
@@ -124,8 +127,12 @@ class CallQueue:
             self._newest_due = 0
         seconds = max(seconds, TARGET_SECONDS)
         per_call = max(self._command_seconds(), seconds / self._max_calls)
-        size = min(max(round(seconds / per_call), 2), self._max_calls)
-        self._put_newest_first(size - max(round(_OLDEST_SHARE * size), 1))
+        size = min(max(round(seconds / per_call), 1), self._max_calls)
+        if self._newest_due:
+            oldest, self._oldest_due = divmod(
+                self._oldest_due + _OLDEST_SHARE * size, 1
+            )
+            self._put_newest_first(size - int(oldest))
         return size
 
     @property
@@ -150,11 +157,10 @@ class CallQueue:
             self._newest_due = min(self._newest_due + 1, self._max_calls)
 
     def _put_newest_first(self, most: int) -> None:
-        newest: list[Call] = []
-        own: list[Call] = []
-        while self._calls and len(newest) < min(most, self._newest_due):
-            call = self._calls.pop()
-            (newest if call.tag else own).append(call)
+        """Move up to ``most`` own calls and new remote calls to the front."""
+        own = [*islice((it for it in self._calls if not it.tag), (most + 1) // 2)]
+        remote = (it for it in reversed(self._calls) if it.tag)
+        newest = [*islice(remote, min(most - len(own), self._newest_due))]
         self._newest_due -= len(newest)
-        self._calls.extend(reversed(own))
-        self._calls.extendleft(newest)
+        first = dict.fromkeys([*own, *newest])
+        self._calls = deque([*first, *(it for it in self._calls if it not in first)])
