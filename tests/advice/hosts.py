@@ -27,7 +27,7 @@ from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.network import Network
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
 from hraftd.testbed.clock import World
-from tests.security.test_directory import Reactor as WithThreads
+from tests.tools.reactors import SynchronousReactor as WithThreads
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -14,7 +14,7 @@ from hraftd.node.joining.survey import NotJoined, Survey
 from hraftd.node.recovery import stopped_node
 from hraftd.raft.configuration import Server
 from hraftd.server.identity.bootstrap import GRACE_SECONDS
-from tests.advice.test_old_directories import let_pass
+from tests.advice.old_copies import let_pass
 
 if TYPE_CHECKING:
     from tests.advice.hosts import Host, Hosts

@@ -38,9 +38,8 @@ from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.recovery_source import RunningMember
 from hraftd.server.identity.cluster_ids import START_OVER
 from tests.etcd_api.etcd_files import database, key_value, log, position, restore
-from tests.node.joining.test_founders import host_of
-from tests.node.test_history_start import Exchange, Nodes
 from tests.tools.seeds import SEED
+from tests.tools.virtual_cluster import Exchange, VirtualCluster, host_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -66,7 +65,7 @@ def address_of(name: str) -> str:
     return f"{host_of(name)}:2379"
 
 
-class Site(Nodes):
+class Site(VirtualCluster):
     """The machines, and the commands that an operator can run on them."""
 
     def __init__(self, directory: Path, names: str) -> None:

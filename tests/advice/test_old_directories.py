@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import re
-from shutil import copytree
 from typing import TYPE_CHECKING
 
 import pytest
@@ -12,23 +11,14 @@ import pytest
 from hraftd.interfaces import ReadConfirmation, ReadIndex
 from hraftd.server.identity.floor_raising import RAISE_SECONDS
 from hraftd.server.identity.floor_table import MAX_FORMER
+from tests.advice.old_copies import assert_write_survives, copy_of, let_pass
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from tests.advice.hosts import Host, Hosts
 
 pytestmark = [pytest.mark.slow, pytest.mark.medium]
 
 OLD = "runs from an old data directory, which lacks entries that c has acknowledged"
-
-
-def let_pass(hosts: Hosts, seconds: float) -> None:
-    hosts.world.run_until(hosts.world.now + seconds)
-
-
-def copy_of(host: Host) -> Path:
-    return copytree(host.data_dir, host.data_dir.with_name(f"copy of {host.id}"))
 
 
 def replace(hosts: Hosts, a: Host, b: Host, old: Host) -> Host:
@@ -52,12 +42,6 @@ def assert_no_election(hosts: Hosts, *running: Host) -> None:
     terms = [host.node.server.consensus.current_term for host in running]
     let_pass(hosts, 20)
     assert [host.status()["term"] for host in running] == terms
-
-
-def assert_write_survives(hosts: Hosts, *members: Host) -> None:
-    hosts.until_healthy(*members)
-    for host in members:
-        assert host.ask("GET", "/key/late") == {"late": "acknowledged"}
 
 
 def test_start_the_voter_from_its_latest_directory(hosts: Hosts) -> None:

@@ -17,7 +17,7 @@ from hraftd.node.recovery_source import RunningMember
 from hraftd.server.identity.floor_raising import RAISE_SECONDS
 from hraftd.server.identity.lineage import LineageGuard
 from hraftd.storage.floor_file import FloorFile
-from tests.advice.test_old_directories import assert_write_survives, copy_of, let_pass
+from tests.advice.old_copies import assert_write_survives, copy_of, let_pass
 
 if TYPE_CHECKING:
     from collections.abc import Callable

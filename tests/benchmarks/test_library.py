@@ -13,7 +13,7 @@ from benchmarks.loads import MEASUREMENTS
 from benchmarks.measurements import Trial
 from benchmarks.systems import SYSTEMS
 from benchmarks.tables import library_table
-from tests.benchmarks.test_report import results, turn
+from tests.benchmarks.results import results, turn
 
 if TYPE_CHECKING:
     from pathlib import Path

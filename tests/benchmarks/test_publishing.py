@@ -11,7 +11,7 @@ import pytest
 from benchmarks.headline import headline
 from benchmarks.publishing import LEAST_RUNS, publish
 from benchmarks.results import Results
-from tests.benchmarks.test_report import everything
+from tests.benchmarks.results import everything
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -15,54 +15,10 @@ from benchmarks.report import as_rst, as_text, write_report
 from benchmarks.results import Results, Summary
 from benchmarks.systems.hraftd import OTHER_CHECKOUT
 from benchmarks.tables import _faster, number, tables
+from tests.benchmarks.results import everything, results, turn
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
     from pathlib import Path
-
-
-def turn(
-    measurement: str, contender: str, number: int = 1, **figures: Any
-) -> dict[str, Any]:
-    return {
-        "measurement": measurement,
-        "round": number,
-        "contender": contender,
-        "figures": figures,
-    }
-
-
-def results(*turns: dict[str, Any], problems: Sequence[str] = ()) -> Results:
-    return Results(
-        {
-            "date": "2026-11-24",
-            "machine": {"cores": "2", "system": "Linux_6 *"},
-            "versions": {
-                "hraftd": "0.4.0",
-                "etcd": "3.5.1 (Go 1)",
-                OTHER_CHECKOUT: "0.3.0",
-            },
-            "rounds": 3,
-            "seconds": 1,
-            "problems": list(problems),
-            "turns": list(turns),
-        }
-    )
-
-
-def everything() -> Results:
-    """Return a run in which every contender has the same figures."""
-    figures = {"rate": 1000.0, "cpu_us": 100.0, "failover_s": [1.0], "catch_up_s": 1.0}
-    figures |= {"goodput": 80.0, "lost_leases": 0, "recovery_s": 0.1}
-    others = BASELINE, OTHER_CHECKOUT, "blocking"
-    return results(
-        *(
-            turn(each.name, contender, **figures)
-            for group in GROUPS.values()
-            for each in group
-            for contender in (*each.systems, *others)
-        )
-    )
 
 
 def test_ratios_compare_results_from_the_same_round() -> None:

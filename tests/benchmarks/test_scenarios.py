@@ -14,7 +14,7 @@ from benchmarks.relay_server import Link, Shaper
 from benchmarks.scenario import Scenario
 from benchmarks.systems import SYSTEMS
 from benchmarks.tables import tables
-from tests.benchmarks.test_report import results, turn
+from tests.benchmarks.results import results, turn
 
 if TYPE_CHECKING:
     from pathlib import Path

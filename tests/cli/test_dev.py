@@ -25,6 +25,7 @@ from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, INTERRUPTED, UNKNOWN
 from hraftd.lab.browser import can_show_browser
 from hraftd.lab.children import Child, LogQueue
 from hraftd.lab.command import chosen_options
+from tests.cli.dev_output import pids_of
 from tests.tools.other_processes import OWN_CONSOLE, ctrl_c, is_running, kill
 
 from .real import DEADLINE, ROOT, Process, command, free_base, run, run_line, until
@@ -38,11 +39,6 @@ needs_signals = pytest.mark.skipif(sys.platform == "win32", reason="needs signal
 
 #: The last line that is printed once the cluster is ready.
 READY = "Ctrl-C stops it."
-
-
-def pids_of(dev: Process) -> dict[str, int]:
-    found = re.findall(r"^    (node\d)  http://\S+  process (\d+)$", dev.text, re.M)
-    return {name: int(pid) for name, pid in found}
 
 
 def exchange(method: str, port: int, path: str, body: str | None) -> tuple[int, str]:

@@ -13,11 +13,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from twisted.logger import LogLevel, capturedLogs, formatEvent
+from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.cli.etcd import command, flags, tuning
 from hraftd.cli.etcd.flags import FlagError
-from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.cli.etcd.tuning import log_targets_of
 from hraftd.common.etcd_version import DEFAULT_ETCD_VERSION
@@ -25,6 +24,15 @@ from hraftd.node.logs.log_lines import as_json, as_text
 from hraftd.node.resources.memory import MemoryLimit
 from hraftd.node.resources.quota_monitor import default_quota
 from hraftd.node.secure_setup import weaknesses
+from tests.cli.etcd_options import (
+    ECDSA_SUITE,
+    PEER_TLS,
+    RSA_SUITE,
+    TLS,
+    options_for,
+    settings_for,
+    warnings_for,
+)
 from tests.integration.programs import needs
 from tests.project.pages import text_of
 from tests.tools.spelling import native_options_in
@@ -65,33 +73,11 @@ OTHERS = [
 ]
 
 TRIO = "--name a --initial-cluster a=http://a:1,b=http://b:1,c=http://c:1"
-TLS = "--listen-client-urls https://a:2 --cert-file c --key-file k"
-RSA_SUITE = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
-ECDSA_SUITE = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"
-PEER_TLS = "--listen-peer-urls https://a:1 --peer-cert-file c --peer-key-file k"
 
 
 @pytest.fixture(autouse=True)
 def _empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-
-
-def options_for(line: str, **variables: str) -> EtcdOptions:
-    options = EtcdOptions(complete(parse_command_line(line.split()), variables))
-    options.parseOptions([])
-    return options
-
-
-def settings_for(line: str = "", **variables: str) -> Any:
-    return options_for(line, **variables).settings
-
-
-def warnings_for(line: str) -> tuple[Any, str]:
-    """Return the settings, and the text of the warnings."""
-    with capturedLogs() as events:
-        settings = settings_for(line)
-    warnings = [event for event in events if event["log_level"] is LogLevel.warn]
-    return settings, "\n".join(map(formatEvent, warnings))
 
 
 def variable_for(name: str) -> str:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.client import World
-from tests.tools.nodes import Node, Processes
+from tests.tools.nodes import NodeProcess, ProcessCluster
 from tests.tools.processes import until
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ def both_transports(request: pytest.FixtureRequest) -> Iterator[None]:
 @pytest.fixture(scope="module")
 def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Run a single-node cluster, and yield its address."""
-    node = Node(tmp_path_factory.mktemp("node"), "node0", options=["--inmem"])
+    node = NodeProcess(tmp_path_factory.mktemp("node"), "node0", options=["--inmem"])
     try:
         until(node.start().leads, "it leads")
         yield node.http
@@ -35,8 +35,8 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.fixture
-def processes(tmp_path: Path) -> Iterator[Processes]:
-    processes = Processes(tmp_path)
+def processes(tmp_path: Path) -> Iterator[ProcessCluster]:
+    processes = ProcessCluster(tmp_path)
     try:
         yield processes
     finally:
@@ -44,6 +44,6 @@ def processes(tmp_path: Path) -> Iterator[Processes]:
 
 
 @pytest.fixture
-def trio(processes: Processes) -> list[Node]:
+def trio(processes: ProcessCluster) -> list[NodeProcess]:
     """Run a three-node cluster."""
     return processes.cluster(3)

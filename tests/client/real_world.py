@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred
 
 from hraftd.client.transport.waiters import sleep
 from hraftd.gateway.expiry import Expiry
@@ -10,7 +13,7 @@ from tests.client import A, World
 from tests.web import OneNode
 
 if TYPE_CHECKING:
-    from hraftd.client import VersionedValue
+    from hraftd.client import Lock, VersionedValue
 
 
 class RealWorld(World):
@@ -61,3 +64,29 @@ def record_requests(client):
 
     client._session.connections.exchange = recording
     return paths
+
+
+def take(world: RealWorld, lock: Any) -> Lock:
+    taken: Lock = world.result_of(lock.__aenter__())
+    return taken
+
+
+def leave(world: RealWorld, lock: Any) -> None:
+    """Release a lock as a block does when it exits normally."""
+    world.result_of(lock.__aexit__(None, None, None))
+
+
+def add_dead_waiter(world, name):
+    client = world.new_client((A,))
+    client.lock(name, 60).acquire().addErrback(lambda _: None)
+    world.pass_time(0.1)
+    client._session.connections.exchange = lambda *_: Deferred()
+
+
+def without_sets(watch):
+    @asynccontextmanager
+    async def watch_removals(*arguments, **options):
+        async with watch(*arguments, **options) as changes:
+            yield (change async for change in changes if change.kind != "set")
+
+    return watch_removals

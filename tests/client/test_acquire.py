@@ -22,7 +22,7 @@ from hraftd.client import (
     blocking,
 )
 from tests.client import A
-from tests.client.test_locks import RealWorld
+from tests.client.real_world import RealWorld
 from tests.tools.processes import until
 
 if TYPE_CHECKING:

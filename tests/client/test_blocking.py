@@ -9,8 +9,6 @@ import pickle
 import re
 import signal
 import socket
-import subprocess
-import sys
 import threading
 from functools import partial
 from io import BytesIO
@@ -37,6 +35,7 @@ from hraftd.client import (
     blocking,
 )
 from hraftd.client.threaded.background import background
+from tests.client.concurrency import in_thread, run
 from tests.client.served import ServedNode
 from tests.tools.processes import ROOT, until
 
@@ -48,21 +47,6 @@ if TYPE_CHECKING:
 def client(address: str) -> Iterator[blocking.Client]:
     with blocking.Client([address]) as client:
         yield client
-
-
-def in_thread(function: Callable[[], object]) -> tuple[threading.Thread, list[Any]]:
-    """Call a function in another thread; its result or error will be in the list."""
-    outcome: list[Any] = []
-
-    def run() -> None:
-        try:
-            outcome.append(function())
-        except Exception as error:
-            outcome.append(error)
-
-    thread = threading.Thread(target=run, daemon=True)
-    thread.start()
-    return thread, outcome
 
 
 @pytest.mark.medium
@@ -453,14 +437,6 @@ task.react(lambda reactor: defer.ensureDeferred(main(reactor)))
 """
     assert run(program) == ("1 1\nat exit 1\n", "")
     node.end()
-
-
-def run(program: str) -> tuple[str, str]:
-    done = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, timeout=60
-    )
-    assert done.returncode == 0, done.stderr
-    return done.stdout, done.stderr
 
 
 @pytest.mark.medium

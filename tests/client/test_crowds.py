@@ -36,11 +36,12 @@ from tests.client import (
     found,
     led_by,
 )
-from tests.client.test_sockets import DEADLINE, Listener, answer, read_head
+from tests.client.listeners import DEADLINE, Listener, answer, listener, read_head
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from socket import socket
+
+__all__ = ["listener"]
 
 CROWD = 10 * MAX_IN_FLIGHT
 
@@ -178,12 +179,6 @@ def test_queues_of_nodes_that_are_no_longer_used_are_dropped() -> None:
     # The busy queue, and the newest one.
     assert len(limit._queues) == 2
     assert limit.queue("busy:1", Lane.ORDINARY, len) is busy
-
-
-@pytest.fixture
-def listener() -> Iterator[Listener]:
-    with ExitStack() as stack:
-        yield Listener(stack)
 
 
 def accept_all(listener: Listener) -> list[socket]:

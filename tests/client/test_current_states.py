@@ -14,9 +14,9 @@ from hraftd.kv.commands import Delete, Set
 from hraftd.web.routes import watch as watch_route
 from hraftd.web.watching.watcher import ALIVE_SECONDS, Watcher
 from tests.client import HEAD, A, B, FakeResponse, World, chunk
-from tests.client.test_locks import RealWorld
-from tests.client.test_mirror_convergence import KEYS, Chaos, MirroredCluster
-from tests.client.test_watching import event, tell, watched
+from tests.client.chaos import KEYS, Chaos, MirroredCluster
+from tests.client.real_world import RealWorld
+from tests.client.scripts import event, tell, watched
 from tests.tools.seeds import SEED
 
 #: The manual's bound, in seconds.

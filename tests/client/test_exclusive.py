@@ -20,7 +20,7 @@ from twisted.internet.defer import Deferred, inlineCallbacks, succeed
 from twisted.internet.task import deferLater
 
 from hraftd.client import LockLost, NotAcquired, aio, blocking
-from tests.client.test_locks import RealWorld
+from tests.client.real_world import RealWorld
 from tests.tools.processes import until
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ import pytest
 from twisted.internet.task import deferLater
 
 from hraftd.client import LockLost, aio, blocking
-from tests.client.test_locks import RealWorld
+from tests.client.real_world import RealWorld
 from tests.tools.processes import DEADLINE, until
 from tests.tools.seeds import SEED
 

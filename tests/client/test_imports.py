@@ -11,7 +11,7 @@ import pytest
 import hraftd
 from hraftd import client
 from hraftd.client import aio, blocking
-from tests.client.test_blocking import run
+from tests.client.concurrency import run
 
 pytestmark = pytest.mark.slow
 

@@ -16,7 +16,7 @@ import pytest
 
 from hraftd.client import LockLost, blocking
 from hraftd.client.threaded.background import Background
-from tests.client.test_blocking import run
+from tests.client.concurrency import run
 from tests.tools.processes import until
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ import socket
 import pytest
 
 from hraftd.client import aio, blocking
+from tests.client.concurrency import run
 from tests.client.served import ServedNode
-from tests.client.test_blocking import run
 from tests.tools.processes import until
 
 #: Freezes time as freezegun does: in the module ``time``, and wherever it was imported.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.client.test_blocking import run
+from tests.client.concurrency import run
 
 _BLOCKING = """
 from contextlib import suppress

@@ -1,6 +1,5 @@
 """Waiters get a lock in the order of their requests."""
 
-from contextlib import asynccontextmanager
 from itertools import pairwise
 from random import Random
 from unittest.mock import Mock
@@ -13,15 +12,15 @@ from hraftd.client.locking import lock_queue, queue_reader
 from hraftd.client.locking.waiter_group import WaiterGroup
 from hraftd.client.transport.waiters import sleep
 from tests.client import A, FakeResponse, World
-from tests.client.real_world import distant_client, record_requests
-from tests.client.test_locks import RealWorld, leave, take
-
-
-def add_dead_waiter(world, name):
-    client = world.new_client((A,))
-    client.lock(name, 60).acquire().addErrback(lambda _: None)
-    world.pass_time(0.1)
-    client._session.connections.exchange = lambda *_: Deferred()
+from tests.client.real_world import (
+    RealWorld,
+    add_dead_waiter,
+    distant_client,
+    leave,
+    record_requests,
+    take,
+    without_sets,
+)
 
 
 @pytest.mark.medium
@@ -80,15 +79,6 @@ def queue_up(world, kinds, granted, monkeypatch, work=None):
             world.pass_time(0.03, step=0.01)
     world.pass_time(0.05)
     clients["D"]._session.connections.exchange = lambda *_: Deferred()
-
-
-def without_sets(watch):
-    @asynccontextmanager
-    async def watch_removals(*arguments, **options):
-        async with watch(*arguments, **options) as changes:
-            yield (change async for change in changes if change.kind != "set")
-
-    return watch_removals
 
 
 @pytest.mark.medium

@@ -13,17 +13,17 @@ import pytest
 from hraftd.client import LockLost, OutcomeUnknown, Unavailable, aio
 from hraftd.client.blocking import Client
 from hraftd.client.locking import lock_queue
-from tests.client.test_blocking import in_thread, run
-from tests.faults.cluster import Cluster
+from tests.client.concurrency import in_thread, run
+from tests.faults.cluster import FaultyCluster
 from tests.faults.wires import Refused
-from tests.tools.nodes import Processes, leader_among
+from tests.tools.nodes import ProcessCluster, leader_among
 from tests.tools.processes import Program, until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 no_signals = pytest.mark.skipif(
     sys.platform == "win32", reason="Windows has no such signals"
@@ -31,9 +31,9 @@ no_signals = pytest.mark.skipif(
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[Node]:
+def node(tmp_path: Path) -> Iterator[NodeProcess]:
     """Run a single-node cluster."""
-    processes = Processes(tmp_path)
+    processes = ProcessCluster(tmp_path)
     try:
         yield processes.start("node0", options=["--inmem"])
     finally:
@@ -74,7 +74,7 @@ with Client("{address}") as client:
 @pytest.mark.medium
 @no_signals
 @pytest.mark.timeout(method="thread")  # The test needs the alarm for itself.
-def test_interrupted_release_still_frees_the_lock(node: Node) -> None:
+def test_interrupted_release_still_frees_the_lock(node: NodeProcess) -> None:
     """The next program does not have to wait for the TTL to expire."""
 
     def interrupt(*_: object) -> None:
@@ -147,7 +147,7 @@ def test_waiter_acquires_the_lock_even_if_the_node_it_uses_is_partitioned(
     tmp_path: Path,
 ) -> None:
     """A watch also resumes on another node."""
-    cluster = Cluster(tmp_path, seed=1)
+    cluster = FaultyCluster(tmp_path, seed=1)
     try:
         nodes = cluster.cluster(3)
         leader = leader_among(nodes)
@@ -173,7 +173,9 @@ def test_waiter_acquires_the_lock_even_if_the_node_it_uses_is_partitioned(
 
 
 @pytest.mark.slow
-def test_lock_wait_times_out_when_the_cluster_has_no_majority(trio: list[Node]) -> None:
+def test_lock_wait_times_out_when_the_cluster_has_no_majority(
+    trio: list[NodeProcess],
+) -> None:
     with Client([node.http for node in trio], timeout=2) as client:
         client.set("a", "1", timeout=60)
         for node in trio[1:]:
@@ -185,7 +187,7 @@ def test_lock_wait_times_out_when_the_cluster_has_no_majority(trio: list[Node]) 
 
 @pytest.mark.medium
 def test_releasing_a_lock_wakes_only_the_next_waiter(
-    node: Node, monkeypatch: pytest.MonkeyPatch
+    node: NodeProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """
     Waiters get the lock in order, and each handover takes only a few requests, however
@@ -249,7 +251,7 @@ def test_local_lock_operations_do_not_block_the_event_loop(address: str) -> None
 
 @pytest.mark.medium
 def test_key_registered_with_present_exists_only_inside_the_with_block(
-    node: Node, tmp_path: Path
+    node: NodeProcess, tmp_path: Path
 ) -> None:
     """The key is restored if another client overwrites or deletes it."""
     program = f"""

@@ -9,7 +9,7 @@ import pytest
 
 from hraftd.client import LockLost, aio, blocking
 from hraftd.client.transport.connections import Connections
-from tests.client.test_locks import RealWorld, leave, take
+from tests.client.real_world import RealWorld, leave, take
 
 FRESH = "linearizable"
 

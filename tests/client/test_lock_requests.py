@@ -10,13 +10,15 @@ from hraftd.client.locking.keepalive import MARKER
 from hraftd.client.locking.queue_reader import QueueReader
 from hraftd.client.responses import Item
 from tests.client import A, FakeResponse, World
-from tests.client.test_lock_order import (
+from tests.client.real_world import (
+    RealWorld,
     add_dead_waiter,
     distant_client,
+    leave,
     record_requests,
+    take,
     without_sets,
 )
-from tests.client.test_locks import RealWorld, leave, take
 
 GRANTED = FakeResponse(
     200, {"index": 7, "ran": "then", "results": [{"set": "job", "index": 7}]}

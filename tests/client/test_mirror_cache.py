@@ -19,15 +19,14 @@ from hraftd.client.mirroring.cache import MirrorCache
 from hraftd.client.mirroring.files import MAX_OTHER_FILES, CacheFiles, State
 from hraftd.client.mirroring.state import MirrorState
 from tests.client import HEAD, SILENT, A, B, C, FakeResponse, World
-from tests.client.test_locks import RealWorld
-from tests.client.test_started_mirrors import OUTAGES, page, serve_one_key
+from tests.client.real_world import RealWorld
+from tests.client.scripts import FORBIDDEN, OUTAGES, page, serve_one_key
 
 POSIX = pytest.mark.skipif(os.name == "nt", reason="it needs modes and pipes")
 
 ROOT = pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="it needs root")
 
 WRONG_PASSWORD = FakeResponse(401, {"error": "wrong", "code": "not_authenticated"})
-FORBIDDEN = FakeResponse(403, {"error": "no", "code": "not_allowed"})
 THROTTLED = FakeResponse(429, {"error": "too many", "code": "login_throttled"})
 
 #: Rejections that say nothing about the client's rights.

@@ -18,7 +18,7 @@ from twisted.logger import capturedLogs
 
 from hraftd.client import Client, Closed, Refused, aio, blocking
 from tests.client import HEAD, A, B, FakeResponse, World, done
-from tests.client.test_recipes import RECIPES
+from tests.client.examples import RECIPES
 from tests.tools.processes import until
 
 if TYPE_CHECKING:

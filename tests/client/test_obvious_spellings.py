@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.defer import Deferred, TimeoutError
 
 from hraftd.client import Exists, Get, LockLost, NotAcquired
-from tests.client.test_locks import RealWorld, leave, take
+from tests.client.real_world import RealWorld, leave, take
 
 pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
 

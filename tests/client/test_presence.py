@@ -12,7 +12,7 @@ from hraftd.client import ChangedAt, Expire, HasValue, Refused, Set
 from hraftd.client.transport.waiters import sleep
 from hraftd.gateway.writes.version_gate import VersionGate
 from tests.client import LOST, RENEWED, A, FakeResponse, World, found
-from tests.client.test_locks import RealWorld, leave, take
+from tests.client.real_world import RealWorld, leave, take
 
 if TYPE_CHECKING:
     from tests.client import ReceivedRequest

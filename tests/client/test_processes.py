@@ -22,7 +22,7 @@ from tests.tools.processes import until
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.slow
 
@@ -34,7 +34,7 @@ def becomes(condition: Callable[[], object]) -> Deferred[None]:
 
 @pytest_twisted.ensureDeferred
 async def test_writes_are_not_applied_twice_when_the_leader_is_killed(
-    trio: list[Node], caplog: pytest.LogCaptureFixture
+    trio: list[NodeProcess], caplog: pytest.LogCaptureFixture
 ) -> None:
     """
     Many writers each set a key only if it is absent, while the leader is killed and
@@ -90,7 +90,9 @@ async def test_writes_are_not_applied_twice_when_the_leader_is_killed(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_watch_misses_nothing_when_its_node_is_killed(trio: list[Node]) -> None:
+async def test_a_watch_misses_nothing_when_its_node_is_killed(
+    trio: list[NodeProcess],
+) -> None:
     """
     The node that serves the watch is killed, and then the leader. Every change is
     delivered exactly once, in order.
@@ -128,7 +130,7 @@ async def test_a_watch_misses_nothing_when_its_node_is_killed(trio: list[Node]) 
 
 
 def test_mirrors_survive_failover_and_replacement_of_the_cluster(
-    trio: list[Node], processes: Processes
+    trio: list[NodeProcess], processes: ProcessCluster
 ) -> None:
     """
     If a new cluster replaces the old one, the mirrors hold only the new cluster's keys,
@@ -201,7 +203,7 @@ def take_with_twisted(address: str, *which: int) -> list[Event]:
 
 @pytest.mark.parametrize("take", [take_with_threads, take_on_a_loop, take_with_twisted])
 def test_a_resyncing_watch_catches_up_with_a_fast_writer(
-    processes: Processes, take: Any
+    processes: ProcessCluster, take: Any
 ) -> None:
     """A watch that lists 50,000 keys catches up, although the history is short."""
     [node] = processes.cluster(1, prefix=[sys.executable, "-c", SHORT])

@@ -34,7 +34,7 @@ from tests.client import (
     found,
     led_by,
 )
-from tests.client.test_suspects import follower_of
+from tests.client.scripts import follower_of
 
 pytestmark = pytest.mark.usefixtures("both_transports")
 

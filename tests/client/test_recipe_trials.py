@@ -20,7 +20,7 @@ from attrs import frozen
 
 from hraftd import AsyncClient, Client, HraftdError, Refused, Unavailable
 from tests.project.pages import blocks
-from tests.tools.nodes import Node
+from tests.tools.nodes import NodeProcess
 from tests.tools.processes import DEADLINE, ROOT, environment, until
 
 pytestmark = pytest.mark.release
@@ -315,7 +315,7 @@ def held_by(client, recipe):
 
 @pytest.fixture
 def node(tmp_path):
-    node = Node(tmp_path, "node0", options=["--quota", "1MB"])
+    node = NodeProcess(tmp_path, "node0", options=["--quota", "1MB"])
     try:
         until(node.start().leads, "it leads")
         yield node

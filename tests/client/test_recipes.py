@@ -21,16 +21,15 @@ from attrs import define, field
 
 from hraftd.client import HraftdError, LockLost, Unavailable
 from hraftd.client.aio import Client
-from tests.client.test_documents import Examples
+from tests.client.examples import RECIPES
 from tests.tools.nodes import leader_among
 from tests.tools.processes import DEADLINE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
-RECIPES = Examples("reference/recipes.rst", print=lambda *_: None)
 
 #: Seconds without a majority; longer than the TTL of the election recipe.
 OUTAGE = 12
@@ -159,7 +158,7 @@ class Job:
 
 
 @pytest.mark.slow
-def test_every_recipe_recovers_after_an_outage(trio: list[Node]) -> None:
+def test_every_recipe_recovers_after_an_outage(trio: list[NodeProcess]) -> None:
     addresses = [node.http for node in trio]
     recipes = [Report(), Workers(), Servers(), Configuration(), Job(addresses)]
 

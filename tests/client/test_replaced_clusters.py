@@ -10,8 +10,8 @@ import pytest
 from hraftd.cli.config_files.consistent_read import read_prefix
 from hraftd.client.errors import Compacted
 from tests.client import HEAD, A, FakeResponse, ReceivedRequest, World, chunk, done
-from tests.client.test_locks import RealWorld
-from tests.client.test_watching import event
+from tests.client.real_world import RealWorld
+from tests.client.scripts import event
 
 OLD = {"a": "old", "b": "old"}
 CHANGED = {"a": "changed", "b": "old"}

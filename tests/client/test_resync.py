@@ -14,10 +14,8 @@ from hraftd.client.streams.read_ahead import ReadAhead
 from hraftd.client.transport.bodies import READ_AHEAD
 from hraftd.common.tuning import Tuning
 from tests.client import HEAD, SILENT, A, FakeResponse, World, chunk
-from tests.client.test_locks import RealWorld
-from tests.client.test_mirror_cache import FORBIDDEN
-from tests.client.test_started_mirrors import page
-from tests.client.test_watching import event, tell
+from tests.client.real_world import RealWorld
+from tests.client.scripts import FORBIDDEN, event, page, tell
 from tests.web import OneNode
 
 KEYS, VALUE_BYTES = 120, 40_000

@@ -14,8 +14,13 @@ from hraftd.client import LockLost, NotAcquired, OutcomeUnknown, Refused, Set
 from hraftd.client.locking.keepalive import MARKER
 from hraftd.client.transport.waiters import sleep
 from tests.client import A, World
-from tests.client.test_lock_order import distant_client, record_requests
-from tests.client.test_locks import RealWorld, leave, take
+from tests.client.real_world import (
+    RealWorld,
+    distant_client,
+    leave,
+    record_requests,
+    take,
+)
 
 
 def semaphore(world, limit=2, ttl=60, **options):

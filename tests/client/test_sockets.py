@@ -34,53 +34,18 @@ from hraftd.client import (
 from hraftd.client.threaded.background import background
 from hraftd.client.transport.sockets import MAX_BYTES_PER_WAIT, READ_BYTES, Connection
 from tests.client import FakeResponse, done, found
+from tests.client.listeners import DEADLINE, Listener, answer, listener, read_head
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-#: Seconds after which a test gives up.
-DEADLINE = 30
+__all__ = ["listener"]
+
 
 #: More than the buffers of a loopback connection hold.
 LARGE = 16 << 20
 
 not_on_windows = pytest.mark.skipif(os.name == "nt", reason="needs POSIX")
-
-
-class Listener:
-    """A port whose connections the test serves by hand."""
-
-    def __init__(self, stack: ExitStack) -> None:
-        self._stack = stack
-        self._socket = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        self._socket.settimeout(DEADLINE)
-        self.address = f"127.0.0.1:{self._socket.getsockname()[1]}"
-
-    def accept(self) -> socket.socket:
-        connection = self._stack.enter_context(self._socket.accept()[0])
-        connection.settimeout(DEADLINE)
-        return connection
-
-
-def read_head(connection: socket.socket) -> bytes:
-    head = b""
-    while not head.endswith(b"\r\n\r\n"):
-        byte = connection.recv(1)
-        assert byte, "the client has closed the connection"
-        head += byte
-    return head
-
-
-def answer(connection: socket.socket, response: FakeResponse) -> None:
-    """Answer a request that has no body."""
-    read_head(connection)
-    connection.sendall(response.encode())
-
-
-@pytest.fixture
-def listener() -> Iterator[Listener]:
-    with ExitStack() as stack:
-        yield Listener(stack)
 
 
 @pytest.fixture

@@ -14,20 +14,16 @@ import pytest
 from twisted.internet.defer import gatherResults
 
 from hraftd.client import Closed, NotAllowed, Unavailable, aio, blocking
-from tests.client import HEAD, A, FakeResponse, ReceivedRequest, World, busy
-from tests.client.test_documents import run
-from tests.tools.nodes import Node
+from tests.client import HEAD, A, FakeResponse, World
+from tests.client.concurrency import forks, in_child
+from tests.client.examples import run
+from tests.client.scripts import OUTAGES, page, serve_one_key
+from tests.tools.nodes import NodeProcess
 from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
     from pathlib import Path
-
-
-def forks(test: Callable[..., None]) -> Callable[..., None]:
-    skip = pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork")
-    quiet = pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
-    return skip(quiet(test))
 
 
 @pytest.fixture
@@ -35,28 +31,6 @@ def client(address: str) -> Iterator[blocking.Client]:
     with blocking.Client(address) as client:
         client.set("k", "1")
         yield client
-
-
-def page(value: str) -> FakeResponse:
-    keys = [{"key": "k", "value": value, "index": 5}]
-    return FakeResponse(200, {"index": 5, "keys": keys, "more": False})
-
-
-def in_child(work: Callable[[], object]) -> str:
-    """Call a function in a forked process; return the repr of its result or error."""
-    read, write = os.pipe()
-    if not (child := os.fork()):
-        try:
-            os.write(write, repr(work()).encode())
-        except BaseException as error:
-            os.write(write, repr(error).encode())
-        finally:
-            os._exit(0)
-    os.close(write)
-    with os.fdopen(read) as pipe:
-        result = pipe.read()
-    os.waitpid(child, 0)
-    return result
 
 
 @pytest.mark.medium
@@ -215,15 +189,6 @@ def test_mirror_in_a_forked_child_serves_the_inherited_keys_during_an_outage() -
     assert child == {"k": "2"}
 
 
-#: What a node does with each request during an outage.
-OUTAGES = {
-    "silent": "silent",
-    "lost": "lost",
-    "no leader": busy(),
-    "only streams": lambda asked: HEAD if "/watch" in asked.target else busy(),
-}
-
-
 @pytest.mark.medium
 @pytest.mark.parametrize("outage", OUTAGES)
 def test_optional_mirror_starts_empty_and_fills_after_the_outage(
@@ -241,10 +206,6 @@ def test_optional_mirror_starts_empty_and_fills_after_the_outage(
     world[A].otherwise = serve_one_key
     world.until(lambda: mirror.is_current, 10)
     assert seen == [mirror] == [{"k": "1"}]
-
-
-def serve_one_key(asked: ReceivedRequest) -> object:
-    return HEAD if "/watch" in asked.target else page("1")
 
 
 def test_optional_mirror_starts_full_if_the_cluster_is_available() -> None:
@@ -290,7 +251,7 @@ def test_empty_mirror_outlasts_a_proxy_without_nodes() -> None:
 def test_optional_mirrors_without_a_reactor_fill_when_a_node_starts(
     tmp_path: Path,
 ) -> None:
-    node = Node(tmp_path, "node0", options=["--inmem"])
+    node = NodeProcess(tmp_path, "node0", options=["--inmem"])
     seen: Queue[dict[str, str]] = Queue()
     options = {"on_change": lambda keys: seen.put(dict(keys)), "required": False}
 

@@ -20,26 +20,19 @@ from tests.client import (
     B,
     C,
     FakeNode,
-    ReceivedRequest,
     World,
     busy,
     chunk,
     done,
     found,
-    led_by,
 )
+from tests.client.scripts import FORWARDED, follower_of
 from tests.tools.network import LOCALHOST
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from twisted.internet.defer import Deferred
 
 pytestmark = pytest.mark.usefixtures("both_transports")
-
-
-#: The index of a write that a follower has forwarded.
-FORWARDED = 5
 
 
 def write_at_once(world: World) -> int:
@@ -47,12 +40,6 @@ def write_at_once(world: World) -> int:
     writing = world.client.set("k", "v")
     world.pass_time()
     return world.result_of(writing, 0)
-
-
-def follower_of(leader: str) -> Callable[[ReceivedRequest], Any]:
-    return lambda asked: (
-        done(FORWARDED) if "forward" in asked.target else led_by(leader)
-    )
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 
 from hraftd.client import Expire, Refused, Set, VersionedValue
 from hraftd.gateway.writes.version_gate import VersionGate
-from tests.client.test_locks import RealWorld
+from tests.client.real_world import RealWorld
 
 pytestmark = pytest.mark.usefixtures("both_transports")
 

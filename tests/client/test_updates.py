@@ -17,8 +17,7 @@ from hraftd.client import Closed, PreconditionFailed, Unavailable, VersionedValu
 from hraftd.client.methods.update import Update
 from hraftd.client.transport.waiters import sleep
 from tests.client import A, World
-from tests.client.test_lock_order import distant_client, record_requests
-from tests.client.test_locks import RealWorld
+from tests.client.real_world import RealWorld, distant_client, record_requests
 
 
 class Increment:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from twisted.internet.defer import CancelledError
@@ -22,36 +22,9 @@ from tests.client import (
     busy,
     chunk,
 )
-
-if TYPE_CHECKING:
-    from tests.client import FakeNode
+from tests.client.scripts import event, tell, watched
 
 pytestmark = pytest.mark.usefixtures("both_transports")
-
-
-def event(kind: str, key: str, value: str | None, index: int, last: bool = True) -> str:
-    data = json.dumps({"key": key, "value": value, "index": index})
-    place = f"id: {index}\n" if last else ""
-    return f"event: {kind}\n{place}data: {data}\n\n"
-
-
-def tell(node: FakeNode, *messages: str) -> None:
-    """Send messages on the node's most recent connection."""
-    node.open[-1].say(chunk("".join(messages).encode()))
-
-
-def watched(world: World, **options: Any) -> tuple[Any, list[Any]]:
-    """Start a watch, and return it with a list that collects its events."""
-    watch = world.client.watch("p/", **options)
-    seen: list[Any] = []
-
-    def again(change: Any) -> None:
-        seen.append(change)
-        watch.__anext__().addCallbacks(again, lambda failure: seen.append(failure))
-
-    watch.__anext__().addCallbacks(again, lambda failure: seen.append(failure))
-    world.pass_time(0.1)
-    return watch, seen
 
 
 def test_watch_resumes_on_the_next_node_after_a_lost_connection() -> None:

@@ -20,7 +20,7 @@ from twisted.logger import Logger, globalLogPublisher, textFileLogObserver
 from hraftd.common.log_escaping import escape_for_other_observers
 from hraftd.node.logs.log_lines import LogLines, StreamOutput
 from hraftd.replicated.runtime.hosting import _to_logging
-from tests.web.test_audit import Audited
+from tests.web.monitoring import Audited
 
 pytestmark = pytest.mark.medium
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.client import A
-from tests.client.test_locks import RealWorld, take
+from tests.client.real_world import RealWorld, take
 
 
 def hand_over_a_lock_ahead_of_waiters(size, meter):

@@ -2,8 +2,6 @@
 
 import signal
 import socket
-import subprocess
-import sys
 from contextlib import closing, suppress
 from unittest.mock import Mock
 
@@ -15,27 +13,12 @@ from hraftd.course.host import Configuration, Saved, Snapshot
 from hraftd.course.node import FOUNDERS, NAMES, Node
 from hraftd.course.storage import Storage
 from hraftd.raft.messages import AppendEntries, Entry
+from tests.course.commands import COURSE, course
 from tests.course.later_mistakes import FULL_SOLUTION, with_edits
 from tests.course.mistakes import OTHER, SOLUTION, edited, with_mistake
 from tests.tools.nodes import Connection
 from tests.tools.ports import free_port
-from tests.tools.processes import DEADLINE, Program, environment, until
-
-COURSE = (sys.executable, "-m", "hraftd.course")
-
-
-def course(*words, typed="", status=None, timeout=DEADLINE):
-    done = subprocess.run(
-        [*COURSE, *words],
-        input=typed,
-        capture_output=True,
-        text=True,
-        env=environment({}),
-        timeout=timeout,
-    )
-    assert "Traceback" not in done.stderr
-    assert status in (None, done.returncode)
-    return done.stdout + done.stderr
+from tests.tools.processes import Program, until
 
 
 @pytest.mark.medium

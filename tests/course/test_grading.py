@@ -11,11 +11,11 @@ import psutil
 import pytest
 
 from tests.course import later_mistakes
+from tests.course.commands import COURSE, course
 from tests.course.later_mistakes import with_edits
 from tests.course.mistakes import MISTAKES, OTHER, edited, with_mistake
 from tests.course.steps import solution_of
 from tests.course.styles import STYLES
-from tests.course.test_commands import COURSE, course
 
 pytestmark = pytest.mark.release
 

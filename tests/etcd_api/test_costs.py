@@ -11,8 +11,8 @@ import pytest
 from tests.etcd_api import WithNode, b64, kv
 from tests.tools.processes import ROOT
 from tests.web import http_figures
+from tests.web.monitoring import Audited
 from tests.web.secure import request
-from tests.web.test_audit import Audited
 
 
 class CostTests(WithNode):

@@ -15,7 +15,7 @@ from hraftd.raft.messages import AppendEntries
 from hraftd.server.requests.refusals import unknown
 from hraftd.server.timers import TICK
 from tests.etcd_api import WithNode, b64, kv
-from tests.web.test_any_node import Cluster
+from tests.tools.site_cluster import SiteCluster
 
 NAME, QUEUE = b64("q"), {"key": b64("q/"), "range_end": b64("q0")}
 
@@ -142,7 +142,7 @@ class UnknownOutcomeTests(WithNode):
 
 class ClusterTests(SynchronousTestCase):
     def setUp(self):
-        self.cluster = Cluster()
+        self.cluster = SiteCluster()
         self.group = self.cluster.group
         for lease in (1, 2, 3):
             self.call("lease/grant", ID=lease, TTL=600)

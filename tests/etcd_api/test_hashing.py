@@ -14,8 +14,8 @@ from tests.etcd_api import b64, kv
 from tests.etcd_api.auth import EtcdNode
 from tests.etcd_api.grpc import Client, message
 from tests.tools.grpc_codes import Code
+from tests.tools.site_cluster import SiteCluster
 from tests.web import OneNode
-from tests.web.test_any_node import Cluster
 
 pytestmark = pytest.mark.medium
 
@@ -55,7 +55,7 @@ def test_keys_that_differ_at_the_same_revision_have_different_hashes(other) -> N
 def test_member_hashes_its_own_keys_even_if_it_is_cut_off_and_outvoted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    cluster = Cluster()
+    cluster = SiteCluster()
     cluster.ask("a", "POST", "/v3/kv/put", json.dumps(kv("k")).encode())
 
     def hash_at(name: str) -> int:

@@ -20,8 +20,8 @@ from hraftd.kv.etcd.requests import Put
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import unavailable, unknown
 from tests.etcd_api import WithNode, b64, kv
+from tests.tools.site_cluster import SiteCluster
 from tests.web import OneNode
-from tests.web.test_any_node import Cluster
 
 A, B, Z = map(b64, "abz")
 
@@ -225,7 +225,7 @@ class KeyTests(WithNode):
 
 class ClusterTests(SynchronousTestCase):
     def setUp(self) -> None:
-        self.cluster = Cluster()
+        self.cluster = SiteCluster()
 
     def start(self, name: str, method: str, **fields: object) -> object:
         body = json.dumps(fields).encode()
@@ -293,7 +293,7 @@ class MixedVersionTests(SynchronousTestCase):
         self.patch(
             VersionGate, "outdated_members", lambda _, version: ["c"] * (version > 3)
         )
-        self.cluster = Cluster()
+        self.cluster = SiteCluster()
 
     def tearDown(self) -> None:
         assert {store.version for store in self.cluster.group.stores.values()} == {1}

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from tests.etcd_api import WithNode, b64, kv
-from tests.web.test_any_node import Cluster
+from tests.tools.site_cluster import SiteCluster
 
 A, Z = b64("a"), b64("z")
 
@@ -162,7 +162,7 @@ class LeaseTests(WithNode):
 
 class ClusterTests(SynchronousTestCase):
     def setUp(self) -> None:
-        self.cluster = Cluster()
+        self.cluster = SiteCluster()
         self.stores = self.cluster.group.stores
         self.ask("lease/grant", TTL=1, ID=1)
         for key in "xyz":

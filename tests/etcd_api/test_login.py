@@ -26,7 +26,7 @@ def quick_keys(monkeypatch) -> None:
     monkeypatch.setattr(tokens, "scrypt", lambda *a, **k: real(*a, **k | {"n": 2}))
 
 
-class Node:
+class NodeWithUsers:
     """A node with its own security directory. All have the same cluster id."""
 
     def __init__(self, *admin: str, **passwords: str) -> None:
@@ -58,7 +58,7 @@ class Node:
 
 @pytest.mark.parametrize("admin", [OLD, SHORT])
 def test_token_depends_on_more_than_the_password(admin: str) -> None:
-    node, other = Node(admin), Node(admin)
+    node, other = NodeWithUsers(admin), NodeWithUsers(admin)
     other.node.server._identity.cluster_id = "another"
     token = node.log_in("admin", admin)
     assert (node.status(token), other.status(token)) == (200, 401)
@@ -68,30 +68,36 @@ def test_token_depends_on_more_than_the_password(admin: str) -> None:
 
 
 def test_users_file_is_not_enough_to_make_a_token() -> None:
-    forged = Node(NEW, app="secret").log_in()
-    assert Node(OLD, app="secret").status(forged) == 401
+    forged = NodeWithUsers(NEW, app="secret").log_in()
+    assert NodeWithUsers(OLD, app="secret").status(forged) == 401
 
 
 def test_users_token_says_nothing_about_a_short_admin_password() -> None:
-    assert Node(SHORT, app="secret").log_in() == Node("other", app="secret").log_in()
+    assert (
+        NodeWithUsers(SHORT, app="secret").log_in()
+        == NodeWithUsers("other", app="secret").log_in()
+    )
 
 
 def test_login_ignores_a_proxys_password_and_its_token_may_follow_bearer() -> None:
-    node = Node(OLD, app="secret")
+    node = NodeWithUsers(OLD, app="secret")
     token = node.log_in(token=basic_authorization("proxy:other").decode())
     assert node.status(f"Bearer {token}") == 200
 
 
 def test_token_outlasts_a_recovery() -> None:
-    token, recovered = Node(OLD, app="secret").log_in(), Node(OLD, app="secret")
+    token, recovered = (
+        NodeWithUsers(OLD, app="secret").log_in(),
+        NodeWithUsers(OLD, app="secret"),
+    )
     recovered.node.server._identity.cluster_id += ".1.2.3.abc"
     assert recovered.status(token) == 200
 
 
 @pytest.mark.parametrize("change", [{}, {"app": "changed"}])
 def test_token_is_valid_wherever_and_while_its_password_is(change) -> None:
-    token = Node(OLD, app="secret").log_in()
-    node = Node(OLD, someone="else", app="secret")
+    token = NodeWithUsers(OLD, app="secret").log_in()
+    node = NodeWithUsers(OLD, someone="else", app="secret")
     watch = node.begin("watch", token, create_request={"key": b64("a")})
     assert (node.status(token), watch.disconnecting) == (200, False)
     for damaged in (token[:-1], token + "0", "hraftd1.", "hraftd1.."):
@@ -102,32 +108,32 @@ def test_token_is_valid_wherever_and_while_its_password_is(change) -> None:
 
 
 def test_nodes_accept_each_others_tokens_while_the_admin_password_changes() -> None:
-    during = Node(OLD, NEW, app="secret")
+    during = NodeWithUsers(OLD, NEW, app="secret")
     for admin in OLD, NEW:
-        other = Node(admin, app="secret")
+        other = NodeWithUsers(admin, app="secret")
         assert during.status(other.log_in()) == other.status(during.log_in()) == 200
 
 
 def test_new_admin_password_ends_only_the_admins_token_until_a_restart() -> None:
-    node = Node(OLD, app="secret")
+    node = NodeWithUsers(OLD, app="secret")
     token, of_admin = node.log_in(), node.log_in("admin", OLD)
     node.load(NEW, app="secret")
     assert (node.status(token), node.status(of_admin)) == (200, 401)
-    restarted = Node(NEW, app="secret")
+    restarted = NodeWithUsers(NEW, app="secret")
     assert restarted.status(token) == 401
     # Go's client sends the rejected token along.
     assert node.status(restarted.log_in(token=token)) == 200
 
 
 def test_outdated_token_leads_to_a_login_even_at_a_throttled_address() -> None:
-    node = Node(OLD, app="secret")
+    node = NodeWithUsers(OLD, app="secret")
     assert {node.status("hraftd1.0") for _ in range(2 * FIRST)} == {401}
     assert node.log_in(password="wrong") == 429
     assert node.status(node.log_in()) == 200
 
 
 def test_short_password_cannot_be_guessed_with_logins_or_tokens() -> None:
-    node = Node(SHORT)
+    node = NodeWithUsers(SHORT)
     token = node.log_in("admin", SHORT)
     assert [node.log_in("admin", "wrong") for _ in range(FIRST)] == [400] * FIRST
     assert node.log_in("admin", SHORT) == node.log_in("admin", "wrong") == 429
@@ -142,7 +148,7 @@ def test_token_is_the_password_only_beside_an_older_member(
     wire_version: int, release: str | None, is_older: bool, monkeypatch
 ) -> None:
     """The node has just started, and reaches the other member during the login."""
-    node = Node(OLD, app="secret")
+    node = NodeWithUsers(OLD, app="secret")
     server, site, gate = node.node.server, node.node.site, node.node.gateway.gate
     members = [*server.configuration.servers, SimpleNamespace(id="other")]
     node.status(node.log_in())

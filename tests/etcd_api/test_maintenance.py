@@ -8,7 +8,7 @@ import pytest
 
 from tests.etcd_api import WithNode, b64, kv
 from tests.tools.grpc_codes import Code
-from tests.web.test_any_node import Cluster
+from tests.tools.site_cluster import SiteCluster
 
 if TYPE_CHECKING:
     from tests.web import Answer
@@ -28,7 +28,7 @@ class MaintenanceTests(WithNode):
 
     @pytest.mark.medium
     def test_isolated_node_is_healthy_only_if_serializable_is_set(self) -> None:
-        cluster = Cluster()
+        cluster = SiteCluster()
         cluster.group.cut("c")
         cluster.group.clock.advance(5)
         answer = cluster.ask("c", "GET", "/health")

@@ -26,15 +26,7 @@ from hraftd.interfaces import (
 )
 from hraftd.raft.errors import ChangeInProgress
 from hraftd.server.raft_server import RaftServer
-from tests.etcd_api.test_members import (
-    ADD,
-    LIST,
-    MOVE,
-    PROMOTE,
-    REMOVE,
-    Members,
-    url_of,
-)
+from tests.etcd_api.members import ADD, LIST, MOVE, PROMOTE, REMOVE, Members, url_of
 from tests.tools.seeds import SEED
 from tests.tools.servers import member
 

@@ -25,17 +25,22 @@ from hraftd.security.users import basic_authorization
 from hraftd.web.site import HttpSite
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.grpc import Client, message, parse
+from tests.etcd_api.members import (
+    ADD,
+    LIST,
+    MOVE,
+    PROMOTE,
+    REMOVE,
+    UPDATE,
+    Members,
+    url_of,
+)
 from tests.tools.grpc_codes import Code
 from tests.tools.seeds import SEED
 from tests.tools.servers import member
 from tests.web import OneNode
+from tests.web.monitoring import Audited
 from tests.web.secure import SECRET, SecureNodes
-from tests.web.test_any_node import Cluster
-from tests.web.test_audit import Audited
-
-ADD, PROMOTE = "cluster/member/add", "cluster/member/promote"
-REMOVE, UPDATE = "cluster/member/remove", "cluster/member/update"
-LIST, MOVE = "cluster/member/list", "maintenance/transfer-leadership"
 
 OK = Code.OK, ""
 NOT_FOUND = 5, "member not found"
@@ -47,41 +52,9 @@ BAD_TRANSFEREE = 9, "bad leader transferee"
 UNHEALTHY = 14, "unhealthy cluster"
 
 
-def url_of(name: str) -> str:
-    return f"http://{member(name).raft}"
-
-
 def outcome(content: Any) -> tuple[int, str]:
     text = content.get("message", "")
     return content.get("code", 0), text.removeprefix("etcdserver: ")
-
-
-class Members(Cluster):
-    """A cluster that begins with the voters ``a``, ``b`` and ``c``."""
-
-    def call(self, node: str, method: str, **fields: object) -> Any:
-        return self.ask(node, "POST", f"/v3/{method}", json.dumps(fields).encode()).json
-
-    def listed(self, node: str) -> dict[str, tuple[str, str, bool]]:
-        """Return the id, the name and whether it is a learner, for each peer URL."""
-        return {
-            it["peerURLs"][0]: (it["ID"], it.get("name", ""), "isLearner" in it)
-            for it in self.call(node, LIST, linearizable=True)["members"]
-        }
-
-    def id_of(self, name: str, node: str = "a") -> str:
-        return self.listed(node)[url_of(name)][0]
-
-    def join(self, name: str, node: str, address: str = "") -> Any:
-        """Start a server, and send the request with which it would join."""
-        self.group.start(name)
-        self.serve(name)
-        me = member(name)
-        body = json.dumps({"id": name, "addr": address or me.raft, "http": me.http})
-        return self.ask(node, "POST", "/join?forward", body.encode())
-
-    def settle(self) -> None:
-        self.group.clock.advance(3)
 
 
 @define

@@ -14,8 +14,8 @@ from hraftd.web.site import HttpSite
 from tests.etcd_api.auth import EtcdNode
 from tests.etcd_api.grpc import Client, framed, message
 from tests.tools.servers import member
+from tests.tools.site_cluster import SiteCluster
 from tests.web import OneNode
-from tests.web.test_any_node import Cluster
 
 pytestmark = pytest.mark.medium
 
@@ -36,7 +36,7 @@ def total(site: HttpSite, name: str, **labels: str) -> float:
     return sum(values)
 
 
-def serve_as_etcd(cluster: Cluster, name: str, **options: object) -> HttpSite:
+def serve_as_etcd(cluster: SiteCluster, name: str, **options: object) -> HttpSite:
     server, clock = cluster.group.servers[name], cluster.group.clock
     gateway = Gateway(server, cluster.group.stores[name], clock)
     urls = Urls("http", "http", None)
@@ -64,7 +64,7 @@ def test_disk_and_proposals_repeat_our_own_metrics() -> None:
 
 
 def test_write_without_a_majority_is_pending_and_then_failed() -> None:
-    cluster = Cluster()
+    cluster = SiteCluster()
     site = serve_as_etcd(cluster, "a")
     for body in PUT, b"{}":
         cluster.ask("a", "POST", "/v3/kv/put", body)
@@ -79,7 +79,7 @@ def test_write_without_a_majority_is_pending_and_then_failed() -> None:
 
 
 def test_peers_have_the_ids_of_the_member_list() -> None:
-    cluster = Cluster()
+    cluster = SiteCluster()
     traffic = {"b": PeerTraffic(1, 2, 3), "c": PeerTraffic()}
     traffic["b"].round_trips.record(4)
     site = serve_as_etcd(cluster, "a", peer_traffic=traffic.get)

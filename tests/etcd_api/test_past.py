@@ -13,7 +13,7 @@ from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv.etcd import view
 from hraftd.kv.history import History
 from tests.etcd_api import WithNode, b64, kv
-from tests.etcd_api.test_watching import results
+from tests.etcd_api.watches import results
 from tests.kv.stores import restore
 from tests.web import Browser, OneNode
 

@@ -26,18 +26,11 @@ from hraftd.web.watching import watchers as scheduling
 from hraftd.web.watching.watcher import ALIVE_SECONDS
 from hraftd.web.watching.watchers import Watchers
 from tests.etcd_api import WithNode, b64, kv
-from tests.etcd_api.test_watching import results
+from tests.etcd_api.watches import load, results
 from tests.web import Browser, OneNode
 
 if TYPE_CHECKING:
     from tests.web.streams import Stream
-
-
-def load(store: KeyValueStore, chunks: list[bytes]) -> None:
-    restoration = store.restore()
-    for chunk in chunks:
-        restoration.add(chunk)
-    restoration.finish()
 
 
 class ResumingTests(WithNode):

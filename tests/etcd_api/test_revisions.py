@@ -12,8 +12,7 @@ from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.requests import Grant, Put
 from hraftd.kv.store import KeyValueStore
 from tests.etcd_api import WithNode, b64, kv
-from tests.etcd_api.test_resuming import load
-from tests.etcd_api.test_watching import results
+from tests.etcd_api.watches import load, results
 
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import socket
 import sys
-from typing import Any
 
 from twisted.internet.interfaces import ISystemHandle
 from zope.interface import alsoProvides
@@ -17,13 +16,10 @@ from hraftd.web.watching.sharing import SentCache
 from hraftd.web.watching.watcher import ALIVE_SECONDS
 from hraftd.web.watching.watchers import MAX_WATCHERS, Watchers
 from tests.etcd_api import WithNode, b64, kv
+from tests.etcd_api.watches import results
 from tests.web.streams import Stream
 
 A, Z = b64("a"), b64("z")
-
-
-def results(stream: Any) -> list[Any]:
-    return [json.loads(line)["result"] for line in stream.text.splitlines()]
 
 
 class WatchTests(WithNode):

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from tests.tools.linearizability import Action, Outcome
-    from tests.tools.nodes import Answer, Node
+    from tests.tools.nodes import Answer, NodeProcess
 
 #: Client timeouts in seconds. A node gives up on a write after ten seconds, so some
 #: clients see that response, while others time out long before it.
@@ -71,7 +71,7 @@ class Clients:
 
     def __init__(
         self,
-        nodes: Sequence[Node],
+        nodes: Sequence[NodeProcess],
         seed: int,
         number: int = 8,
         levels: Sequence[str] = LEVELS,
@@ -134,7 +134,7 @@ class Clients:
             seconds,
         )
 
-    def read_all(self, node: Node) -> dict[str, str]:
+    def read_all(self, node: NodeProcess) -> dict[str, str]:
         """
         Read the latest value of each key from a node, after all faults end.
 
@@ -199,7 +199,7 @@ class _Client:
         self,
         clients: Clients,
         name: str,
-        nodes: Sequence[Node],
+        nodes: Sequence[NodeProcess],
         rng: Random,
         patience: float | None = None,
     ) -> None:
@@ -220,7 +220,7 @@ class _Client:
             connection.close()
 
     def ask(
-        self, node: Node, method: str, path: str, content: object
+        self, node: NodeProcess, method: str, path: str, content: object
     ) -> Answer | OSError:
         """Send a request; return the response, or the error if there is none."""
         try:

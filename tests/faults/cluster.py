@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from tests.integration.wall_clock import WHY_NO_WALL_CLOCK, WallClock
-from tests.tools.nodes import Processes
+from tests.tools.nodes import ProcessCluster
 from tests.tools.ports import free_port
 from tests.tools.processes import DEADLINE, until
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
-    from tests.tools.nodes import Answer, Node
+    from tests.tools.nodes import Answer, NodeProcess
 
     from .wires import Direction
 
@@ -36,12 +36,12 @@ def _merged(first: Mapping[str, str], second: Mapping[str, str]) -> dict[str, st
     return {**first, **second, "LD_PRELOAD": ":".join(libraries)}
 
 
-def gate_of(node: Node) -> str:
+def gate_of(node: NodeProcess) -> str:
     """Return the Raft address that a node advertises."""
     return node.options[node.options.index("--radv") + 1]
 
 
-class Cluster(Processes):
+class FaultyCluster(ProcessCluster):
     """
     Nodes behind gates, each with its own disk and clock where possible.
 
@@ -79,7 +79,7 @@ class Cluster(Processes):
         self._options = options
         self._taken: set[str] = set()
 
-    def prepare(self, name: str, folder: str | None = None, **more: Any) -> Node:
+    def prepare(self, name: str, folder: str | None = None, **more: Any) -> NodeProcess:
         node = super().prepare(name, folder, **more)
         node.options = (*node.options, *self._options, *self._open_gate(node))
         if self._has_disks:
@@ -93,7 +93,7 @@ class Cluster(Processes):
             node.environment = _merged(node.environment, delay.environment)
         return node
 
-    def _open_gate(self, node: Node) -> tuple[str, str]:
+    def _open_gate(self, node: NodeProcess) -> tuple[str, str]:
         """Open a gate to a node, and return the option that advertises it."""
         return "--radv", f"127.0.0.1:{self.wires.gate(node.id, node.raft_port)}"
 
@@ -110,15 +110,15 @@ class Cluster(Processes):
     def names(self) -> list[str]:
         return [node.id for node in self.nodes]
 
-    def leader(self) -> Node | None:
+    def leader(self) -> NodeProcess | None:
         """Return an available node that believes it is the leader."""
         leading = [node for node in self._free() if node.leads()]
         return leading[-1] if leading else None
 
     @contextmanager
     def taking(
-        self, rng: Random, most: int = 1, *, only: Node | None = None
-    ) -> Iterator[list[Node]]:
+        self, rng: Random, most: int = 1, *, only: NodeProcess | None = None
+    ) -> Iterator[list[NodeProcess]]:
         """
         Reserve some nodes that no other fault is using, if there are any.
 
@@ -136,7 +136,7 @@ class Cluster(Processes):
         finally:
             self._taken.difference_update(node.id for node in taken)
 
-    def _free(self) -> list[Node]:
+    def _free(self) -> list[NodeProcess]:
         return [
             node
             for node in self.nodes
@@ -157,7 +157,7 @@ class Cluster(Processes):
 
     # Actions on a node.
 
-    def wipe(self, node: Node) -> None:
+    def wipe(self, node: NodeProcess) -> None:
         """Delete all data of a stopped node."""
         data = self.disks[node.id].path if node.id in self.disks else node.data_dir
         for path in data.iterdir():
@@ -166,19 +166,19 @@ class Cluster(Processes):
             else:
                 path.unlink()
 
-    def move(self, node: Node) -> None:
+    def move(self, node: NodeProcess) -> None:
         """Give a stopped node new addresses. The gate to its old port stays open."""
         node.http_port, node.raft_port = free_port(), free_port()
         at = node.options.index("--radv")
         before, after = node.options[:at], node.options[at + 2 :]
         node.options = (*before, *self._open_gate(node), *after)
 
-    def await_answer(self, node: Node) -> None:
+    def await_answer(self, node: NodeProcess) -> None:
         """Wait until a newly launched node responds."""
         until(lambda: node.answers() or not node.is_running, f"{node.id} is up")
         assert node.is_running, f"{node.id} has exited: {node.log[-2000:]}"
 
-    def add(self, node: Node) -> Answer | None:
+    def add(self, node: NodeProcess) -> Answer | None:
         """Ask the leader to add a node with its current addresses."""
         leader = self.leader()
         if leader is None:
@@ -186,7 +186,7 @@ class Cluster(Processes):
         body = {"id": node.id, "addr": gate_of(node), "http": node.http}
         return leader.ask("POST", "/join", body)
 
-    def try_remove(self, node: Node) -> bool:
+    def try_remove(self, node: NodeProcess) -> bool:
         """Remove a node; return whether the leader confirms that it is gone."""
         if (leader := self.leader()) is None:
             return False
@@ -207,7 +207,7 @@ class Cluster(Processes):
         for delay in self.sync_delays.values():
             delay.clear()
 
-        def is_voter(node: Node) -> bool:
+        def is_voter(node: NodeProcess) -> bool:
             # A node whose disk was full may take seconds to exit.
             for each in self.nodes:
                 if not each.is_running:

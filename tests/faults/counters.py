@@ -20,13 +20,13 @@ from tests.tools.processes import DEADLINE, until
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 
 class Counters:
     """A context manager that runs several clients in threads, and checks them."""
 
-    def __init__(self, nodes: Sequence[Node], number: int = 6) -> None:
+    def __init__(self, nodes: Sequence[NodeProcess], number: int = 6) -> None:
         self._addresses = [node.http for node in nodes]
         self._stopping = Event()
         #: For each key, the indexes at which the values 1, 2, 3 and so on were written.

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from tests.tools.etcd_json import Message
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 #: Seconds that clients wait for a response. The impatient ones leave many outcomes
 #: unknown, and soon move on from a paused node.
@@ -44,7 +44,9 @@ _READS = ("kv/range", "lease/timetolive")
 class EtcdClients:
     """A context manager that runs several clients in threads."""
 
-    def __init__(self, nodes: Sequence[Node], seed: int, number: int = 9) -> None:
+    def __init__(
+        self, nodes: Sequence[NodeProcess], seed: int, number: int = 9
+    ) -> None:
         self.history: list[Call] = []
         #: Responses that no client may get, and exceptions in the threads.
         self.impossible: list[str] = []
@@ -130,7 +132,7 @@ def _without_headers(content: Any) -> Any:
     return content
 
 
-def watch_events(node: Node, first: int, last: int) -> dict[int, list[Message]]:
+def watch_events(node: NodeProcess, first: int, last: int) -> dict[int, list[Message]]:
     """Return the events of all keys by revision; ``first`` and ``last`` have some."""
     creation = {"key": "\0", "range_end": "\0", "start_revision": first}
     body = json.dumps(encoded({"create_request": creation}))
@@ -156,7 +158,7 @@ class _Client:
     def __init__(
         self,
         number: int,
-        nodes: Sequence[Node],
+        nodes: Sequence[NodeProcess],
         seed: int,
         history: list[Call],
         leases: list[int],

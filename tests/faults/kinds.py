@@ -22,19 +22,21 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from random import Random
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
-    from .cluster import Cluster
+    from .cluster import FaultyCluster
     from .wires import Condition, Direction
 
-    Kind: TypeAlias = Callable[[Cluster, Random], AbstractContextManager[None]]
+    Kind: TypeAlias = Callable[[FaultyCluster, Random], AbstractContextManager[None]]
 
 #: How many seconds to wait at most for a node with a hung disk to stall.
 _STALL_SECONDS = 8.0
 
 
 @contextmanager
-def killed(cluster: Cluster, rng: Random, only: Node | None = None) -> Iterator[None]:
+def killed(
+    cluster: FaultyCluster, rng: Random, only: NodeProcess | None = None
+) -> Iterator[None]:
     """Kill -9 one node, sometimes several or all at once, or ``only`` a given one."""
     most = len(cluster.nodes) if rng.random() < 0.3 else 1
     with cluster.taking(rng, most, only=only) as nodes:
@@ -50,7 +52,7 @@ def killed(cluster: Cluster, rng: Random, only: Node | None = None) -> Iterator[
 
 
 @contextmanager
-def frozen(cluster: Cluster, rng: Random) -> Iterator[None]:
+def frozen(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """Suspend nodes for a while, without their knowledge (SIGSTOP)."""
     with ExitStack() as still:
         nodes = still.enter_context(cluster.taking(rng, 2))
@@ -60,7 +62,7 @@ def frozen(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 
 @contextmanager
-def parted(cluster: Cluster, rng: Random) -> Iterator[None]:
+def parted(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """Partition the nodes into two sides that cannot reach each other."""
     names = cluster.names
     rng.shuffle(names)
@@ -76,7 +78,7 @@ def parted(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 
 def cut_off(
-    cluster: Cluster, side: set[str], condition: Condition
+    cluster: FaultyCluster, side: set[str], condition: Condition
 ) -> AbstractContextManager[None]:
     """Apply a condition to all links between the named nodes and the others."""
     ways = [way for way in cluster.pairs() if (way[0] in side) != (way[1] in side)]
@@ -84,7 +86,7 @@ def cut_off(
 
 
 @contextmanager
-def one_way(cluster: Cluster, rng: Random) -> Iterator[None]:
+def one_way(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """Block links in one direction only."""
     ways = cluster.pairs()
     leader = cluster.leader()
@@ -99,7 +101,7 @@ def one_way(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 
 @contextmanager
-def bridged(cluster: Cluster, rng: Random) -> Iterator[None]:
+def bridged(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """
     Connect each node only to its neighbours. With three nodes, one is a bridge that
     forms a majority with either of the others (openraft 2080).
@@ -120,7 +122,7 @@ def bridged(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 
 @contextmanager
-def slowed(cluster: Cluster, rng: Random) -> Iterator[None]:
+def slowed(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """Add latency to links, sometimes more than the election timeout."""
     ways = cluster.pairs()
     ways = rng.sample(ways, rng.randint(1, len(ways)))
@@ -129,7 +131,7 @@ def slowed(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 
 @contextmanager
-def throttled(cluster: Cluster, rng: Random) -> Iterator[None]:
+def throttled(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """Limit the bandwidth of some links, sometimes to less than the clients need."""
     ways = cluster.pairs()
     ways = rng.sample(ways, rng.randint(1, len(ways)))
@@ -139,14 +141,14 @@ def throttled(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 
 @contextmanager
-def torn(cluster: Cluster, rng: Random) -> Iterator[None]:
+def torn(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """Repeatedly break connections in the middle of a frame."""
     with _condition(cluster, cluster.pairs(), Torn(rng.choice([3, 20, 100]))):
         yield
 
 
 @contextmanager
-def filled(cluster: Cluster, rng: Random) -> Iterator[None]:
+def filled(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """Fill a node's disk, so that it exits, and restart it once there is space."""
     with cluster.taking(rng) as nodes:
         before = {node.id: len(node.log) for node in nodes}
@@ -164,7 +166,7 @@ def filled(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 
 @contextmanager
-def slow_disk(cluster: Cluster, rng: Random) -> Iterator[None]:
+def slow_disk(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """Delay every sync of one node, sometimes of several or all."""
     most = len(cluster.nodes) if rng.random() < 0.5 else 1
     with cluster.taking(rng, most) as nodes:
@@ -176,7 +178,7 @@ def slow_disk(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 
 @contextmanager
-def hung_disk(cluster: Cluster, rng: Random) -> Iterator[None]:
+def hung_disk(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """
     Hang the disk of the leader or of a follower, often until the node has stalled.
 
@@ -200,13 +202,13 @@ def hung_disk(cluster: Cluster, rng: Random) -> Iterator[None]:
                 cluster.await_answer(node)
 
 
-def is_stalled(node: Node) -> bool:
+def is_stalled(node: NodeProcess) -> bool:
     """Return whether a node fails its health check, as it does when its disk hangs."""
     return node.ask("GET", "/healthz").status == 503
 
 
 @contextmanager
-def jumped(cluster: Cluster, rng: Random) -> Iterator[None]:
+def jumped(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """Make each wall clock jump by hours, and then back."""
     for clock in cluster.clocks.values():
         clock.jump(rng.choice([-48, -2, -1, 1, 2, 48]))
@@ -217,7 +219,7 @@ def jumped(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 
 @contextmanager
-def removed(cluster: Cluster, rng: Random) -> Iterator[None]:
+def removed(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """Remove a node, and add it again with or without its data."""
     with cluster.taking(rng) as nodes:
         [leaving] = nodes or [None]
@@ -247,7 +249,7 @@ def removed(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 
 @contextmanager
-def restarted(cluster: Cluster, rng: Random) -> Iterator[None]:
+def restarted(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """Restart the nodes one after the other."""
     yield
     for node in rng.sample(cluster.nodes, len(cluster.nodes)):
@@ -260,7 +262,7 @@ def restarted(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 
 @contextmanager
-def handed_over(cluster: Cluster, rng: Random) -> Iterator[None]:
+def handed_over(cluster: FaultyCluster, rng: Random) -> Iterator[None]:
     """Ask the leader to transfer its leadership."""
     leader = cluster.leader()
     if leader is not None:
@@ -272,7 +274,7 @@ def handed_over(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 @contextmanager
 def _condition(
-    cluster: Cluster, ways: list[Direction], condition: Condition
+    cluster: FaultyCluster, ways: list[Direction], condition: Condition
 ) -> Iterator[None]:
     cluster.wires.set(ways, condition)
     yield

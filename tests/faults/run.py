@@ -21,14 +21,14 @@ from tests.tools.nodes import Connection, until_caught_up
 from tests.tools.processes import DEADLINE
 
 from .clients import Clients
-from .cluster import Cluster
+from .cluster import FaultyCluster
 from .kinds import KINDS, NEED_SYNC_DELAY
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
     from .etcd_clients import EtcdClients
 
@@ -82,7 +82,7 @@ def run_plan(plan: Plan, directory: Path) -> Report:
 
     :raises AssertionError: if any check fails.
     """
-    cluster = Cluster(
+    cluster = FaultyCluster(
         directory,
         plan.seed,
         disks="filled" in plan.kinds,
@@ -115,7 +115,7 @@ def run_plan(plan: Plan, directory: Path) -> Report:
 
 
 def inject_faults(
-    plan: Plan, cluster: Cluster, clients: Clients | EtcdClients
+    plan: Plan, cluster: FaultyCluster, clients: Clients | EtcdClients
 ) -> list[str]:
     """Inject faults until the time is up, and return their names."""
     rng = Random(plan.seed)
@@ -132,7 +132,7 @@ def inject_faults(
     return faults
 
 
-def judge(clients: Clients, nodes: Sequence[Node]) -> dict[str, str]:
+def judge(clients: Clients, nodes: Sequence[NodeProcess]) -> dict[str, str]:
     """
     Check that the nodes converge and that all responses were truthful. Return all keys
     and values.
@@ -169,7 +169,7 @@ def verdict(clients: Clients, found: dict[str, str]) -> None:
     assert violation is None, str(violation)
 
 
-def check_log(node: Node) -> None:
+def check_log(node: NodeProcess) -> None:
     """Check that a node has logged no unexpected error."""
     log = node.log
     at = log.find("Traceback")

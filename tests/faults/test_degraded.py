@@ -14,7 +14,7 @@ from tests.tools.nodes import leader_among, until_caught_up, write
 from tests.tools.processes import DEADLINE, until
 from tests.tools.seeds import SEED
 
-from .cluster import Cluster
+from .cluster import FaultyCluster
 from .disks import WHY_NO_SYNC_DELAY
 from .kinds import is_stalled
 from .wires import Throttled
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 pytestmark = [
     pytest.mark.release,
@@ -35,8 +35,8 @@ ATTEMPTS = 5
 
 
 @pytest.fixture(scope="module")
-def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path_factory.mktemp("degraded"), SEED, sync_delays=True)
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FaultyCluster]:
+    cluster = FaultyCluster(tmp_path_factory.mktemp("degraded"), SEED, sync_delays=True)
     try:
         cluster.cluster(3)
         yield cluster
@@ -45,7 +45,7 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
 
 
 @pytest.fixture
-def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
+def cluster(shared_cluster: FaultyCluster) -> Iterator[FaultyCluster]:
     """Provide three healthy nodes, and check that they recover after the test."""
     nodes = shared_cluster.nodes
     until_caught_up(nodes)
@@ -66,23 +66,23 @@ def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
         assert "Traceback" not in node.log[offsets[node.id] :]
 
 
-def by_role(cluster: Cluster) -> list[Node]:
+def by_role(cluster: FaultyCluster) -> list[NodeProcess]:
     """Return the leader, followed by the other nodes."""
     leader = leader_among(cluster.nodes)
     return [leader, *(node for node in cluster.nodes if node is not leader)]
 
 
-def is_fully_connected(node: Node) -> bool:
+def is_fully_connected(node: NodeProcess) -> bool:
     metrics = node.ask("GET", "/metrics").body.decode()
     # The cluster has three nodes, so each has two peers.
     return len(re.findall(r"^hraftd_peer_linked{.*} 1", metrics, re.MULTILINE)) == 2
 
 
-def terms(cluster: Cluster) -> list[int]:
+def terms(cluster: FaultyCluster) -> list[int]:
     return [node.status()["term"] for node in cluster.nodes]
 
 
-def without_election(cluster: Cluster, scenario: Callable[[int], None]) -> None:
+def without_election(cluster: FaultyCluster, scenario: Callable[[int], None]) -> None:
     """
     Run a scenario, and check that it causes no election.
 
@@ -104,20 +104,20 @@ def without_election(cluster: Cluster, scenario: Callable[[int], None]) -> None:
     pytest.fail(f"there was an election in each of {ATTEMPTS} attempts")
 
 
-def failures_tolerated(leader: Node) -> int | None:
+def failures_tolerated(leader: NodeProcess) -> int | None:
     return leader.status().get("failures_tolerated")
 
 
-def slow_parts(node: Node) -> set[tuple[str, str]]:
+def slow_parts(node: NodeProcess) -> set[tuple[str, str]]:
     """Return the disks and links that a node reports as slow, with their owners."""
     return {(slow["part"], slow["id"]) for slow in node.status()["slow"]}
 
 
-def has_watcher(node: Node) -> bool:
+def has_watcher(node: NodeProcess) -> bool:
     return b"\nhraftd_watchers 1" in node.ask("GET", "/metrics").body
 
 
-def hang_disk(cluster: Cluster, node: Node, leader: Node) -> None:
+def hang_disk(cluster: FaultyCluster, node: NodeProcess, leader: NodeProcess) -> None:
     """Hang a node's disk in the middle of a write, which succeeds all the same."""
     delay = cluster.sync_delays[node.id]
     before = delay.count
@@ -127,7 +127,9 @@ def hang_disk(cluster: Cluster, node: Node, leader: Node) -> None:
     until(lambda: delay.count > before, f"a sync of {node.id} hangs")
 
 
-def test_leader_with_hung_disk_is_replaced_and_can_be_stopped(cluster: Cluster) -> None:
+def test_leader_with_hung_disk_is_replaced_and_can_be_stopped(
+    cluster: FaultyCluster,
+) -> None:
     leader, *followers = by_role(cluster)
     hang_disk(cluster, leader, leader)
     write(followers, after="takeover")
@@ -137,7 +139,7 @@ def test_leader_with_hung_disk_is_replaced_and_can_be_stopped(cluster: Cluster) 
 
 
 def test_leader_with_hung_disk_transfers_leadership_on_request(
-    cluster: Cluster,
+    cluster: FaultyCluster,
 ) -> None:
     def transfer() -> bool:
         leader, *followers = by_role(cluster)
@@ -157,7 +159,7 @@ def test_leader_with_hung_disk_transfers_leadership_on_request(
 
 
 @pytest.mark.parametrize("slow_nodes", [1, 3], ids=["leader", "all"])
-def test_slow_disks_cause_no_election(cluster: Cluster, slow_nodes: int) -> None:
+def test_slow_disks_cause_no_election(cluster: FaultyCluster, slow_nodes: int) -> None:
     def write_to_slow_disks(_: int) -> None:
         nodes = by_role(cluster)
         leader = nodes[0]
@@ -181,7 +183,7 @@ def test_slow_disks_cause_no_election(cluster: Cluster, slow_nodes: int) -> None
 
 
 def test_client_mirror_switches_away_from_a_follower_with_a_hung_disk(
-    cluster: Cluster,
+    cluster: FaultyCluster,
 ) -> None:
     leader, follower, other = by_role(cluster)
     write(cluster.nodes, mirrored="old")
@@ -208,7 +210,7 @@ def test_client_mirror_switches_away_from_a_follower_with_a_hung_disk(
 
 
 def test_follower_catches_up_after_its_data_directory_is_replaced_by_an_old_copy(
-    cluster: Cluster, tmp_path: Path
+    cluster: FaultyCluster, tmp_path: Path
 ) -> None:
     def roll_back(attempt: int) -> None:
         leader, follower, _ = by_role(cluster)
@@ -235,7 +237,7 @@ def test_follower_catches_up_after_its_data_directory_is_replaced_by_an_old_copy
     without_election(cluster, roll_back)
 
 
-def test_leader_is_elected_despite_slow_disks(cluster: Cluster) -> None:
+def test_leader_is_elected_despite_slow_disks(cluster: FaultyCluster) -> None:
     leader, *followers = by_role(cluster)
     for delay in cluster.sync_delays.values():
         delay.set(0.6)
@@ -244,7 +246,7 @@ def test_leader_is_elected_despite_slow_disks(cluster: Cluster) -> None:
 
 
 def test_large_values_on_a_10_mbit_link_do_not_trigger_an_election(
-    cluster: Cluster,
+    cluster: FaultyCluster,
 ) -> None:
     def write_large_values(_: int) -> None:
         leader = leader_among(cluster.nodes)
@@ -261,7 +263,7 @@ def test_large_values_on_a_10_mbit_link_do_not_trigger_an_election(
     leader_among(cluster.nodes).ask("DELETE", "/key/large")
 
 
-def test_follower_catches_up_over_a_1_mbit_link(cluster: Cluster) -> None:
+def test_follower_catches_up_over_a_1_mbit_link(cluster: FaultyCluster) -> None:
     leader, follower, other = by_role(cluster)
     follower.stop()
     rng = Random(SEED)

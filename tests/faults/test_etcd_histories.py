@@ -9,27 +9,29 @@ from typing import TYPE_CHECKING
 import pytest
 from attrs import evolve
 
+from tests.faults.durations import SECONDS
 from tests.tools.etcd_json import prefix
 from tests.tools.nodes import Connection
 from tests.tools.processes import until
 from tests.tools.seeds import SEED
 
-from .cluster import Cluster
+from .cluster import FaultyCluster
 from .etcd_clients import EtcdClients, record, watch_events
 from .etcd_model import ANCHORS, NO_LEASE, Call, Summary, ViolationError, check
 from .run import Plan, check_log, inject_faults
-from .test_runs import SECONDS
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from tests.tools.etcd_json import Message
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 pytestmark = pytest.mark.release
 
 
-def until_answered(node: Node, method: str, request: Message, to: list[Call]) -> Call:
+def until_answered(
+    node: NodeProcess, method: str, request: Message, to: list[Call]
+) -> Call:
     """Repeat a request until it has a response, and add all attempts to a history."""
 
     def attempt() -> Call | None:
@@ -50,7 +52,9 @@ def test_history_is_linearizable_despite_kills_and_pauses(tmp_path: Path) -> Non
     print(f"the logs of the nodes are in {tmp_path}")
     plan = Plan(SEED, ["killed", "frozen"], seconds=5 * SECONDS)
     # After a restart from a snapshot, a watch could not begin at the first revision.
-    cluster = Cluster(tmp_path, plan.seed, options=("--snapshot-threshold", "1000000"))
+    cluster = FaultyCluster(
+        tmp_path, plan.seed, options=("--snapshot-threshold", "1000000")
+    )
     with ExitStack() as ending:
         ending.callback(cluster.end)
         nodes = cluster.cluster(plan.nodes)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.faults.durations import SECONDS
 from tests.tools.seeds import SEED
 
 from .kinds import KINDS, why_not
@@ -16,7 +16,6 @@ from .run import Plan, run_plan
 if TYPE_CHECKING:
     from pathlib import Path
 
-SECONDS = float(os.environ.get("HRAFTD_FAULTS_SECONDS") or 4)
 
 #: The fault kinds and the number of nodes for each run.
 RUNS = {

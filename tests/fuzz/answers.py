@@ -30,7 +30,7 @@ from tests.peers import (
     response_for,
     vote,
 )
-from tests.peers.test_client_commands import REQUESTS, outcome_for
+from tests.peers.callers import REQUESTS, outcome_for
 
 from .frames import frame_of
 from .mutation import mutated, nonsense, pieces

@@ -36,8 +36,8 @@ from hraftd.peers.client_commands import (
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import Entry, NoOp
-from tests.kv.test_codec import EXAMPLES as COMMANDS
-from tests.kv.test_codec import in_lines
+from tests.kv.commands import EXAMPLES as COMMANDS
+from tests.kv.commands import in_lines
 
 from .mutation import mutated, nonsense
 from .watching import attempt

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from tests.web import test_fast_path_equivalence
+from tests.web.wires import BODIES as USUAL_BODIES
+from tests.web.wires import HEADERS as USUAL_HEADERS
 
 from .mutation import mutated, nonsense
 
@@ -33,9 +34,9 @@ PIECES = [
     *(b"?level=weak", b"&level=none", b"?freshness=1s", b"?forward", b"&forward=0"),
 ]
 
-#: Extends the headers in :mod:`tests.web.test_fast_path_equivalence`.
+#: Extends the headers in :mod:`tests.web.wires`.
 HEADERS = [
-    *test_fast_path_equivalence.HEADERS,
+    *USUAL_HEADERS,
     *(b"Content-Type: application/x-www-form-urlencoded", b"Host: \xff\x00"),
     *(b"Cookie: a=b; =; ;", b'If-Match: "3", W/"4"', b"If-Match: 3", b"If-Match: "),
     *(b'If-None-Match: "1", "2", "3"', b'If-Match: "99999999999999999999"'),
@@ -45,7 +46,7 @@ HEADERS = [
 ]
 
 BODIES = [
-    *test_fast_path_equivalence.BODIES,
+    *USUAL_BODIES,
     *(b'{"id": "node0", "addr": "localhost:12000"}', b'{"id": "x", "addr": "x:1"}'),
     *(b'{"id": "x", "addr": "x:1", "voter": true}', b'{"id": "node1", "voter": 1}'),
     *(b"raw value", b"\xff\xfe", b"null", b"1e999"),

@@ -9,7 +9,7 @@ from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Snapshot
 from tests.web import ScriptedServer
-from tests.web.test_refusals import REFUSED, UNANSWERED
+from tests.web.refusals import REFUSED, UNANSWERED
 
 if TYPE_CHECKING:
     from random import Random

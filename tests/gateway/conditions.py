@@ -26,7 +26,7 @@ from hraftd.web.site import HttpSite
 from tests.etcd_api.grpc import Client, framed
 from tests.replicated.tally import Tally
 from tests.tools.grpc_codes import Code
-from tests.tools.servers import Group, member
+from tests.tools.servers import ServerGroup, member
 from tests.web import connect
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class Outcome(NamedTuple):
     status: int = 200
 
 
-class Node:
+class NodeInCondition:
     """One node of a cluster of three, which ``a`` leads, with a replicated class."""
 
     def __init__(self, name: str, *, has_fast_paths: bool) -> None:
@@ -67,8 +67,8 @@ class Node:
     def server(self) -> RaftServer:
         return self.group.servers[self.name]
 
-    def _new_group(self) -> Group:
-        self.group = group = Group()
+    def _new_group(self) -> ServerGroup:
+        self.group = group = ServerGroup()
         tuning = evolve(group.cluster.tuning, shortcuts=self._has_fast_paths)
         group.cluster.tuning, self.clock = tuning, group.clock
         return group

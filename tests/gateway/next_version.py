@@ -41,8 +41,8 @@ from hraftd.kv.store import KeyValueStore
 from hraftd.web.openapi.schemas import SCHEMAS
 from hraftd.web.parsing.transactions import format_result, transaction
 from hraftd.web.responses import Refusal
-from tests.gateway.test_batching import put
-from tests.gateway.test_version_gate import GatedCluster
+from tests.gateway.batching import put
+from tests.gateway.versions import GatedCluster
 from tests.kv.stores import restored, stores_nothing
 
 

@@ -12,11 +12,10 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from hraftd.kv.accounts import Account, Accounts, RangeGrant
-from hraftd.kv.commands import SetAccounts
+from hraftd.kv.accounts import Accounts
 from hraftd.web.access.etcd_users import UserDirectory
-from tests.gateway.conditions import Node, Outcome
-from tests.gateway.test_availability import CONDITIONS, ask, rows
+from tests.gateway.conditions import NodeInCondition, Outcome
+from tests.gateway.request_table import ACCOUNTS, CONDITIONS, ask, rows, store
 
 pytestmark = pytest.mark.medium
 
@@ -63,18 +62,6 @@ LEAST_USER = {
     """,
 }
 
-ACCOUNTS = Accounts(
-    revision=3,
-    is_enabled=True,
-    is_announced=True,
-    token_key=b"key",
-    users={
-        "known": Account(None),
-        "writer": Account(None, ["all"]),
-        "root": Account(None, ["root"]),
-    },
-    roles={"all": [RangeGrant(b"\0", b"\0", "READWRITE")]},
-)
 
 #: These come last, since they would disturb the other requests.
 _LAST = "POST /restore", "POST /v3/auth/tokens/revoke", "POST /v3/auth/disable"
@@ -101,14 +88,6 @@ def is_denied(outcome: Outcome | None) -> bool:
     return outcome.status in (401, 403, 1007, 1016) or bool(is_named)
 
 
-def store(node: Node, accounts: Accounts) -> None:
-    [leader] = (it for it in node.group.servers.values() if it.leads)
-    gateway = node.group.machines[leader.server_id].running.gateway
-    written = gateway.write(SetAccounts(accounts))
-    node.group.ticks(8)
-    assert written.result.result
-
-
 def test_every_request_has_a_least_user() -> None:
     assert {least_user(request) for request, _ in rows()} == set(USERS)
 
@@ -119,7 +98,7 @@ def test_every_request_has_a_least_user() -> None:
 def test_user_may_make_exactly_the_listed_requests(
     user: str, name: str, has_fast_paths: bool
 ) -> None:
-    node = Node(name, has_fast_paths=has_fast_paths)
+    node = NodeInCondition(name, has_fast_paths=has_fast_paths)
     # Whatever the fast paths remember must not outlast the open cluster.
     ask(node, "/key|/kv/(range|put|txn)")
     store(node, Accounts(revision=2))
@@ -144,7 +123,7 @@ def test_user_may_make_exactly_the_listed_requests(
 def test_node_in_any_condition_serves_no_key_to_a_stranger(condition: str) -> None:
     """If the others can go on without the node, it misses the enabling."""
     name, cause, _ = CONDITIONS[condition]
-    node = Node(name, has_fast_paths=True)
+    node = NodeInCondition(name, has_fast_paths=True)
     ask(node, "/key|/kv/(range|put|txn)")
     store(node, Accounts(revision=2))
     if name == "a":
@@ -165,7 +144,7 @@ def test_node_in_any_condition_serves_no_key_to_a_stranger(condition: str) -> No
 def test_node_that_has_missed_a_revocation_serves_no_key(condition: str) -> None:
     """The connection is already open, so its calls may take shortcuts."""
     name, cause, _ = CONDITIONS[condition]
-    node = Node(name, has_fast_paths=True)
+    node = NodeInCondition(name, has_fast_paths=True)
     store(node, Accounts(revision=2))
     store(node, ACCOUNTS)
     node.token = UserDirectory(ACCOUNTS).token_of("writer").decode()
@@ -178,7 +157,7 @@ def test_node_that_has_missed_a_revocation_serves_no_key(condition: str) -> None
 
 def test_refused_backup_says_that_the_users_need_a_leader() -> None:
     name, cause, _ = CONDITIONS["cut off"]
-    node = Node(name, has_fast_paths=True)
+    node = NodeInCondition(name, has_fast_paths=True)
     store(node, Accounts(revision=2))
     store(node, ACCOUNTS)
     node.token = UserDirectory(ACCOUNTS).token_of("root").decode()

@@ -26,7 +26,7 @@ from hraftd.replicated.remote.queries import RemoteInterface
 from hraftd.server.identity.cluster_ids import ClusterId
 from hraftd.server.requests.refusals import Refusal
 from tests.replicated.tally import Tally
-from tests.replicated.virtual import VirtualCluster
+from tests.replicated.virtual import VirtualMembers
 from tests.tools.seeds import SEED
 from tests.web import OneNode
 
@@ -47,7 +47,7 @@ class Attempts:
     """A cluster, and the attempts that reach it. Subclasses say what an attempt is."""
 
     def __init__(self, names="abc", tuning=SMALL_TABLES):
-        self.cluster = VirtualCluster(Tally, names, trailing=0, tuning=tuning)
+        self.cluster = VirtualMembers(Tally, names, trailing=0, tuning=tuning)
         self._fillers = 0
 
     def index(self, member):

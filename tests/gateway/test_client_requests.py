@@ -33,7 +33,7 @@ from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Server, Suffrage
 from hraftd.raft.errors import NotLeader
 from hraftd.server.requests.refusals import Refusal
-from tests.tools.servers import Group, member
+from tests.tools.servers import ServerGroup, member
 from tests.tools.timers import assert_quiet
 from tests.web import LEADER, OTHER, OneNode, ScriptedServer
 
@@ -359,7 +359,7 @@ class ClusterTests(SynchronousTestCase):
     """Tests against three real servers: a leader and two followers."""
 
     def setUp(self) -> None:
-        self.group = Group()
+        self.group = ServerGroup()
         self.leader = self.group.first("a")
         for server_id in "bc":
             self.group.join(server_id)

@@ -6,7 +6,6 @@ from random import Random
 
 import msgspec
 import pytest
-from twisted.python.failure import Failure
 
 from hraftd.common.causes import Cause
 from hraftd.common.releases import PeerVersion
@@ -19,20 +18,11 @@ from hraftd.interfaces import ClientRequest, CommandList
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Timestamped
 from hraftd.kv.etcd.commands import EtcdCommand, Evaluated
-from hraftd.kv.etcd.requests import Compare, Operation, Put, Range, Txn
+from hraftd.kv.etcd.requests import Put
 from hraftd.raft.errors import NotLeader
-from tests.gateway.test_leader_changes import (
-    SOON,
-    cluster,
-    freeze,
-    gateway,
-    outcome,
-    wake,
-)
+from tests.gateway.batching import PUTS, create_or_read, indexes, outcomes, submit
+from tests.gateway.leader_changes import SOON, cluster, freeze, gateway, outcome, wake
 from tests.tools.seeds import SEED
-
-KEYS = [b"first", b"second", b"third"]
-PUTS = [Put(key, b"v") for key in KEYS]
 
 
 def unshared(group, name):
@@ -44,32 +34,11 @@ def unshared(group, name):
     )
 
 
-def submit(at, requests):
-    return [at.write_etcd(EtcdCommand.of(it), OnFollower.FORWARD) for it in requests]
-
-
-def outcomes(group, writes):
-    group.until(lambda: all(write.is_done for write in writes), 1000)
-    found = [write.outcome for write in writes]
-    return [it.value if isinstance(it, Failure) else it for it in found]
-
-
 def receive_list(group, requests, leader="a"):
     """Return the outcomes of a list, as an older follower would send it."""
     commands = [encode_command(Timestamped(0, EtcdCommand.of(it))) for it in requests]
     served = group.servers[leader].serve(CommandList(tuple(commands)))
     return outcome(group, served, SOON)
-
-
-def indexes(group, keys=KEYS):
-    """Return the index at which ``b`` has stored each key."""
-    found = [group.stores["b"].stored(f"etcd/key/{key.decode()}") for key in keys]
-    return [it and it[0] for it in found]
-
-
-def create_or_read(key):
-    put, read = Operation(request_put=Put(key, b"v")), Operation(Range(key))
-    return Txn([Compare(key)], [put], [read])
 
 
 def test_writes_beside_an_older_member_go_alone_and_keep_their_order() -> None:

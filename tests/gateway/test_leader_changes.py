@@ -2,26 +2,29 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
-from twisted.python.failure import Failure
 
-from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import STARTUP_SECONDS, Consistency, ReadLevel
 from hraftd.gateway.writes.outcomes import Written
 from hraftd.interfaces import ClientRequest
-from hraftd.kv.commands import Set
 from hraftd.raft.messages import TimeoutNow
-from hraftd.raft.ready import RESPONSE_TICKS, Timing
+from hraftd.raft.ready import RESPONSE_TICKS
 from hraftd.server.timers import TICK
-from tests.tools.servers import Group
+from tests.gateway.leader_changes import (
+    SET,
+    SOON,
+    cluster,
+    freeze,
+    gateway,
+    outcome,
+    wake,
+)
 
 if TYPE_CHECKING:
-    from twisted.internet.defer import Deferred
+    from tests.tools.servers import ServerGroup
 
-SET = Set((("foo", "bar"),))
 
 #: The term after one transfer. The founder leads term 2.
 NEXT_TERM = 3
@@ -29,47 +32,8 @@ NEXT_TERM = 3
 #: An election timeout of five seconds.
 LONG = 200
 
-#: Enough ticks to notice that a server does not respond.
-SOON = RESPONSE_TICKS + 3
 
-
-def cluster(election_timeout: int = 20) -> Group:
-    """Return the leader ``a`` and the followers ``b`` and ``c``."""
-    group = Group(timing=Timing(election_timeout=election_timeout))
-    group.first("a")
-    for server_id in "bc":
-        group.join(server_id)
-    group.ticks(8)
-    return group
-
-
-def gateway(group: Group, server_id: str) -> Gateway:
-    return Gateway(
-        group.servers[server_id],
-        group.stores[server_id],
-        group.clock,
-        on_follower=OnFollower.FORWARD,
-    )
-
-
-def freeze(group: Group, server_id: str) -> None:
-    group.world.pause(group.machines[server_id].running.process)
-
-
-def wake(group: Group, server_id: str) -> None:
-    group.world.resume(group.machines[server_id].running.process, timers_first=True)
-
-
-def outcome(group: Group, pending: Deferred[Any], ticks: int) -> Any:
-    """Return the result or the error, which must arrive within ``ticks``."""
-    outcomes: list[Any] = []
-    pending.addBoth(outcomes.append)
-    group.until(lambda: bool(outcomes), ticks)
-    [result] = outcomes
-    return result.value if isinstance(result, Failure) else result
-
-
-def until_replaced(group: Group) -> None:
+def until_replaced(group: ServerGroup) -> None:
     followers = [group.servers[server_id].consensus for server_id in "bc"]
     group.until(lambda: all(core.leader_id in ("b", "c") for core in followers))
 

@@ -14,7 +14,7 @@ from hraftd.kv.commands import BackupChunk, Delete, JournalEntry, Set, Transacti
 from hraftd.kv.conditions import Absent, Exists
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import refusal_of
-from tests.gateway.test_batching import Cluster, put
+from tests.gateway.batching import BatchingTestCase, put
 from tests.tools.servers import set_command
 
 QUOTA = 100_000
@@ -30,7 +30,7 @@ def move(source: str, target: str) -> Transaction:
     return Transaction((Exists(source),), (Delete(source), put(target, VALUE)))
 
 
-class QuotaTests(Cluster):
+class QuotaTests(BatchingTestCase):
     quota = QUOTA
 
     def serve(self, name: str) -> Gateway:

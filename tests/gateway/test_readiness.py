@@ -14,7 +14,7 @@ from hraftd.interfaces import ReadIndex, StorageError
 from hraftd.server import applying
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
-from tests.tools.servers import Group, member, set_command
+from tests.tools.servers import ServerGroup, member, set_command
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -28,7 +28,7 @@ class ReadinessTests(SynchronousTestCase):
     """The readiness and liveness that real servers report."""
 
     def setUp(self) -> None:
-        self.group = Group()
+        self.group = ServerGroup()
         self.leader = self.group.first("node0")
 
     def readiness(self, server: RaftServer) -> Readiness:

@@ -14,7 +14,7 @@ from hraftd.gateway.reads import Consistency, ReadBatcher, ReadLevel
 from hraftd.interfaces import ReadIndex
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
-from tests.tools.servers import Group
+from tests.tools.servers import ServerGroup
 
 
 @define
@@ -152,7 +152,7 @@ class ReadBatcherTests(SynchronousTestCase):
 
 class FollowerTests(SynchronousTestCase):
     def test_concurrent_reads_send_one_request_to_the_leader(self) -> None:
-        group = Group()
+        group = ServerGroup()
         group.first("a")
         follower = group.join("b")
         group.ticks(5)

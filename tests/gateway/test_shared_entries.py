@@ -9,14 +9,8 @@ from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.kv.commands import ETCD_BATCH_VERSION
 from hraftd.kv.etcd.requests import DeleteRange, Put
 from hraftd.server.requests.error_codes import ErrorCode
-from tests.gateway.test_forwarded_etcd_writes import (
-    PUTS,
-    create_or_read,
-    indexes,
-    outcomes,
-    submit,
-)
-from tests.gateway.test_leader_changes import SET, SOON, cluster, gateway, outcome
+from tests.gateway.batching import PUTS, create_or_read, indexes, outcomes, submit
+from tests.gateway.leader_changes import SET, SOON, cluster, gateway, outcome
 
 pytestmark = pytest.mark.parametrize("name", "ab", ids=["leader", "follower"])
 

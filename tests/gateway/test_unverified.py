@@ -18,9 +18,8 @@ from hraftd.web.access.hashing_queue import HashingQueue
 from hraftd.web.access.login_throttle import FIRST
 from hraftd.web.access.password_checks import PasswordChecks
 from tests.etcd_api.grpc import framed, message
-from tests.gateway.conditions import Node, _GrpcClient
-from tests.gateway.test_access import ACCOUNTS, store
-from tests.gateway.test_availability import CONDITIONS
+from tests.gateway.conditions import NodeInCondition, _GrpcClient
+from tests.gateway.request_table import ACCOUNTS, CONDITIONS, store
 from tests.web import connect
 
 pytestmark = pytest.mark.medium
@@ -41,10 +40,10 @@ def hash_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
-def node_in(condition: str) -> Node:
+def node_in(condition: str) -> NodeInCondition:
     """Return a node that remembers root's password, which is ``right``."""
     name, cause, _ = CONDITIONS[condition]
-    node = Node(name, has_fast_paths=True)
+    node = NodeInCondition(name, has_fast_paths=True)
     store(node, Accounts(revision=2))
     store(node, with_password(b"right", 3))
     assert by_http("GET /leader", [], node, "right").startswith(b"HTTP/1.1 200")
@@ -52,7 +51,7 @@ def node_in(condition: str) -> Node:
     return node
 
 
-def begin(node: Node, line: str, headers: list[str], body: bytes = b""):
+def begin(node: NodeInCondition, line: str, headers: list[str], body: bytes = b""):
     channel, transport = connect(node.site)
     # A real transport does not mind being resumed while it closes.
     transport.resumeProducing = lambda: None
@@ -65,7 +64,9 @@ def basic(password: str) -> str:
     return basic_authorization(f"root:{password}").decode()
 
 
-def by_http(line: str, headers: list[str], node: Node, password: str) -> bytes:
+def by_http(
+    line: str, headers: list[str], node: NodeInCondition, password: str
+) -> bytes:
     """Send a request's head, hang up soon, and return what the node has sent."""
     headers = [*headers, f"Authorization: {basic(password)}"]
     channel, transport = begin(node, line, headers)
@@ -74,7 +75,7 @@ def by_http(line: str, headers: list[str], node: Node, password: str) -> bytes:
     return re.sub(rb"Date: [^\r]*", b"", transport.value())
 
 
-def by_grpc(data: bytes, is_last: bool, node: Node, password: str) -> tuple:
+def by_grpc(data: bytes, is_last: bool, node: NodeInCondition, password: str) -> tuple:
     client = _GrpcClient(node)
     # The second call may take a shortcut.
     for _ in range(2):

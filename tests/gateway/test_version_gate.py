@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
-from hraftd.common.releases import RELEASES, PeerVersion
+from hraftd.common.releases import RELEASES
 from hraftd.errors import Overloaded
 from hraftd.gateway.backups.backup_file import BackupHeader
 from hraftd.gateway.backups.streaming import Backups
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.kv.commands import (
     BATCH_VERSION,
     NEWEST_VERSION,
@@ -23,30 +21,13 @@ from hraftd.kv.store import KeyValueStore
 from hraftd.peers.hello import WIRE_VERSION
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
-from tests.gateway.test_batching import Cluster, put
-from tests.kv.test_batches import batch
+from tests.gateway.batching import put
+from tests.gateway.versions import GatedCluster
+from tests.kv.commands import batch
 
 
 def test_each_wire_version_maps_to_a_release() -> None:
     assert list(RELEASES) == list(range(1, WIRE_VERSION + 1))
-
-
-class GatedCluster(Cluster):
-    """A cluster in which the test decides which versions the members speak."""
-
-    def setUp(self) -> None:
-        #: What each node knows of the others' wire versions.
-        self.seen = {name: dict.fromkeys("abc", BATCH_VERSION) for name in "abc"}
-        self.gates: dict[str, VersionGate] = {}
-        super().setUp()
-
-    def serve(self, name: str) -> Gateway:
-        running = self.group.machines[name].running
-        server, store = running.server, running.store
-        gate = self.gates[name] = VersionGate(
-            server, store, lambda peer: PeerVersion(self.seen[name].get(peer) or 0)
-        )
-        return Gateway(server, store, running.clock, gate=gate)
 
 
 class GateTests(GatedCluster):

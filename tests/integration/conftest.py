@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.tools.nodes import Processes, leader_among
+from tests.tools.nodes import ProcessCluster, leader_among
 
 from .releases import released
 from .secure import as_tls_admin, secure_directory
@@ -15,15 +15,15 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
     from pathlib import Path
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 __all__ = ["as_tls_admin", "released", "secure_directory"]
 
-_running: list[Processes] = []
+_running: list[ProcessCluster] = []
 
 
-def _processes(directory: Path) -> Iterator[Processes]:
-    processes = Processes(directory)
+def _processes(directory: Path) -> Iterator[ProcessCluster]:
+    processes = ProcessCluster(directory)
     _running.append(processes)
     try:
         yield processes
@@ -34,12 +34,12 @@ def _processes(directory: Path) -> Iterator[Processes]:
 
 
 @pytest.fixture
-def processes(tmp_path: Path) -> Iterator[Processes]:
+def processes(tmp_path: Path) -> Iterator[ProcessCluster]:
     yield from _processes(tmp_path)
 
 
 @pytest.fixture(scope="module")
-def _trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
+def _trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[NodeProcess]]:
     """
     Run one cluster of three for the tests of a file, as starting one takes seconds.
 
@@ -53,7 +53,7 @@ def _trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
 
 
 @pytest.fixture
-def trio(_trio: list[Node]) -> list[Node]:
+def trio(_trio: list[NodeProcess]) -> list[NodeProcess]:
     """Return the shared cluster of three, with any stopped nodes restarted."""
     for node in _trio:
         if not node.is_running:

@@ -8,12 +8,11 @@ from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING, Any
 
 from tests.etcd_api import b64
+from tests.integration.etcd_command import READY, until_logged
 from tests.tools.processes import DEADLINE, until
 
-from .test_etcd_command import READY, until_logged
-
 if TYPE_CHECKING:
-    from .test_etcd_command import Cluster
+    from tests.integration.etcd_command import EtcdCommandCluster
 
 
 def send(
@@ -57,7 +56,7 @@ def enabling(name: str, prefix: str) -> list[tuple[str, dict[str, object]]]:
 class Members:
     """The nodes ``a``, ``b`` and ``c``, once all are voters."""
 
-    def __init__(self, cluster: Cluster, **variables_of_c: str) -> None:
+    def __init__(self, cluster: EtcdCommandCluster, **variables_of_c: str) -> None:
         self.ports = cluster.client
         self.programs = {it: cluster.start(it, scheme="http") for it in "ab"}
         self.programs["c"] = cluster.start("c", scheme="http", **variables_of_c)

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 
-def start_with(node: Node, fault: str) -> None:
+def start_with(node: NodeProcess, fault: str) -> None:
     """Configure a node to run some Python code before it starts."""
     _, *arguments = node.arguments()
     node.line = [
@@ -28,7 +28,7 @@ def start_with(node: Node, fault: str) -> None:
     ]
 
 
-def log_to(node: Node, path: str) -> None:
+def log_to(node: NodeProcess, path: str) -> None:
     """Configure a node to write its standard output to a path."""
     arguments = node.arguments()
     node.line = ["sh", "-c", 'exec "$@" >"$0" 2>&1', path, *arguments]

@@ -18,21 +18,21 @@ from tests.tools.processes import DEADLINE, until
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 MIB = 1 << 20
 
 _CONNECTIONS = 64
 
 
-def memory_of(node: Node, field: str = "VmHWM") -> int:
+def memory_of(node: NodeProcess, field: str = "VmHWM") -> int:
     """Return the peak of a node's resident memory, or another figure, in bytes."""
     status = Path(f"/proc/{node.pid}/status").read_text("ascii")
     [kilobytes] = re.findall(rf"{field}:\s+(\d+) kB", status)
     return int(kilobytes) * 1024
 
 
-def connect(node: Node) -> socket.socket:
+def connect(node: NodeProcess) -> socket.socket:
     return socket.create_connection(("127.0.0.1", node.http_port), DEADLINE)
 
 
@@ -42,7 +42,7 @@ def request(line: str, body: str = "", *headers: str) -> bytes:
 
 
 def send_all(
-    node: Node, requests: Iterable[bytes], at_once: int = _CONNECTIONS
+    node: NodeProcess, requests: Iterable[bytes], at_once: int = _CONNECTIONS
 ) -> None:
     """Send requests on many connections, and repeat those that the node turns away."""
     unsent, again = iter(requests), []
@@ -84,7 +84,7 @@ def idempotent_transactions(count: int) -> Iterator[bytes]:
         yield request("POST /txn", json.dumps({"then": then}), header)
 
 
-def turn_watchers_over(node: Node, watchers: int, rounds: int) -> None:
+def turn_watchers_over(node: NodeProcess, watchers: int, rounds: int) -> None:
     """Keep some watchers open, and replace each of them several times, oldest first."""
     open_ones: list[socket.socket] = []
     try:
@@ -103,7 +103,7 @@ def turn_watchers_over(node: Node, watchers: int, rounds: int) -> None:
             watcher.close()
 
 
-def during_stalled_backup(node: Node, action: Callable[[], object]) -> None:
+def during_stalled_backup(node: NodeProcess, action: Callable[[], object]) -> None:
     """Postpone a node's snapshots, by downloading a backup only very slowly."""
     until(lambda: node.ask("POST", "/snapshot").status == 200, "it takes a snapshot")
     with closing(connect(node)) as download:

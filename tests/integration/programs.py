@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 
 def needs(program: str, package: str) -> pytest.MarkDecorator:
@@ -58,7 +58,7 @@ def eventually(line: Sequence[str], given: str = "") -> str:
 class Etcdctl:
     """etcdctl, with these nodes as its endpoints."""
 
-    nodes: Sequence[Node]
+    nodes: Sequence[NodeProcess]
     options: Sequence[str] = ()
 
     def line(self, *words: str) -> list[str]:
@@ -97,7 +97,7 @@ def background(directory: Path, line: Sequence[str]) -> Iterator[Program]:
         print(f"--- {directory.name}\n{program.log[-10_000:]}")
 
 
-def kill_leader(nodes: Sequence[Node]) -> Node:
+def kill_leader(nodes: Sequence[NodeProcess]) -> NodeProcess:
     """Kill the leader and return it, without waiting for its successor."""
     leader = leader_among(nodes)
     leader.kill()

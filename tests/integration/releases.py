@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 #: The commits of released versions.
 RELEASED = {
@@ -182,7 +182,7 @@ def is_before_0_9(released: Path) -> bool:
     return released.parent.name in BEFORE_0_9
 
 
-def upgrade(node: Node, more_options: Sequence[str] = ()) -> None:
+def upgrade(node: NodeProcess, more_options: Sequence[str] = ()) -> None:
     """Stop a node, and start it with this version."""
     node.stop()
     node.prefix = ()
@@ -191,7 +191,7 @@ def upgrade(node: Node, more_options: Sequence[str] = ()) -> None:
     until(lambda: node.ask("GET", "/readyz").status == 200, f"{node.id} is ready")
 
 
-def transfer_leadership_to(node: Node, nodes: Sequence[Node]) -> None:
+def transfer_leadership_to(node: NodeProcess, nodes: Sequence[NodeProcess]) -> None:
     """Hand leadership over to a node."""
 
     def leads() -> bool:

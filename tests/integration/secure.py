@@ -22,7 +22,7 @@ from tests.tools.processes import DEADLINE, until
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 #: Runs a node that polls its security directory and repeats its warnings five times a
 #: second, instead of every few seconds and once a day.
@@ -35,7 +35,7 @@ ATTENTIVE = (
 )
 
 
-def shown(node: Node, name: str, authorities: bytes) -> int:
+def shown(node: NodeProcess, name: str, authorities: bytes) -> int:
     """Return the serial number of the certificate served for a host name."""
     context = for_clients(authorities)
     with (
@@ -47,7 +47,7 @@ def shown(node: Node, name: str, authorities: bytes) -> int:
     return int(certificate["serialNumber"], 16)
 
 
-def status_of(node: Node, ca: Path, user: str, key: str) -> int:
+def status_of(node: NodeProcess, ca: Path, user: str, key: str) -> int:
     """Return the HTTP status that a user gets when setting a key."""
 
     def answer(client: Client) -> int | None:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tests.cli.real import free_base
-from tests.tools.nodes import Node
+from tests.tools.nodes import NodeProcess
 from tests.tools.processes import Program, environment, until
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class Terminal:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.nodes: dict[str, Node] = {}
+        self.nodes: dict[str, NodeProcess] = {}
         #: Resources that the test itself has started, for :meth:`end` to close.
         self.resources = ExitStack()
         self._programs: list[Program] = []
@@ -185,7 +185,7 @@ class Terminal:
         if "--haddr" not in line:
             line += self.here(" --haddr localhost:11000 --raddr localhost:12000")
         [port] = re.findall(r"--haddr localhost:(\d+)", line)
-        node = Node(
+        node = NodeProcess(
             self.folder,
             name,
             line=shlex.split(line),

@@ -25,14 +25,14 @@ from tests.tools.ports import free_port
 from tests.tools.processes import DEADLINE, ROOT, command, environment, until
 
 if TYPE_CHECKING:
-    from tests.tools.nodes import Processes
+    from tests.tools.nodes import ProcessCluster
 
 pytestmark = pytest.mark.release
 
 
 @pytest.mark.usefixtures("as_tls_admin")
 def test_user_subcommand_changes_access_rights_on_a_running_node(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     directory, ca = str(secure_directory), secure_directory / "ca.pem"
     node = processes.start("node0", options=("--secure", directory), prefix=ATTENTIVE)
@@ -85,7 +85,7 @@ def printed_backups() -> list[str]:
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 def test_documented_backup_commands_never_save_an_error_as_a_backup(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     """They replace the previous backup only with a new backup."""
     alone = processes.start("alone", join=[f"localhost:{free_port()}"])
@@ -110,7 +110,7 @@ def test_documented_backup_commands_never_save_an_error_as_a_backup(
 
 
 def test_trust_proxy_and_allow_origin_options_take_effect(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """The proxy can pass on a client's address, and the page's script is allowed."""
     page = "https://page.example"
@@ -135,7 +135,7 @@ def test_trust_proxy_and_allow_origin_options_take_effect(
 
 
 def test_member_announces_its_new_address_only_if_started_with_the_join_option(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """Without ``--join`` it cannot hear from the leader, and says why."""
     nodes = processes.cluster(3)
@@ -159,7 +159,7 @@ def test_member_announces_its_new_address_only_if_started_with_the_join_option(
 
 
 def test_documented_scripts_restore_one_prefix_and_delete_another(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     node = processes.start("node0")
     copy = processes.start("copy", options=["--inmem"])

@@ -5,12 +5,7 @@ import subprocess
 
 import pytest
 
-from tests.integration.test_etcd_command import (
-    COMMAND,
-    READY,
-    ask,
-    until_logged,
-)
+from tests.integration.etcd_command import COMMAND, READY, ask, until_logged
 from tests.integration.wall_clock import WHY_NO_WALL_CLOCK, WallClock
 from tests.tools.ports import free_port
 from tests.tools.processes import Program, command, environment, until

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.client.blocking import Client
+from tests.integration.lifecycle import members_file, recovered
 from tests.integration.releases import BEFORE_0_5, PREVIOUS, upgrade
-from tests.integration.test_recovery import members_file, recovered
 from tests.replicated.clusters import until_voters, voters
 from tests.tools.nodes import ask_leader, leader_among, write
 from tests.tools.ports import free_port
@@ -21,7 +21,7 @@ from tests.tools.processes import DEADLINE, until
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -29,14 +29,14 @@ OPTIONS = ("--expect", "3", "--on-follower", "forward")
 WAITING = "the cluster is still forming, and waits for 3 voters (so far: a, b)"
 
 
-def prepare(processes: Processes) -> list[Node]:
+def prepare(processes: ProcessCluster) -> list[NodeProcess]:
     nodes = [processes.prepare(name, options=OPTIONS) for name in "abc"]
     for node in nodes:
         node.join = [one.http for one in nodes]
     return nodes
 
 
-def half_formed(processes: Processes) -> list[Node]:
+def half_formed(processes: ProcessCluster) -> list[NodeProcess]:
     """Start three nodes. Only a and b become members, and c is stopped again."""
     a, b, c = nodes = prepare(processes)
     # It takes part in choosing the founder, but the leader cannot connect to it.
@@ -49,7 +49,7 @@ def half_formed(processes: Processes) -> list[Node]:
     return nodes
 
 
-def until_refused(node: Node, reason: str, *request: object) -> None:
+def until_refused(node: NodeProcess, reason: str, *request: object) -> None:
     """Repeat a request until it is refused for this reason; it must never succeed."""
 
     def is_refused() -> bool:
@@ -61,7 +61,7 @@ def until_refused(node: Node, reason: str, *request: object) -> None:
 
 
 def test_node_says_which_nodes_it_has_found_when_it_refuses_a_write(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     a, b, _ = prepare(processes)
     a.start()
@@ -71,7 +71,9 @@ def test_node_says_which_nodes_it_has_found_when_it_refuses_a_write(
     until_refused(a, reason, "GET", "/readyz")
 
 
-def test_half_formed_cluster_refuses_every_kind_of_write(processes: Processes) -> None:
+def test_half_formed_cluster_refuses_every_kind_of_write(
+    processes: ProcessCluster,
+) -> None:
     other, backup = processes.start("other"), BytesIO()
     with Client(other.http) as client:
         client.set("color", "blue")
@@ -94,7 +96,7 @@ def test_half_formed_cluster_refuses_every_kind_of_write(processes: Processes) -
 
 
 def test_client_waits_and_its_first_write_survives_the_founder(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     a, b, c = half_formed(processes)
     with (
@@ -113,7 +115,7 @@ def test_client_waits_and_its_first_write_survives_the_founder(
 
 
 def test_survivors_say_how_to_start_over_if_the_founder_is_lost(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     a, b, c = nodes = half_formed(processes)
     a.kill()
@@ -131,7 +133,7 @@ def test_survivors_say_how_to_start_over_if_the_founder_is_lost(
 
 
 def test_recovered_node_does_not_wait_for_the_expected_voters(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     a, b, _ = half_formed(processes)
     a.kill()
@@ -153,7 +155,7 @@ def test_recovered_node_does_not_wait_for_the_expected_voters(
     indirect=["released"],
 )
 def test_old_and_new_nodes_form_a_cluster_that_can_shrink_and_be_upgraded(
-    processes: Processes, released: Path, old_ids: str
+    processes: ProcessCluster, released: Path, old_ids: str
 ) -> None:
     a, b, c = nodes = prepare(processes)
     for node in nodes:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = [pytest.mark.release, pytest.mark.usefixtures("as_tls_admin")]
 
@@ -33,7 +33,7 @@ PUBLIC = "kv.example.com"
 
 
 def test_nodes_and_cli_connect_even_if_the_http_certificate_is_from_a_public_ca(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     """Nodes and commands connect by address, whatever names the certificate has."""
     public = Authority("public")
@@ -55,7 +55,7 @@ def test_nodes_and_cli_connect_even_if_the_http_certificate_is_from_a_public_ca(
 
 
 def test_ca_can_be_rotated_without_interrupting_clients(
-    processes: Processes, secure_directory: Path, tmp_path: Path
+    processes: ProcessCluster, secure_directory: Path, tmp_path: Path
 ) -> None:
     """The steps are those in ``docs/reference/security.rst``."""
     secure = ("--secure", str(secure_directory))
@@ -128,7 +128,7 @@ def test_ca_can_be_rotated_without_interrupting_clients(
 
 @pytest.mark.skipif(WHY_NO_WALL_CLOCK is not None, reason=str(WHY_NO_WALL_CLOCK))
 def test_certificates_keep_working_when_a_clock_is_wrong(
-    processes: Processes, secure_directory: Path, tmp_path: Path
+    processes: ProcessCluster, secure_directory: Path, tmp_path: Path
 ) -> None:
     """
     A certificate that a node issues while its clock is ahead is valid for the other
@@ -141,7 +141,7 @@ def test_certificates_keep_working_when_a_clock_is_wrong(
     authorities = public.pem + (secure_directory / "ca.pem").read_bytes()
     secure = ("--secure", str(secure_directory))
     user = f"app:{add_user(secure_directory, 'app', ['write'])}"
-    nodes: list[Node] = []
+    nodes: list[NodeProcess] = []
     clocks: list[WallClock] = []
     for name, days in (("node0", 30), ("node1", 0)):
         clock = WallClock(tmp_path, f"clock of {name}")

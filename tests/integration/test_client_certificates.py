@@ -21,7 +21,7 @@ from tests.tools.processes import DEADLINE, until
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Processes
+    from tests.tools.nodes import ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -34,7 +34,7 @@ def connect(port: int, context: ssl.SSLContext) -> ssl.SSLSocket:
 @pytest.mark.usefixtures("as_tls_admin")
 @pytest.mark.parametrize("released", SINCE_WIRE_4, indirect=True)
 def test_no_version_takes_a_users_certificate_for_a_nodes_or_an_administrators(
-    processes: Processes, secure_directory: Path, released: Path, tmp_path: Path
+    processes: ProcessCluster, secure_directory: Path, released: Path, tmp_path: Path
 ) -> None:
     # The user even has the name by which nodes recognise each other.
     password = add_user(secure_directory, NODE_NAME, ["write"])

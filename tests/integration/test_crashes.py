@@ -15,12 +15,14 @@ from tests.tools.nodes import leader_among, write
 from tests.tools.processes import until
 
 if TYPE_CHECKING:
-    from tests.tools.nodes import Processes
+    from tests.tools.nodes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 
 
-def test_five_nodes_tolerate_two_failures_but_not_three(processes: Processes) -> None:
+def test_five_nodes_tolerate_two_failures_but_not_three(
+    processes: ProcessCluster,
+) -> None:
     """With three nodes down, reads work and writes fail without timing out."""
     nodes = processes.cluster(5)
     write(nodes, alive="five")
@@ -50,7 +52,7 @@ def test_five_nodes_tolerate_two_failures_but_not_three(processes: Processes) ->
     write(nodes[2:], alive="three again")
 
 
-def test_batched_writes_survive_leader_crashes(processes: Processes) -> None:
+def test_batched_writes_survive_leader_crashes(processes: ProcessCluster) -> None:
     """No write is lost, and none is applied twice when its client retries it."""
     nodes = processes.cluster(3)
     with Counters(nodes) as counters:

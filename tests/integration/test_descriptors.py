@@ -12,7 +12,7 @@ import pytest
 from tests.tools.processes import command, until
 
 if TYPE_CHECKING:
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -24,7 +24,7 @@ BURST = 48
 
 
 @pytest.fixture(params=["plain", "secure"])
-def few(processes: Processes, request: pytest.FixtureRequest) -> Node:
+def few(processes: ProcessCluster, request: pytest.FixtureRequest) -> NodeProcess:
     """Start a node that may open only 48 files, which is the minimum."""
     if sys.platform == "win32":
         pytest.skip("Windows has no such limit")
@@ -51,7 +51,7 @@ def connect(clients: ExitStack, port: int, count: int) -> None:
         clients.enter_context(client)
 
 
-def assert_still_serving(node: Node) -> None:
+def assert_still_serving(node: NodeProcess) -> None:
     """Check that the node serves a client and never ran out of descriptors."""
     value = "x" * 1_000_000
     assert node.set(large=value).status == 200
@@ -63,14 +63,18 @@ def assert_still_serving(node: Node) -> None:
     assert "Too many open files" not in node.log
 
 
-def test_idle_connections_leave_enough_descriptors_for_the_disk(few: Node) -> None:
+def test_idle_connections_leave_enough_descriptors_for_the_disk(
+    few: NodeProcess,
+) -> None:
     with ExitStack() as clients:
         for port in (few.http_port, few.raft_port):
             connect(clients, port, 64)
         assert_still_serving(few)
 
 
-def test_burst_of_connections_leaves_enough_descriptors_for_the_disk(few: Node) -> None:
+def test_burst_of_connections_leaves_enough_descriptors_for_the_disk(
+    few: NodeProcess,
+) -> None:
     """The node finds all the connections waiting in one reactor turn."""
     with ExitStack() as clients:
         with few.suspended():
@@ -80,7 +84,7 @@ def test_burst_of_connections_leaves_enough_descriptors_for_the_disk(few: Node) 
 
 
 def test_node_survives_more_idle_clients_than_select_can_watch(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     node = processes.prepare("node0")
     if sys.platform != "win32":

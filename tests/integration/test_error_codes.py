@@ -15,14 +15,14 @@ from tests.tools.processes import DEADLINE, until
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Processes
+    from tests.tools.nodes import ProcessCluster
 
 pytestmark = pytest.mark.release
 
 
 @pytest.mark.parametrize("released", BEFORE_0_5, indirect=True)
 def test_new_follower_adds_codes_to_the_errors_of_an_old_leader(
-    processes: Processes, released: Path
+    processes: ProcessCluster, released: Path
 ) -> None:
     nodes = old, new = processes.cluster(2, prefix=[sys.executable, str(released)])
     with Client(old.http, timeout=DEADLINE) as client, pytest.raises(Refused) as raised:

@@ -8,12 +8,18 @@ import shutil
 
 import pytest
 
+from tests.integration.etcd_command import (
+    READY,
+    EtcdCommandCluster,
+    ask,
+    cluster,
+    hraftd,
+    until_logged,
+)
 from tests.tools.ports import free_port
 from tests.tools.processes import until
 
 from .etcd_users import Members, log_in, send
-from .test_etcd_command import READY, Cluster, ask, cluster, until_logged
-from .test_etcd_users import hraftd
 
 pytestmark = pytest.mark.release
 
@@ -27,11 +33,13 @@ def listed(members: Members) -> dict[str, dict]:
     return {it.get("name", ""): it for it in found}
 
 
-def urls_of(cluster: Cluster, name: str) -> list[str]:
+def urls_of(cluster: EtcdCommandCluster, name: str) -> list[str]:
     return [f"http://localhost:{cluster.peer[name]}"]
 
 
-def test_node_joins_and_moves_only_with_the_consent_of_root(cluster: Cluster) -> None:
+def test_node_joins_and_moves_only_with_the_consent_of_root(
+    cluster: EtcdCommandCluster,
+) -> None:
     members = Members(cluster)
     members.enable("app", "app/")
     before, leader = listed(members), members.leader()
@@ -62,7 +70,7 @@ def stop_all(members: Members) -> None:
         program.kill()
 
 
-def until_moved(cluster: Cluster, members: Members) -> None:
+def until_moved(cluster: EtcdCommandCluster, members: Members) -> None:
     wanted = {name: urls_of(cluster, name) for name in "abc"}
     # The member list needs no leader, so a restarted node may not know the token yet.
     members.call("auth/status")
@@ -73,7 +81,7 @@ def until_moved(cluster: Cluster, members: Members) -> None:
 
 
 @pytest.mark.parametrize("swaps", [False, True])
-def test_majority_moves_at_once(cluster: Cluster, swaps: bool) -> None:
+def test_majority_moves_at_once(cluster: EtcdCommandCluster, swaps: bool) -> None:
     members, ports = Members(cluster), cluster.peer
     members.enable("app", "app/")
     stop_all(members)
@@ -86,7 +94,9 @@ def test_majority_moves_at_once(cluster: Cluster, swaps: bool) -> None:
     until_moved(cluster, members)
 
 
-def test_node_that_stays_trusts_no_list_unless_it_is_open(cluster: Cluster) -> None:
+def test_node_that_stays_trusts_no_list_unless_it_is_open(
+    cluster: EtcdCommandCluster,
+) -> None:
     members, old, new = Members(cluster), cluster.peer["b"], free_port()
     members.enable("app", "app/")
 
@@ -114,7 +124,9 @@ def test_node_that_stays_trusts_no_list_unless_it_is_open(cluster: Cluster) -> N
     until_moved(cluster, members)
 
 
-def test_root_adds_the_other_nodes_after_a_recovery(cluster: Cluster) -> None:
+def test_root_adds_the_other_nodes_after_a_recovery(
+    cluster: EtcdCommandCluster,
+) -> None:
     members = Members(cluster)
     members.enable("app", "app/")
     stop_all(members)
@@ -130,7 +142,7 @@ def test_root_adds_the_other_nodes_after_a_recovery(cluster: Cluster) -> None:
     until_logged(READY, empty)
 
 
-def test_peer_port_admits_only_the_allowed_names(cluster: Cluster) -> None:
+def test_peer_port_admits_only_the_allowed_names(cluster: EtcdCommandCluster) -> None:
     other = cluster.authorities["peer"].issue(["app.test"])
     (cluster.directory / "app.pem").write_bytes(other)
     flag = "--peer-cert-allowed-hostname=db.test,localhost"
@@ -141,7 +153,9 @@ def test_peer_port_admits_only_the_allowed_names(cluster: Cluster) -> None:
     until_logged("none of the allowed names", nodes[0])
 
 
-def test_first_user_needs_an_unstarted_member_to_be_removed(cluster: Cluster) -> None:
+def test_first_user_needs_an_unstarted_member_to_be_removed(
+    cluster: EtcdCommandCluster,
+) -> None:
     until_logged(READY, *(cluster.start(name, scheme="http") for name in "ab"))
     port, role = cluster.client["a"], {"name": "app"}
     for name in "ab":

@@ -12,18 +12,17 @@ from typing import TYPE_CHECKING, Self
 
 import pytest
 
+from tests.integration.lifecycle import members_file, recovered
 from tests.tools.etcd_json import decoded, encoded, prefix
 from tests.tools.nodes import ask_leader, leader_among
 from tests.tools.processes import PAUSE, until
-
-from .test_recovery import members_file, recovered
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
     from tests.tools.etcd_json import Message
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -39,7 +38,7 @@ class Routes:
     node can tell it that something is amiss.
     """
 
-    def __init__(self, nodes: Sequence[Node]) -> None:
+    def __init__(self, nodes: Sequence[NodeProcess]) -> None:
         self._nodes = cycle(nodes)
         self._stopping = Event()
         self._thread = Thread(target=self._run, daemon=True)
@@ -111,17 +110,17 @@ class Routes:
                 self._values[event["kv"]["key"]] = event["kv"]["value"]
 
 
-def post(nodes: Sequence[Node], path: str, content: object) -> None:
+def post(nodes: Sequence[NodeProcess], path: str, content: object) -> None:
     """Repeat a request until it succeeds."""
     until(lambda: ask_leader(nodes, "POST", path, content).status == 200, path)
 
 
-def put(nodes: Sequence[Node], name: str, value: str) -> None:
+def put(nodes: Sequence[NodeProcess], name: str, value: str) -> None:
     post(nodes, "/v3/kv/put", encoded({"key": ROUTES["key"] + name, "value": value}))
 
 
 def test_watch_stays_current_through_a_leader_kill_a_restore_and_a_recovery(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     nodes = processes.cluster(3)
     put(nodes, "a", "1")

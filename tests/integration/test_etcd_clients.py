@@ -11,7 +11,7 @@ import pytest
 from tests.tools.processes import until
 
 if TYPE_CHECKING:
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 # Not importorskip, as trial imports this module too.
 try:
@@ -29,7 +29,7 @@ pytestmark = [
 
 
 def test_etcd3_py_can_use_keys_transactions_leases_and_watches(
-    trio: list[Node],
+    trio: list[NodeProcess],
 ) -> None:
     client = etcd3.Client("127.0.0.1", trio[1].http_port, timeout=20)
     events = []
@@ -57,7 +57,7 @@ def test_etcd3_py_can_use_keys_transactions_leases_and_watches(
     watcher.stop()
 
 
-def test_etcd3gw_methods_used_by_openstack_work(trio: list[Node]) -> None:
+def test_etcd3gw_methods_used_by_openstack_work(trio: list[NodeProcess]) -> None:
     client = etcd3gw.client("127.0.0.1", trio[2].http_port, api_path="/v3/", timeout=20)
     assert client.status()["version"]
     client.put("g/a", "1")
@@ -75,7 +75,7 @@ def test_etcd3gw_methods_used_by_openstack_work(trio: list[Node]) -> None:
     assert not client.delete("g/a")
 
 
-def test_etcd3gw_watch_receives_a_burst_of_events(trio: list[Node]) -> None:
+def test_etcd3gw_watch_receives_a_burst_of_events(trio: list[NodeProcess]) -> None:
     """Its thread parses each HTTP chunk as one message, and dies if there are two."""
     client = etcd3gw.client("127.0.0.1", trio[2].http_port, api_path="/v3/", timeout=20)
     values = [b"%d" % number for number in range(20)]
@@ -96,7 +96,7 @@ def test_etcd3gw_watch_receives_a_burst_of_events(trio: list[Node]) -> None:
     assert [event["kv"]["value"] for event in events] == [*values, b"later"]
 
 
-def test_tooz_lock_is_exclusive_across_nodes(trio: list[Node]) -> None:
+def test_tooz_lock_is_exclusive_across_nodes(trio: list[NodeProcess]) -> None:
     is_taken = threading.Lock()
 
     def work(number: int) -> int:

@@ -6,123 +6,29 @@ import json
 import os
 import re
 import socket
-import ssl
 import subprocess
 import sys
-from contextlib import ExitStack, closing, suppress
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
-from typing import TYPE_CHECKING, Any
+from contextlib import closing
+from http.client import HTTPConnection
 
 import pytest
 
-from tests.security.authority import Authority
+from tests.integration.etcd_command import (
+    COMMAND,
+    READY,
+    EtcdCommandCluster,
+    ask,
+    cluster,
+    until_logged,
+)
 from tests.tools.ports import free_port
-from tests.tools.processes import Program, command, environment, until
-from tests.tools.spelling import native_options_in
+from tests.tools.processes import command, environment, until
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
+__all__ = ["cluster"]
 
 pytestmark = pytest.mark.release
 
-COMMAND = [sys.executable, "-c", "from hraftd.cli.etcd.command import main; main()"]
-READY = "ready to serve client requests"
 RANGE = "/v3/kv/range", '{"key": "aw=="}'
-
-
-class Cluster:
-    """The flags and certificates of some members; ``start`` runs one of them."""
-
-    def __init__(self, directory: Path, stack: ExitStack) -> None:
-        self.directory, self._stack = directory, stack
-        self.programs: list[Program] = []
-        self.peer = {name: free_port() for name in "abcd"}
-        self.client = {name: free_port() for name in "abcd"}
-        self.authorities = {name: Authority(name) for name in ("client", "peer", "odd")}
-        for name, authority in self.authorities.items():
-            (directory / f"{name}.ca").write_bytes(authority.pem)
-            (directory / f"{name}.pem").write_bytes(authority.issue(["localhost"]))
-
-    def start(
-        self,
-        name: str,
-        *more: str,
-        members: str = "abc",
-        scheme: str = "https",
-        **variables: str,
-    ) -> Program:
-        peers = {it: f"{scheme}://localhost:{self.peer[it]}" for it in members}
-        line = [
-            f"--name={name}",
-            f"--listen-peer-urls={peers[name]}",
-            f"--listen-client-urls={scheme}://localhost:{self.client[name]}",
-            f"--initial-cluster={','.join(map('='.join, peers.items()))}",
-        ]
-        if scheme == "https":
-            for prefix, kind in (("--", "client"), ("--peer-", "peer")):
-                path = self.directory / kind
-                line += [f"{prefix}{it}-file={path}.pem" for it in ("cert", "key")]
-                line.append(f"{prefix}trusted-ca-file={path}.ca")
-        (self.directory / name).mkdir(exist_ok=True)
-        program = Program(
-            self.directory / name, line=[*COMMAND, *line, *more], environment=variables
-        )
-        self.programs.append(program)
-        return self._stack.enter_context(program.running())
-
-    def tls(self, kind: str | None) -> ssl.SSLContext:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        for name in ("client", "peer"):
-            context.load_verify_locations(self.directory / f"{name}.ca")
-        if kind is not None:
-            context.load_cert_chain(self.directory / f"{kind}.pem")
-        return context
-
-    def members(self, name: str, tls: ssl.SSLContext | None) -> dict[str, Any]:
-        status, body = ask(self.client[name], tls, "/v3/cluster/member/list", "{}")
-        listed = json.loads(body)["members"] if status == 200 else []
-        started = [it for it in listed if it.get("clientURLs")]
-        return {it["name"]: it for it in started if not it.get("isLearner")}
-
-    def hraftd(self, *words: str) -> str:
-        variables = {
-            "HRAFTD_ENDPOINTS": f"https://localhost:{self.client['b']}",
-            "HRAFTD_CA": "client.ca",
-            "HRAFTD_CLIENT_CERT": "client.pem",
-        }
-        return subprocess.check_output(
-            [command("hraftd"), *words],
-            env=environment(variables),
-            cwd=self.directory,
-            text=True,
-        )
-
-
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    with ExitStack() as stack:
-        yield (cluster := Cluster(tmp_path, stack))
-    for program in cluster.programs:
-        assert not native_options_in(program.log), program.log
-
-
-def ask(
-    port: int, tls: ssl.SSLContext | None, path: str, body: str | None = None
-) -> tuple[int, bytes]:
-    """Return a response's status and body; the status is 0 if there is no response."""
-    connection = HTTPConnection("localhost", port, timeout=10)
-    if tls is not None:
-        connection = HTTPSConnection("localhost", port, timeout=10, context=tls)
-    with closing(connection), suppress(OSError, HTTPException):
-        connection.request("GET" if body is None else "POST", path, body)
-        response = connection.getresponse()
-        return response.status, response.read()
-    return 0, b""
-
-
-def until_logged(text: str, *programs: Program) -> None:
-    until(lambda: all(text in program.log for program in programs), text)
 
 
 def test_version_and_help_have_the_lines_that_scripts_look_for() -> None:
@@ -134,7 +40,7 @@ def test_version_and_help_have_the_lines_that_scripts_look_for() -> None:
 
 
 @pytest.mark.every_change
-def test_cluster_with_certificates(cluster: Cluster) -> None:
+def test_cluster_with_certificates(cluster: EtcdCommandCluster) -> None:
     probes = free_port()
     a = cluster.start("a", f"--listen-metrics-urls=http://localhost:{probes}")
     b, c = cluster.start("b"), cluster.start("c")
@@ -193,7 +99,7 @@ def test_cluster_with_certificates(cluster: Cluster) -> None:
 
 
 def test_command_without_a_certificate_says_how_to_present_one(
-    cluster: Cluster,
+    cluster: EtcdCommandCluster,
 ) -> None:
     until_logged(READY, cluster.start("b", members="b"))
     address = f"localhost:{cluster.client['b']}"
@@ -210,7 +116,7 @@ def test_command_without_a_certificate_says_how_to_present_one(
 
 
 def test_majority_forms_a_cluster_without_a_node_that_has_another_token(
-    cluster: Cluster,
+    cluster: EtcdCommandCluster,
 ) -> None:
     odd = cluster.start("a", "--initial-cluster-token=odd", scheme="http")
     b, c = (cluster.start(name, scheme="http") for name in "bc")
@@ -222,7 +128,7 @@ def test_majority_forms_a_cluster_without_a_node_that_has_another_token(
 
 
 def test_peer_is_refused_unless_its_certificate_names_its_host(
-    cluster: Cluster,
+    cluster: EtcdCommandCluster,
 ) -> None:
     other = cluster.directory / "other.pem"
     other.write_bytes(cluster.authorities["peer"].issue(["elsewhere"]))
@@ -233,7 +139,7 @@ def test_peer_is_refused_unless_its_certificate_names_its_host(
 
 
 def test_restart_keeps_the_peer_url_and_updates_the_client_url(
-    cluster: Cluster,
+    cluster: EtcdCommandCluster,
 ) -> None:
     first = cluster.start("a", "--max-wals=1", members="a", scheme="http")
     until_logged(READY, first)
@@ -253,7 +159,9 @@ def test_restart_keeps_the_peer_url_and_updates_the_client_url(
     until(lambda: b'"v"' in ask(port, None, "/key/k")[1], "the key")
 
 
-def test_changed_authority_applies_to_new_connections(cluster: Cluster) -> None:
+def test_changed_authority_applies_to_new_connections(
+    cluster: EtcdCommandCluster,
+) -> None:
     node = cluster.start("a", members="a")
     until_logged(READY, node)
     old, new = cluster.tls("client"), cluster.tls("odd")
@@ -268,7 +176,7 @@ def test_changed_authority_applies_to_new_connections(cluster: Cluster) -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="systemd")
 @pytest.mark.parametrize("prefix", ["", "@"])
 def test_systemd_is_notified_once_the_node_serves(
-    cluster: Cluster, prefix: str
+    cluster: EtcdCommandCluster, prefix: str
 ) -> None:
     address = f"{prefix}{cluster.directory / 'notify'}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
@@ -281,7 +189,9 @@ def test_systemd_is_notified_once_the_node_serves(
     until_logged("cannot notify systemd", b)
 
 
-def test_idle_watch_gets_progress_at_the_given_interval(cluster: Cluster) -> None:
+def test_idle_watch_gets_progress_at_the_given_interval(
+    cluster: EtcdCommandCluster,
+) -> None:
     flag = "--experimental-watch-progress-notify-interval=100ms"
     until_logged(READY, cluster.start("a", flag, members="a", scheme="http"))
     body = '{"create_request": {"key": "aw==", "progress_notify": true}}'
@@ -294,7 +204,9 @@ def test_idle_watch_gets_progress_at_the_given_interval(cluster: Cluster) -> Non
             assert list(json.loads(response.readline())["result"]) == ["header"]
 
 
-def test_advice_replaces_a_member_that_has_lost_its_data(cluster: Cluster) -> None:
+def test_advice_replaces_a_member_that_has_lost_its_data(
+    cluster: EtcdCommandCluster,
+) -> None:
     a, b, c = (cluster.start(name) for name in "abc")
     until_logged(READY, a, b, c)
     client = cluster.tls("client")
@@ -312,7 +224,9 @@ def test_advice_replaces_a_member_that_has_lost_its_data(cluster: Cluster) -> No
 
 @pytest.mark.parametrize("flag", ["key-file", "peer-trusted-ca-file"])
 @pytest.mark.parametrize("file", ["missing", os.devnull])
-def test_unusable_file_is_refused(cluster: Cluster, flag: str, file: str) -> None:
+def test_unusable_file_is_refused(
+    cluster: EtcdCommandCluster, flag: str, file: str
+) -> None:
     certificate = f"--cert-file={cluster.directory / 'client.ca'}"
     more = [certificate] if flag == "key-file" else []
     node = cluster.start("a", f"--{flag}={file}", *more)
@@ -321,7 +235,7 @@ def test_unusable_file_is_refused(cluster: Cluster, flag: str, file: str) -> Non
     assert "Traceback" not in node.log
 
 
-def test_recovery_behind_client_certificates(cluster: Cluster) -> None:
+def test_recovery_behind_client_certificates(cluster: EtcdCommandCluster) -> None:
     a, b, c = map(cluster.start, "abc")
     until_logged(READY, a, b, c)
     a.kill()
@@ -358,7 +272,7 @@ def test_recovery_behind_client_certificates(cluster: Cluster) -> None:
     )
 
 
-def test_reported_version_follows_its_flag(cluster: Cluster) -> None:
+def test_reported_version_follows_its_flag(cluster: EtcdCommandCluster) -> None:
     node = cluster.start("a", "--etcd-version=3.5.30", members="a", scheme="http")
     until_logged(READY, node)
     port = cluster.client["a"]

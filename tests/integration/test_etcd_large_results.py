@@ -9,20 +9,20 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.integration.etcd_fixtures import etcd_port
 from tests.tools.processes import until
 from tests.tools.seeds import SEED
 
-from . import test_etcd_differential
 from .etcd_pair import Pair
 from .etcd_requests import Revision
 from .programs import eventually, needs
 
 if TYPE_CHECKING:
-    from tests.tools.nodes import Processes
+    from tests.tools.nodes import ProcessCluster
 
 pytestmark = [pytest.mark.release, needs("etcd", "etcd"), needs("etcdctl", "etcd")]
 
-etcd_port = test_etcd_differential.etcd_port
+__all__ = ["etcd_port"]
 
 DIRECTORY = {"key": b"dir/", "range_end": b"dir0"}
 KEYS, VALUE_BYTES = 30, 350_000
@@ -36,7 +36,7 @@ def over_grpc(port: int, *options: str) -> dict:
     return response | {"header": {"revision": response["header"]["revision"]}}
 
 
-def test_large_results_match_etcd(processes: Processes, etcd_port: int) -> None:
+def test_large_results_match_etcd(processes: ProcessCluster, etcd_port: int) -> None:
     node, random = processes.start("node0"), Random(SEED)
     until(node.leads, "the node leads")
     with closing(Pair(etcd_port, node.http_port, random)) as pair:

@@ -8,19 +8,21 @@ import sys
 
 import pytest
 
-from tests.integration.test_etcd_command import (
+from tests.integration.etcd_command import (
     COMMAND,
     READY,
-    Cluster,
-    cluster,  # noqa: F401
+    EtcdCommandCluster,
+    cluster,
     until_logged,
 )
 from tests.tools.processes import until
 
+__all__ = ["cluster"]
+
 pytestmark = pytest.mark.release
 
 
-def test_log_goes_to_each_output(cluster: Cluster) -> None:  # noqa: F811
+def test_log_goes_to_each_output(cluster: EtcdCommandCluster) -> None:
     files = [cluster.directory / name for name in ("one.log", "two.log")]
     flag = f"--log-outputs={files[0]},stderr,{files[1]}"
     node = cluster.start("a", flag, "--log-format=json", members="a", scheme="http")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -14,16 +13,22 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.etcd_api import b64, kv
+from tests.integration.etcd_command import (
+    READY,
+    EtcdCommandCluster,
+    Operator,
+    ask,
+    cluster,
+    until_logged,
+)
 from tests.tools.processes import until
 
 from .programs import attempt, eventually, needs
 from .releases import RELEASED, unpack
-from .test_etcd_command import READY, Cluster, ask, cluster, until_logged
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from tests.tools.processes import Program
 
 pytestmark = pytest.mark.release
 
@@ -31,7 +36,7 @@ __all__ = ["cluster"]
 
 
 @contextmanager
-def writing(cluster: Cluster) -> Iterator[list[str]]:
+def writing(cluster: EtcdCommandCluster) -> Iterator[list[str]]:
     """Write to all nodes in turn during the context; yield the acknowledged keys."""
     keys, stop, ports = [], Event(), [*cluster.client.values()]
 
@@ -52,47 +57,9 @@ def writing(cluster: Cluster) -> Iterator[list[str]]:
         writer.result()
 
 
-class Operator:
-    """Follows etcd's procedures."""
-
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-        self.nodes = {"a": cluster.start("a", members="a", scheme="http")}
-
-    def line(self, node: str, *words: str) -> list[str]:
-        endpoint = f"--endpoints=127.0.0.1:{self.cluster.client[node]}"
-        return ["etcdctl", endpoint, "--command-timeout=30s", *words]
-
-    def run(self, node: str, *words: str) -> str:
-        done = attempt(self.line(node, *words))
-        assert done.returncode == 0
-        return done.stdout
-
-    def ids(self, node: str) -> dict[str, str]:
-        """Return the ids of the voters that have started, by name."""
-        listed = eventually(self.line(node, "member", "list"))
-        rows = re.findall(r"(\w+), started, (\w+),.*, false", listed)
-        return {name: number for number, name in rows}
-
-    def add(self, node: str, name: str, *options: str) -> tuple[str, list[str]]:
-        """Add a member; return its id, and the flags that etcdctl prints for it."""
-        url = f"--peer-urls=http://localhost:{self.cluster.peer[name]}"
-        printed = self.run(node, "member", "add", name, url, *options)
-        flags = [
-            f"--{flag.lower().replace('_', '-')}={value}"
-            for flag, value in re.findall(r'ETCD_(\w+)="(.*)"', printed)
-        ]
-        return printed.split()[1], flags
-
-    def start(self, name: str, flags: list[str]) -> Program:
-        node = self.cluster.start(name, *flags, members=name, scheme="http")
-        self.nodes[name] = node
-        return node
-
-
 @needs("etcdctl", "etcd")
 def test_cluster_grows_replaces_a_member_and_is_rolled_back(
-    cluster: Cluster, tmp_path_factory: pytest.TempPathFactory
+    cluster: EtcdCommandCluster, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     operator = Operator(cluster)
     nodes = operator.nodes
@@ -153,7 +120,7 @@ def test_cluster_grows_replaces_a_member_and_is_rolled_back(
 @needs("etcdctl", "etcd")
 @pytest.mark.parametrize("leader", "ab")
 def test_member_that_removes_itself_responds_and_exits(
-    cluster: Cluster, leader: str
+    cluster: EtcdCommandCluster, leader: str
 ) -> None:
     operator = Operator(cluster)
     until_logged(READY, operator.nodes["a"])

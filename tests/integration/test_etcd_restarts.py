@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from tests.integration.etcd_fixtures import needs_etcd
 from tests.tools.nodes import Connection
 from tests.tools.ports import free_port
 from tests.tools.processes import Program, until
@@ -15,7 +16,6 @@ from tests.tools.seeds import SEED
 
 from .etcd_pair import Pair
 from .etcd_requests import Revision
-from .test_etcd_differential import needs_etcd
 
 pytestmark = [pytest.mark.release, needs_etcd]
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 # The last release that reports its applied index as the revision.
 pytestmark = [
@@ -40,7 +40,7 @@ MANY = 41_000
 class Reader:
     """A thread that renews a lease and reads a key, at each node in turn."""
 
-    def __init__(self, nodes: Sequence[Node]) -> None:
+    def __init__(self, nodes: Sequence[NodeProcess]) -> None:
         self._nodes = nodes
         self._stopping = Event()
         self._thread = Thread(target=self._run)
@@ -82,7 +82,7 @@ class Reader:
         except Exception:
             self._error = format_exc()
 
-    def _visit(self, node: Node) -> None:
+    def _visit(self, node: NodeProcess) -> None:
         with closing(Connection(node.http_port)) as connection:
             record(connection, "lease/keepalive", {"ID": LEASE["ID"]})
             read = record(connection, "kv/range", KEY)
@@ -91,7 +91,7 @@ class Reader:
             self.reads.append((node.id, read.revision))
 
 
-def roll_back(node: Node, released: Path) -> None:
+def roll_back(node: NodeProcess, released: Path) -> None:
     node.stop()
     node.prefix = [sys.executable, str(released)]
     node.start()
@@ -100,7 +100,7 @@ def roll_back(node: Node, released: Path) -> None:
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_revision_never_falls_through_upgrades_and_a_rollback(
-    processes: Processes, released: Path, size: int
+    processes: ProcessCluster, released: Path, size: int
 ) -> None:
     nodes = processes.cluster(size, prefix=[sys.executable, str(released)])
     call(nodes[0], "lease/grant", LEASE)
@@ -129,7 +129,7 @@ def test_revision_never_falls_through_upgrades_and_a_rollback(
 
 
 def test_requests_that_an_old_member_cannot_apply_are_refused(
-    processes: Processes, released: Path
+    processes: ProcessCluster, released: Path
 ) -> None:
     nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
     *upgraded, old = nodes

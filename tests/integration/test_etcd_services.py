@@ -10,6 +10,7 @@ from random import Random
 import pytest
 
 from tests.etcd_api import b64
+from tests.integration.etcd_fixtures import EVERYTHING, etcd_port, needs_etcd, pair
 from tests.tools.nodes import Connection, leader_among
 from tests.tools.ports import free_port
 from tests.tools.processes import DEADLINE, until
@@ -17,7 +18,6 @@ from tests.tools.seeds import SEED
 
 from .etcd_requests import Revision
 from .programs import Etcdctl, background, needs
-from .test_etcd_differential import EVERYTHING, etcd_port, needs_etcd, pair
 
 pytestmark = [pytest.mark.release, needs_etcd]
 

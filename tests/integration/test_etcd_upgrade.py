@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from tests.tools.etcd_json import Message
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.slow
 
@@ -40,7 +40,7 @@ COUNTER = {"key": "counter"}
 class Holder:
     """A thread that renews a lease and increments a shared counter, on one node."""
 
-    def __init__(self, node: Node, lease: int) -> None:
+    def __init__(self, node: NodeProcess, lease: int) -> None:
         self._connection = Connection(node.http_port)
         self._lease = lease
         self._stopping = Event()
@@ -101,14 +101,14 @@ class Holder:
         return True
 
 
-def abandon_lease(node: Node) -> None:
+def abandon_lease(node: NodeProcess) -> None:
     """Attach keys to a short lease that nobody renews."""
     lease = call(node, "lease/grant", {"TTL": 2})["ID"]
     puts = [{"key": f"abandoned/{name}", "lease": lease} for name in "abc"]
     call(node, "kv/txn", {"success": [{"request_put": put} for put in puts]})
 
 
-def until_abandoned_keys_are_gone(nodes: Sequence[Node]) -> None:
+def until_abandoned_keys_are_gone(nodes: Sequence[NodeProcess]) -> None:
     for node in nodes:
         until(
             lambda node=node: "kvs" not in call(node, "kv/range", prefix("abandoned/")),
@@ -128,7 +128,7 @@ def until_abandoned_keys_are_gone(nodes: Sequence[Node]) -> None:
     indirect=["released"],
 )
 def test_writes_and_leases_survive_upgrading_the_last_old_member(
-    processes: Processes, released: Path, leading: str
+    processes: ProcessCluster, released: Path, leading: str
 ) -> None:
     """A lease granted by a release lives while it is renewed, and expires otherwise."""
     nodes = processes.cluster(3, prefix=[sys.executable, str(released)])

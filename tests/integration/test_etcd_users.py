@@ -14,14 +14,20 @@ import pytest
 
 from hraftd import Client
 from tests.etcd_api import b64, kv
+from tests.integration.etcd_command import (
+    READY,
+    EtcdCommandCluster,
+    cluster,
+    hraftd,
+    until_logged,
+)
 from tests.tools.ports import free_port
-from tests.tools.processes import Program, command, environment, until
+from tests.tools.processes import Program, command, until
 from tests.tools.seeds import SEED
 
 from .etcd_users import Members, enabling, log_in, send
 from .programs import eventually, needs
 from .releases import RELEASED, unpack
-from .test_etcd_command import READY, Cluster, cluster, until_logged
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -49,13 +55,6 @@ def etcd(directory: Path, peer: str) -> Iterator[int]:
     with Program(directory, line=[*line, "--bcrypt-cost=4"]).running():
         until(lambda: send(port, "/health")[0] == 200, "etcd is healthy")
         yield port
-
-
-def hraftd(directory: Path, *words: str, **variables: str) -> Any:
-    line = [command("hraftd"), *words]
-    return subprocess.run(
-        line, cwd=directory, env=environment(variables), capture_output=True, text=True
-    )
 
 
 def random_call(rng: Random) -> tuple[str, dict[str, Any]]:
@@ -108,7 +107,7 @@ def outcome(method: str, status: int, content: dict[str, Any]) -> object:
 
 @needs("etcd", "etcd")
 def test_random_calls_get_the_same_responses_as_from_etcd(
-    cluster: Cluster, tmp_path: Path
+    cluster: EtcdCommandCluster, tmp_path: Path
 ) -> None:
     version = subprocess.check_output(["etcd", "--version"], text=True)
     if "Version: 3.4" in version:
@@ -148,7 +147,7 @@ def test_random_calls_get_the_same_responses_as_from_etcd(
 @needs("etcd", "etcd")
 @needs("etcdctl", "etcd")
 def test_users_move_from_etcd_to_three_nodes_and_back(
-    cluster: Cluster, tmp_path: Path
+    cluster: EtcdCommandCluster, tmp_path: Path
 ) -> None:
     def save(port: int, file: str) -> None:
         endpoint = f"--endpoints=127.0.0.1:{port}"
@@ -197,7 +196,9 @@ def test_users_move_from_etcd_to_three_nodes_and_back(
 
 
 def test_no_other_command_line_opens_a_data_directory(
-    cluster: Cluster, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+    cluster: EtcdCommandCluster,
+    tmp_path: Path,
+    tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
     nodes = Members(cluster)
     nodes.call("kv/put", **kv("app/key", "secret"))
@@ -229,7 +230,9 @@ def test_no_other_command_line_opens_a_data_directory(
 
 
 def test_older_release_gets_neither_a_user_nor_a_protected_backup(
-    cluster: Cluster, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+    cluster: EtcdCommandCluster,
+    tmp_path: Path,
+    tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
     previous = unpack(WITHOUT_USERS, RELEASED[WITHOUT_USERS], tmp_path_factory)
     older = {"PYTHONPATH": str(previous.parent)}
@@ -255,7 +258,7 @@ def test_older_release_gets_neither_a_user_nor_a_protected_backup(
 
 
 def test_enabling_waits_for_a_member_that_has_missed_the_first_user(
-    cluster: Cluster,
+    cluster: EtcdCommandCluster,
 ) -> None:
     nodes = Members(cluster)
     nodes.call("kv/put", **kv("app/key", "public"))
@@ -274,7 +277,7 @@ def test_enabling_waits_for_a_member_that_has_missed_the_first_user(
 
 
 def test_tools_log_in_and_a_lost_password_can_be_replaced(
-    cluster: Cluster, tmp_path: Path
+    cluster: EtcdCommandCluster, tmp_path: Path
 ) -> None:
     nodes = Members(cluster)
     nodes.call("kv/put", **kv("app/key", "1"))

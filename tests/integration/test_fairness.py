@@ -15,7 +15,7 @@ from tests.tools.nodes import Connection
 from tests.tools.processes import until
 
 if TYPE_CHECKING:
-    from tests.tools.nodes import Processes
+    from tests.tools.nodes import ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -35,7 +35,7 @@ def hello() -> bytes:
 @pytest.mark.skipif(sys.platform == "win32", reason="cannot stop a process for a while")
 @pytest.mark.parametrize("kind", ["requests", "handshakes"])
 def test_quick_read_is_not_starved_by_a_burst_of_expensive_requests(
-    processes: Processes, request: pytest.FixtureRequest, kind: str
+    processes: ProcessCluster, request: pytest.FixtureRequest, kind: str
 ) -> None:
     if kind == "handshakes":
         request.getfixturevalue("as_tls_admin")

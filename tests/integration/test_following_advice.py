@@ -20,12 +20,11 @@ import pytest
 
 from tests.cli import real
 from tests.faults.disks import SmallDisk, why_no_small_disk
+from tests.integration.etcd_command import EtcdCommandCluster, Operator, cluster
+from tests.integration.lifecycle import members_file, recover
 from tests.integration.programs import attempt, eventually, needs
 from tests.integration.releases import LAUNCHER, RELEASED, unpack
 from tests.integration.secure import ATTENTIVE, run, shown, status_of
-from tests.integration.test_etcd_command import Cluster, cluster
-from tests.integration.test_etcd_members import Operator
-from tests.integration.test_recovery import members_file, recover
 from tests.tools.nodes import ask_leader, ended_with_one_line, leader_among, write
 from tests.tools.ports import free_port
 from tests.tools.processes import environment, until
@@ -33,7 +32,7 @@ from tests.tools.processes import environment, until
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -43,14 +42,14 @@ __all__ = ["cluster"]
 BEFORE_0_1 = "c60d47ca"
 
 
-def refusal(node: Node) -> str:
+def refusal(node: NodeProcess) -> str:
     """Start a node that cannot start, and return its error."""
     before = node.log
     node.launch()
     return ended_with_one_line(node, before)
 
 
-def start_until_logged(node: Node, advice: str) -> str:
+def start_until_logged(node: NodeProcess, advice: str) -> str:
     """Start a node, and return the first new line of its log that has the advice."""
     before = len(node.log)
     node.launch()
@@ -58,11 +57,11 @@ def start_until_logged(node: Node, advice: str) -> str:
     return next(line for line in node.log[before:].splitlines() if advice in line)
 
 
-def until_healthy(*nodes: Node) -> None:
+def until_healthy(*nodes: NodeProcess) -> None:
     """Wait until these nodes are the voters, and all of them apply a new write."""
     wanted = {(node.id, node.raft, "voter") for node in nodes}
 
-    def is_whole(node: Node) -> bool:
+    def is_whole(node: NodeProcess) -> bool:
         members = node.status().get("members", ())
         return {(one["id"], one["raft"], one["suffrage"]) for one in members} == wanted
 
@@ -73,7 +72,7 @@ def until_healthy(*nodes: Node) -> None:
         node.learns("healthy", value)
 
 
-def test_advice_to_a_new_node(processes: Processes, tmp_path: Path) -> None:
+def test_advice_to_a_new_node(processes: ProcessCluster, tmp_path: Path) -> None:
     first = processes.start("node0")
     refused = real.run("remove", "--endpoints", first.http, first.id)
     assert "add another node first" in refused.stderr
@@ -105,7 +104,9 @@ def test_advice_to_a_new_node(processes: Processes, tmp_path: Path) -> None:
     until_healthy(first.start(), node)
 
 
-def test_advice_about_a_members_directory_and_options(processes: Processes) -> None:
+def test_advice_about_a_members_directory_and_options(
+    processes: ProcessCluster,
+) -> None:
     nodes = first, _, node = processes.cluster(3)
     node.stop()
     node.id = "typo"
@@ -135,7 +136,9 @@ def test_advice_about_a_members_directory_and_options(processes: Processes) -> N
     until_healthy(*nodes)
 
 
-def test_advice_about_stopped_members(processes: Processes, tmp_path: Path) -> None:
+def test_advice_about_stopped_members(
+    processes: ProcessCluster, tmp_path: Path
+) -> None:
     nodes = processes.cluster(3)
     down, other, leader = sorted(nodes, key=lambda node: node is leader_among(nodes))
     members = members_file(tmp_path, [other])
@@ -166,7 +169,7 @@ def test_advice_about_stopped_members(processes: Processes, tmp_path: Path) -> N
 
 
 def test_advice_to_a_node_that_has_formed_its_own_cluster(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     first, node = processes.start("node0"), processes.start("node1")
     write([first], kept="1")
@@ -182,7 +185,7 @@ def test_advice_to_a_node_that_has_formed_its_own_cluster(
 
 @pytest.mark.usefixtures("as_tls_admin")
 def test_advice_in_a_secure_cluster(
-    processes: Processes, secure_directory: Path, tmp_path: Path
+    processes: ProcessCluster, secure_directory: Path, tmp_path: Path
 ) -> None:
     first = processes.start("node0", options=("--secure", str(secure_directory)))
     second = processes.start("node1", join=[first.http], options=first.options)
@@ -232,7 +235,7 @@ def test_advice_in_a_secure_cluster(
 
 
 @pytest.mark.skipif(os.name == "nt", reason="Windows has no such limit")
-def test_advice_about_file_descriptors(processes: Processes) -> None:
+def test_advice_about_file_descriptors(processes: ProcessCluster) -> None:
     script = 'ulimit -n "$0" && exec "$@"'
     # Twenty descriptors are too few for a node to start.
     node = processes.prepare("node0", prefix=("sh", "-c", script, "20"))
@@ -242,7 +245,7 @@ def test_advice_about_file_descriptors(processes: Processes) -> None:
 
 
 def test_advice_about_a_missing_security_directory(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     directory = tmp_path / "empty"
     directory.mkdir(mode=0o700)
@@ -274,7 +277,7 @@ def test_advice_about_a_missing_security_directory(
 
 
 def test_advice_about_formats_from_before_the_first_release(
-    processes: Processes, tmp_path_factory: pytest.TempPathFactory
+    processes: ProcessCluster, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     launcher = unpack("early", BEFORE_0_1, tmp_path_factory)
     launcher.write_text(LAUNCHER.replace("import __main__", "import cli as __main__"))
@@ -321,7 +324,7 @@ def test_advice_about_formats_from_before_the_first_release(
     ],
 )
 def test_advice_about_a_file_system_that_prevents_the_start(
-    processes: Processes, fault: str, advice: str, remedy: str
+    processes: ProcessCluster, fault: str, advice: str, remedy: str
 ) -> None:
     if (missing := why_no_small_disk()) is not None:
         pytest.skip(missing)
@@ -339,7 +342,7 @@ def test_advice_about_a_file_system_that_prevents_the_start(
         processes.end()
 
 
-def pair_of_etcd_members(cluster: Cluster) -> Operator:
+def pair_of_etcd_members(cluster: EtcdCommandCluster) -> Operator:
     operator = Operator(cluster)
     eventually(operator.line("a", "put", "kept", "yes"))
     operator.start("b", operator.add("a", "b")[1])
@@ -348,7 +351,7 @@ def pair_of_etcd_members(cluster: Cluster) -> Operator:
 
 
 @needs("etcdctl", "etcd")
-def test_advice_about_peer_urls_with_https(cluster: Cluster) -> None:
+def test_advice_about_peer_urls_with_https(cluster: EtcdCommandCluster) -> None:
     operator = pair_of_etcd_members(cluster)
     urls = {name: f"https://localhost:{cluster.peer[name]}" for name in "ab"}
     number = operator.ids("a")["b"]
@@ -372,7 +375,7 @@ def test_advice_about_peer_urls_with_https(cluster: Cluster) -> None:
 
 
 @needs("etcdctl", "etcd")
-def test_advice_about_recovering_etcd_members(cluster: Cluster) -> None:
+def test_advice_about_recovering_etcd_members(cluster: EtcdCommandCluster) -> None:
     operator = pair_of_etcd_members(cluster)
     a, b = operator.nodes.values()
     members = cluster.directory / "members.json"

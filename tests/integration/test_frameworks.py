@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 pytestmark = [
     pytest.mark.release,
@@ -75,7 +75,7 @@ def python(folder: Path, *arguments: str, **variables: str) -> str:
 
 @contextmanager
 def server(
-    folder: Path, nodes: list[Node], *arguments: str, **variables: str
+    folder: Path, nodes: list[NodeProcess], *arguments: str, **variables: str
 ) -> Iterator[Program]:
     """Run a module in a copy of a project, and check that it issues no warning."""
     variables["HRAFTD_ENDPOINTS"] = ",".join(node.http for node in nodes)
@@ -103,7 +103,9 @@ def request(port: int, method: str, path: str) -> tuple[int, str] | None:
         connection.close()
 
 
-def check_invoices_while_the_leader_dies(ports: list[int], nodes: list[Node]) -> None:
+def check_invoices_while_the_leader_dies(
+    ports: list[int], nodes: list[NodeProcess]
+) -> None:
     """Overlapping requests never get the same number, before or after the kill."""
     numbers: list[int] = []
     is_finished = False
@@ -146,7 +148,7 @@ def shop(tmp_path: Path) -> Path:
 
 
 def test_django_site_boots_in_an_outage_and_survives_a_killed_leader(
-    shop: Path, trio: list[Node]
+    shop: Path, trio: list[NodeProcess]
 ) -> None:
     needs("gunicorn")
     with Client([node.http for node in trio]) as client:
@@ -171,7 +173,7 @@ def test_django_site_boots_in_an_outage_and_survives_a_killed_leader(
 
 @pytest.mark.parametrize("preload", [[], ["--preload"]], ids=["plain", "preload"])
 def test_django_site_keeps_its_settings_and_flags_when_workers_are_replaced(
-    shop: Path, trio: list[Node], preload: list[str]
+    shop: Path, trio: list[NodeProcess], preload: list[str]
 ) -> None:
     needs("gunicorn")
     with (shop / "shop/settings.py").open("a") as settings:
@@ -245,7 +247,7 @@ def test_django_tests_pass_with_the_documented_command(
 
 
 def test_fastapi_workers_survive_killed_leaders(
-    tmp_path: Path, trio: list[Node]
+    tmp_path: Path, trio: list[NodeProcess]
 ) -> None:
     """First the cluster's leader is killed, and then the application's."""
     needs("fastapi", "uvicorn")
@@ -295,7 +297,7 @@ for name in sys.argv[1:]:
 
 
 def test_celery_task_runs_once_at_a_time_and_survives_kills(
-    tmp_path: Path, trio: list[Node]
+    tmp_path: Path, trio: list[NodeProcess]
 ) -> None:
     """First the cluster's leader is killed, and then the process that has the lock."""
     needs("celery")
@@ -339,7 +341,7 @@ print(check.call_count, "attempts")
 
 
 def test_celery_task_that_always_loses_its_lock_gives_up(
-    tmp_path: Path, trio: list[Node]
+    tmp_path: Path, trio: list[NodeProcess]
 ) -> None:
     needs("celery")
     project = copy_of("celery_app", tmp_path)

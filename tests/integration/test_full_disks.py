@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from tests.tools.nodes import Answer, Node, Processes
+    from tests.tools.nodes import Answer, NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
 RESERVE = "hraftd.sqlite3-reserve"
 
 
-def _refusal(nodes: list[Node]) -> str:
+def _refusal(nodes: list[NodeProcess]) -> str:
     answer = ask_leader(nodes, "POST", "/key", {"more": "x"})
     assert answer.status == 503, answer
     return str(answer.content["error"])
@@ -36,7 +36,7 @@ def _wait_for_reserve(disk: SmallDisk) -> None:
 
 
 @pytest.fixture
-def disks(processes: Processes) -> Iterator[dict[str, SmallDisk]]:
+def disks(processes: ProcessCluster) -> Iterator[dict[str, SmallDisk]]:
     """Start three nodes, and return their disks once each has a reserve."""
     if (missing := why_no_small_disk()) is not None:
         pytest.skip(missing)
@@ -58,7 +58,7 @@ def disks(processes: Processes) -> Iterator[dict[str, SmallDisk]]:
 
 
 def test_cluster_restarts_using_reserved_space_when_all_disks_are_full(
-    processes: Processes, disks: dict[str, SmallDisk]
+    processes: ProcessCluster, disks: dict[str, SmallDisk]
 ) -> None:
     """The operator does not have to free any space first."""
     nodes = processes.nodes
@@ -84,7 +84,7 @@ def test_cluster_restarts_using_reserved_space_when_all_disks_are_full(
 
 @pytest.mark.parametrize("is_leader", [True, False])
 def test_nodes_with_full_disks_rejoin_once_space_is_freed(
-    processes: Processes, disks: dict[str, SmallDisk], is_leader: bool
+    processes: ProcessCluster, disks: dict[str, SmallDisk], is_leader: bool
 ) -> None:
     """
     Nodes that a supervisor keeps restarting come back once there is space, whatever the
@@ -139,8 +139,8 @@ def test_nodes_with_full_disks_rejoin_once_space_is_freed(
 
 @contextmanager
 def _node_on_small_disk(
-    processes: Processes, *, has_reserve: bool = True
-) -> Iterator[tuple[Node, SmallDisk]]:
+    processes: ProcessCluster, *, has_reserve: bool = True
+) -> Iterator[tuple[NodeProcess, SmallDisk]]:
     """Prepare a node whose data is on a small disk, without starting it."""
     if (missing := why_no_small_disk()) is not None:
         pytest.skip(missing)
@@ -153,7 +153,7 @@ def _node_on_small_disk(
 
 
 def test_node_without_room_for_its_checkpoint_starts_once_space_is_freed(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     with _node_on_small_disk(processes, has_reserve=False) as (node, disk):
         until(node.start().leads, "it leads")
@@ -171,7 +171,7 @@ def test_node_without_room_for_its_checkpoint_starts_once_space_is_freed(
 
 @pytest.mark.parametrize("enlarges", [True, False])
 def test_advice_of_a_node_that_fills_its_disk_before_it_has_a_reserve(
-    processes: Processes, enlarges: bool
+    processes: ProcessCluster, enlarges: bool
 ) -> None:
     with _node_on_small_disk(processes, has_reserve=False) as (node, disk):
         until(node.start().leads, "it leads")
@@ -190,7 +190,7 @@ def test_advice_of_a_node_that_fills_its_disk_before_it_has_a_reserve(
 
 
 def test_deleting_keys_is_enough_to_free_space_on_a_full_disk(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """
     That works however often the node has to restart, and however many snapshots were
@@ -241,7 +241,7 @@ def test_deleting_keys_is_enough_to_free_space_on_a_full_disk(
 
 @pytest.mark.parametrize("enlarges", [True, False])
 def test_advice_when_neither_deletes_nor_a_snapshot_fit(
-    processes: Processes, enlarges: bool
+    processes: ProcessCluster, enlarges: bool
 ) -> None:
     with _node_on_small_disk(processes) as (node, disk):
         until(node.start().leads, "it leads")
@@ -278,7 +278,7 @@ def test_advice_when_neither_deletes_nor_a_snapshot_fit(
 
 
 def test_node_without_room_for_a_snapshot_keeps_running(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     """It can neither receive nor take one, so a backup comes from the other node."""
     leader = processes.start("node1", options=["--snapshot-trailing", "1"])

@@ -27,7 +27,7 @@ from .releases import upgrade
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
     from tests.tools.processes import Program
 
 pytestmark = [pytest.mark.release, needs("etcdctl", "etcd")]
@@ -41,7 +41,7 @@ def printed(program: Program, word: str) -> list[str]:
 
 
 @pytest.mark.every_change
-def test_etcdctl_uses_keys_and_transactions(trio: list[Node]) -> None:
+def test_etcdctl_uses_keys_and_transactions(trio: list[NodeProcess]) -> None:
     etcdctl = Etcdctl(trio)
     first = etcdctl.put("ctl/a", "1")
     assert etcdctl.run("put", "ctl/a", "2", "--prev-kv") == ["OK", "ctl/a", "1"]
@@ -55,7 +55,9 @@ def test_etcdctl_uses_keys_and_transactions(trio: list[Node]) -> None:
     assert etcdctl.run("txn", given=txn) == ["FAILURE", "ctl/b", "4"]
 
 
-def test_etcdctl_shows_the_members_and_what_to_use_instead(trio: list[Node]) -> None:
+def test_etcdctl_shows_the_members_and_what_to_use_instead(
+    trio: list[NodeProcess],
+) -> None:
     etcdctl = Etcdctl(trio)
     members = json.loads(eventually(etcdctl.line("member", "list", "-w", "json")))
     assert {each["name"] for each in members["members"]} == {node.id for node in trio}
@@ -66,7 +68,7 @@ def test_etcdctl_shows_the_members_and_what_to_use_instead(trio: list[Node]) -> 
 
 @pytest.mark.every_change
 def test_etcdctl_watch_and_lease_outlive_the_leader(
-    trio: list[Node], tmp_path: Path
+    trio: list[NodeProcess], tmp_path: Path
 ) -> None:
     etcdctl = Etcdctl(trio)
     lease = etcdctl.run("lease", "grant", "600")[1]
@@ -105,7 +107,7 @@ def test_etcdctl_watch_and_lease_outlive_the_leader(
     "words", [("lock", "ctl-lock", "--ttl=60"), ("elect", "ctl-elect", "me")]
 )
 def test_etcdctl_holder_keeps_its_place_when_the_leader_dies(
-    trio: list[Node], tmp_path: Path, words: tuple[str, ...]
+    trio: list[NodeProcess], tmp_path: Path, words: tuple[str, ...]
 ) -> None:
     etcdctl, prefix = Etcdctl(trio), f"{words[1]}/"
 
@@ -131,7 +133,7 @@ def test_etcdctl_holder_keeps_its_place_when_the_leader_dies(
 
 @pytest.mark.usefixtures("as_tls_admin")
 def test_etcdctl_logs_in_with_a_password_over_tls(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     password = add_user(secure_directory, "app", ["write:etcd/"])
     reader = add_user(secure_directory, "reader", ["read:etcd/"])
@@ -153,7 +155,7 @@ def test_etcdctl_logs_in_with_a_password_over_tls(
 @pytest.mark.usefixtures("as_tls_admin")
 @pytest.mark.parametrize("released", ["0.6.0", "0.9.0"], indirect=True)
 def test_tokens_work_at_every_node_throughout_an_upgrade(
-    processes: Processes, secure_directory: Path, released: Path
+    processes: ProcessCluster, secure_directory: Path, released: Path
 ) -> None:
     login = {"name": "app", "password": add_user(secure_directory, "app", ["write"])}
     options = "--secure", str(secure_directory)
@@ -162,7 +164,7 @@ def test_tokens_work_at_every_node_throughout_an_upgrade(
     )
     context = for_clients((secure_directory / "ca.pem").read_bytes())
 
-    def call(node: Node, method: str, fields: object, token: str = "") -> Any:
+    def call(node: NodeProcess, method: str, fields: object, token: str = "") -> Any:
         headers = {"Authorization": token} if token else {}
         with closing(HTTPSConnection(node.http, context=context)) as connection:
             connection.request("POST", f"/v3/{method}", json.dumps(fields), headers)
@@ -199,7 +201,9 @@ def resolve(port: int, name: str) -> list[str] | None:
 
 
 @needs("coredns", "coredns")
-def test_coredns_serves_current_records(trio: list[Node], tmp_path: Path) -> None:
+def test_coredns_serves_current_records(
+    trio: list[NodeProcess], tmp_path: Path
+) -> None:
     etcdctl, port = Etcdctl(trio), free_port()
     endpoints = " ".join(f"http://127.0.0.1:{node.http_port}" for node in trio)
     corefile = tmp_path / "Corefile"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import subprocess
 from base64 import b64encode
 from contextlib import closing
 from http.client import HTTPConnection
@@ -13,17 +12,16 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.kv.snapshot_header import BUMP_FORMAT
-from tests.etcd_api.etcd_files import database, key_value, log, position, restore
+from tests.integration.mixed_members import Members
 from tests.integration.releases import PREVIOUS, transfer_leadership_to
-from tests.integration.test_recovery import members_file
 from tests.tools.disks import reload
-from tests.tools.nodes import ask_leader, until_caught_up, until_compared, write
-from tests.tools.processes import DEADLINE, command, environment, until
+from tests.tools.nodes import ask_leader, until_caught_up, until_compared
+from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -31,7 +29,7 @@ pytestmark = pytest.mark.release
 OLDER = "1.1.0"
 
 
-def attempt(node: Node, key: str, since: int) -> int:
+def attempt(node: NodeProcess, key: str, since: int) -> int:
     """Return the status of a write, once a leader has decided on it."""
 
     def decided() -> int | None:
@@ -42,55 +40,6 @@ def attempt(node: Node, key: str, since: int) -> int:
         return status if status < 500 else None
 
     return until(decided, f"{node.id} decides on {key}")
-
-
-class Members:
-    """Two members with etcd's flags, each of which runs either release."""
-
-    def __init__(self, processes: Processes, released: Path) -> None:
-        self.nodes = [processes.prepare(name) for name in "ab"]
-        self.older = {"PYTHONPATH": str(released.parent)}
-        self.urls = {node.id: f"http://{node.raft}" for node in self.nodes}
-        for node in self.nodes:
-            node.line = [
-                command("hraftd-etcd"),
-                *("--name", node.id, "--data-dir", str(node.data_dir)),
-                *("--listen-client-urls", f"http://{node.http}"),
-                *("--listen-peer-urls", self.urls[node.id]),
-                *("--initial-cluster", ",".join(map("=".join, self.urls.items()))),
-            ]
-
-    def start(self, older: str) -> int:
-        """Start the members, these with the previous release; return a new index."""
-        for node in self.nodes:
-            node.environment = self.older if node.id in older else {}
-            node.launch()
-        return write(self.nodes, started="").content["index"]
-
-    def stop(self) -> None:
-        until_caught_up(self.nodes)
-        for node in self.nodes:
-            assert node.ask("POST", "/snapshot").status == 200
-        for node in self.nodes:
-            node.kill()
-
-    def import_snapshot(self, revision: int, bump: int) -> None:
-        items = {position(revision): key_value(b"k", revision)}
-        if bump:
-            items[position(revision + bump)] = b""
-        for node in self.nodes:
-            shutil.rmtree(node.data_dir, ignore_errors=True)
-            restore(node.data_dir, database(key=items), log(self.urls))
-
-    def recover_copies(self, copies: Path, older: str) -> None:
-        for node in self.nodes:
-            shutil.rmtree(node.data_dir)
-            shutil.copytree(copies / node.id, node.data_dir)
-            line = "recover", "--yes", node.data_dir, members_file(copies, self.nodes)
-            variables = environment(self.older if node.id in older else {})
-            subprocess.run(
-                [command("hraftd"), *line], env=variables, check=True, timeout=DEADLINE
-            )
 
 
 @pytest.mark.parametrize("released", [OLDER], indirect=True)
@@ -106,7 +55,7 @@ class Members:
     ],
 )
 def test_late_attempt_is_refused_after_a_rollback_and_an_upgrade(
-    processes: Processes, released: Path, tmp_path: Path, event: str, older: str
+    processes: ProcessCluster, released: Path, tmp_path: Path, event: str, older: str
 ) -> None:
     """:param older: the members that run the older release during the event."""
     members = Members(processes, released)
@@ -147,7 +96,7 @@ def test_late_attempt_is_refused_after_a_rollback_and_an_upgrade(
 @pytest.mark.parametrize("importers", ["", "ab"])
 @pytest.mark.parametrize("bump", [0, 10**9])
 def test_import_survives_a_rollback_and_an_upgrade(
-    processes: Processes, released: Path, importers: str, bump: int
+    processes: ProcessCluster, released: Path, importers: str, bump: int
 ) -> None:
     """:param importers: the members that import with the older release."""
     members = Members(processes, released)
@@ -173,7 +122,7 @@ def test_import_survives_a_rollback_and_an_upgrade(
 
 @pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
 def test_previous_release_completes_a_bumped_import_that_has_had_no_leader(
-    processes: Processes, released: Path
+    processes: ProcessCluster, released: Path
 ) -> None:
     members = Members(processes, released)
     revision, bump = 100, 10**9

@@ -14,7 +14,7 @@ from tests.tools.ports import free_port
 from tests.tools.processes import until
 
 if TYPE_CHECKING:
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -30,7 +30,7 @@ PeerFactory.record_refusal = record_refusal
 """
 
 
-def members_of(node: Node) -> list[tuple[str, str, str]]:
+def members_of(node: NodeProcess) -> list[tuple[str, str, str]]:
     """Return the id, address and suffrage of each member that a node knows."""
     return [
         (member["id"], member["raft"], member["suffrage"])
@@ -38,7 +38,7 @@ def members_of(node: Node) -> list[tuple[str, str, str]]:
     ]
 
 
-def test_joining_node_retries_until_its_target_is_up(processes: Processes) -> None:
+def test_joining_node_retries_until_its_target_is_up(processes: ProcessCluster) -> None:
     """
     The joiner logs that it is waiting only once, not on every attempt.
 
@@ -64,7 +64,7 @@ def test_joining_node_retries_until_its_target_is_up(processes: Processes) -> No
     until(lambda: node1.log.count("joined cluster") == 1, "node1 logs the join")
 
 
-def test_node_from_another_cluster_is_refused(processes: Processes) -> None:
+def test_node_from_another_cluster_is_refused(processes: ProcessCluster) -> None:
     """
     The foreign node runs at an address where the cluster expects a member.
 
@@ -97,7 +97,7 @@ def test_node_from_another_cluster_is_refused(processes: Processes) -> None:
     assert "on record for node1" in stranger.log
 
 
-def test_node_removed_while_down_rejoins_on_restart(processes: Processes) -> None:
+def test_node_removed_while_down_rejoins_on_restart(processes: ProcessCluster) -> None:
     """The node restarts while the leader is still replicating to it."""
     nodes = processes.cluster(3)
     leader = leader_among(nodes)
@@ -112,7 +112,7 @@ def test_node_removed_while_down_rejoins_on_restart(processes: Processes) -> Non
 
 
 def test_member_told_to_join_another_cluster_asks_for_an_empty_data_directory(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     first, second = nodes = [processes.start(name) for name in ("node0", "node1")]
     for node in nodes:
@@ -132,7 +132,7 @@ def test_member_told_to_join_another_cluster_asks_for_an_empty_data_directory(
 
 
 def test_isolated_removed_node_suggests_rejoining_first_and_recovery_last(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """
     A member that cannot reach any other does not know that it was removed.
@@ -176,7 +176,9 @@ def test_isolated_removed_node_suggests_rejoining_first_and_recovery_last(
     removed.learns("still", "here")
 
 
-def test_removal_that_would_lose_the_majority_is_refused(processes: Processes) -> None:
+def test_removal_that_would_lose_the_majority_is_refused(
+    processes: ProcessCluster,
+) -> None:
     nodes = processes.cluster(3)
     down, needed, leader = sorted(nodes, key=lambda node: node is leader_among(nodes))
     down.kill()
@@ -193,7 +195,7 @@ def test_removal_that_would_lose_the_majority_is_refused(processes: Processes) -
 
 
 def test_node_removed_while_down_learns_of_its_removal_from_its_peers(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """No leader contacts the node, so it asks its former peers for their status."""
     nodes = processes.cluster(3)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = [
     pytest.mark.release,
@@ -134,7 +134,9 @@ def values_in(page: Any) -> dict[str, str]:
     return {each["metadata"]["name"]: each["data"]["value"] for each in page["items"]}
 
 
-def start_cluster(processes: Processes, secure: Path) -> tuple[list[Node], list[str]]:
+def start_cluster(
+    processes: ProcessCluster, secure: Path
+) -> tuple[list[NodeProcess], list[str]]:
     """Return three secure nodes, and the options that connect kube-apiserver."""
     certificate, key = secure.with_name("kube.crt"), secure.with_name("kube.key")
     add_user(secure, "kube", ["write:etcd/"])
@@ -152,7 +154,7 @@ def start_cluster(processes: Processes, secure: Path) -> tuple[list[Node], list[
 
 
 def test_kube_apiserver_survives_a_failover_and_restarts_with_large_config_maps(
-    processes: Processes, secure_directory: Path, tmp_path: Path
+    processes: ProcessCluster, secure_directory: Path, tmp_path: Path
 ) -> None:
     """One test covers both, because kube-apiserver takes many seconds to start."""
     nodes, etcd_options = start_cluster(processes, secure_directory)

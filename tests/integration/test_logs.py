@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = [
     pytest.mark.release,
@@ -58,7 +58,7 @@ def reader(descriptor: int) -> Callable[[], str]:
     return read
 
 
-def is_served_and_stops(node: Node) -> None:
+def is_served_and_stops(node: NodeProcess) -> None:
     """Check that a node whose log is blocked answers, writes, and stops."""
     assert node.ask("GET", "/healthz").status == 200
     assert node.set(foo="bar").status == 200
@@ -66,7 +66,7 @@ def is_served_and_stops(node: Node) -> None:
 
 
 def test_blocked_log_output_drops_lines_and_reports_the_count(
-    processes: Processes, full_pipe: tuple[str, int]
+    processes: ProcessCluster, full_pipe: tuple[str, int]
 ) -> None:
     """The node keeps running while nobody reads its log."""
     name, descriptor = full_pipe
@@ -91,7 +91,7 @@ def test_blocked_log_output_drops_lines_and_reports_the_count(
     assert node.ended() == TERMINATED
 
 
-def test_paused_terminal_does_not_pause_the_node(processes: Processes) -> None:
+def test_paused_terminal_does_not_pause_the_node(processes: ProcessCluster) -> None:
     """Ctrl-S pauses only the output."""
     # Windows has no such module.
     from termios import TCOOFF, TCOON, tcflow
@@ -116,7 +116,9 @@ def test_paused_terminal_does_not_pause_the_node(processes: Processes) -> None:
     os.close(there)
 
 
-def test_node_keeps_running_after_its_terminal_is_closed(processes: Processes) -> None:
+def test_node_keeps_running_after_its_terminal_is_closed(
+    processes: ProcessCluster,
+) -> None:
     here, there = os.openpty()
     node = processes.prepare("node0")
     log_to(node, os.ttyname(there))
@@ -127,7 +129,7 @@ def test_node_keeps_running_after_its_terminal_is_closed(processes: Processes) -
     is_served_and_stops(node)
 
 
-def test_log_file_is_rotated_by_sighup_and_sigusr1(processes: Processes) -> None:
+def test_log_file_is_rotated_by_sighup_and_sigusr1(processes: ProcessCluster) -> None:
     """
     ``logrotate`` moves the log file and sends SIGHUP. On SIGUSR1, the node rotates the
     file itself.
@@ -150,7 +152,7 @@ def test_log_file_is_rotated_by_sighup_and_sigusr1(processes: Processes) -> None
     assert node.log == ""
 
 
-def test_audit_log_is_reopened_after_rotation(processes: Processes) -> None:
+def test_audit_log_is_reopened_after_rotation(processes: ProcessCluster) -> None:
     """It also contains the last write before a shutdown."""
     node = processes.start("node0", options=["--audit-log", "audit"])
     file, old = node.directory / "audit", node.directory / "old"
@@ -171,7 +173,7 @@ def test_audit_log_is_reopened_after_rotation(processes: Processes) -> None:
     assert "secret" not in old.read_text() + file.read_text()
 
 
-def test_failed_start_is_logged_at_any_log_level(processes: Processes) -> None:
+def test_failed_start_is_logged_at_any_log_level(processes: ProcessCluster) -> None:
     node = processes.start("node0", options=["--log-level", "critical"])
     second = processes.prepare("node1", options=node.options)
     second.http_port = node.http_port

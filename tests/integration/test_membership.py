@@ -6,19 +6,24 @@ import pytest
 
 from tests.faults.clients import ONE_ELECTION, Clients
 from tests.faults.run import judge
-from tests.tools.nodes import Node, Processes, ask_leader, leader_among, write
+from tests.integration.lifecycle import PATIENT
+from tests.tools.nodes import (
+    NodeProcess,
+    ProcessCluster,
+    ask_leader,
+    leader_among,
+    write,
+)
 from tests.tools.processes import until
-
-from .test_stopping import PATIENT
 
 pytestmark = pytest.mark.release
 
 
-def _members(node: Node) -> set[str]:
+def _members(node: NodeProcess) -> set[str]:
     return {member["id"] for member in node.status().get("members", ())}
 
 
-def _remove(nodes: list[Node], leaving: Node) -> None:
+def _remove(nodes: list[NodeProcess], leaving: NodeProcess) -> None:
     """Remove a node from the cluster and from the list."""
     answer = ask_leader(nodes, "DELETE", f"/nodes/{leaving.id}")
     assert answer.status == 200, answer
@@ -29,7 +34,7 @@ def _remove(nodes: list[Node], leaving: Node) -> None:
 
 
 def test_cluster_grows_to_five_and_shrinks_to_three_under_load(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """
     The leader is among the removed nodes. No acknowledged write is lost, and writes
@@ -66,7 +71,7 @@ def test_cluster_grows_to_five_and_shrinks_to_three_under_load(
 
 
 def test_dead_voter_is_replaced_but_dead_read_replica_is_kept(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """A fourth node replaces the dead voter; a dead non-voting member stays."""
     votes = ("--dead-after", "1s", "--forget-after", "1s")
@@ -85,7 +90,7 @@ def test_dead_voter_is_replaced_but_dead_read_replica_is_kept(
 
 
 def test_rolling_restart_under_load_does_not_make_clients_wait_for_an_election(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """
     All nodes are restarted in turn while clients write. The leader hands over first, so

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = [
     pytest.mark.slow,
@@ -53,13 +53,13 @@ def memory_in_manifest() -> int:
     return int(gibibytes) << 30
 
 
-def write_long_log(node: Node) -> None:
+def write_long_log(node: NodeProcess) -> None:
     """Write 300 MB, but only a megabyte of data."""
     send_all(node, puts("large/", count=3000, keys=10, size=100_000), at_once=8)
 
 
 def test_node_that_was_killed_with_a_long_log_starts_in_little_memory(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     node = processes.start("node0", prefix=with_memory(LEAST))
     until(node.leads)
@@ -79,18 +79,18 @@ def test_node_that_was_killed_with_a_long_log_starts_in_little_memory(
 class Peaks:
     """The highest memory of any run of a cluster's nodes, which it kills at random."""
 
-    def __init__(self, nodes: Sequence[Node], limit: int) -> None:
+    def __init__(self, nodes: Sequence[NodeProcess], limit: int) -> None:
         self._nodes = nodes
         self._limit = limit
         self._rng = Random(limit)
         self._highest = 0
 
-    def kill(self, node: Node) -> None:
+    def kill(self, node: NodeProcess) -> None:
         self._highest = max(self._highest, memory_of(node))
         node.kill()
 
     @contextmanager
-    def killing_other_than(self, spared: Node) -> Iterator[None]:
+    def killing_other_than(self, spared: NodeProcess) -> Iterator[None]:
         """Kill a node at a random moment of the block, and restart it afterwards."""
         node = self._rng.choice([it for it in self._nodes if it is not spared])
         timer = Timer(self._rng.uniform(0.5, 5), self.kill, [node])
@@ -111,7 +111,7 @@ class Peaks:
 @pytest.mark.release
 @pytest.mark.parametrize("is_full", [False, True], ids=["least", "manifest"])
 def test_aged_cluster_stays_within_its_memory(
-    processes: Processes, tmp_path: Path, is_full: bool
+    processes: ProcessCluster, tmp_path: Path, is_full: bool
 ) -> None:
     memory = memory_in_manifest() if is_full else LEAST
     make_directory(tmp_path / "secure")

@@ -8,21 +8,21 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.cli import real
-from tests.integration.test_recovery import members_file, recover, recovered
+from tests.integration.lifecycle import members_file, recover, recovered
 from tests.tools.nodes import write
 from tests.tools.processes import command, until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
 
 def recover_jointly(
-    processes: Processes, directory: Path, released: Path, old: int
-) -> list[Node]:
+    processes: ProcessCluster, directory: Path, released: Path, old: int
+) -> list[NodeProcess]:
     """
     Recover and start two nodes, of which only the first has the key ``late``.
 
@@ -53,7 +53,7 @@ def recover_jointly(
 @pytest.mark.parametrize("old", [0, 1], ids=["old source", "old member"])
 @pytest.mark.parametrize("released", ["0.5.0"], indirect=True)
 def test_recovery_with_the_previous_release_starts_from_the_source(
-    processes: Processes, tmp_path: Path, released: Path, old: int
+    processes: ProcessCluster, tmp_path: Path, released: Path, old: int
 ) -> None:
     nodes = recover_jointly(processes, tmp_path, released, old)
     write(nodes, after="1")
@@ -64,7 +64,7 @@ def test_recovery_with_the_previous_release_starts_from_the_source(
 @pytest.mark.parametrize("old", [0, 1], ids=["old source", "old member"])
 @pytest.mark.parametrize("released", ["0.4.0"], indirect=True)
 def test_node_refuses_a_recovery_by_a_release_that_has_no_source(
-    processes: Processes, tmp_path: Path, released: Path, old: int
+    processes: ProcessCluster, tmp_path: Path, released: Path, old: int
 ) -> None:
     source, other = nodes = recover_jointly(processes, tmp_path, released, old)
     new, advice = nodes[1 - old], "with a file that lists only that node"
@@ -84,7 +84,7 @@ def test_node_refuses_a_recovery_by_a_release_that_has_no_source(
 
 @pytest.mark.parametrize("released", ["0.4.0"], indirect=True)
 def test_source_reports_the_cluster_that_an_old_majority_forms(
-    processes: Processes, tmp_path: Path, released: Path
+    processes: ProcessCluster, tmp_path: Path, released: Path
 ) -> None:
     """Nothing can stop these nodes, so ``recover`` warns of it beforehand."""
     old = sys.executable, str(released)

@@ -8,30 +8,30 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.integration.lifecycle import last_entry, members_file, recovered
 from tests.tools.nodes import ask_leader, write
 from tests.tools.ports import free_port
 from tests.tools.processes import until
 
 from .releases import released, transfer_leadership_to
-from .test_recovery import last_entry, members_file, recovered
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
 __all__ = ["released"]
 
 
-def _addresses(node: Node) -> dict[str, tuple[str, str]]:
+def _addresses(node: NodeProcess) -> dict[str, tuple[str, str]]:
     members = node.status().get("members", ())
     return {member["id"]: (member["raft"], member["http"]) for member in members}
 
 
-def _settle(nodes: Sequence[Node]) -> None:
+def _settle(nodes: Sequence[NodeProcess]) -> None:
     """Wait until all nodes are voters, and list each other at the right addresses."""
     wanted = {node.id: (node.raft, node.http) for node in nodes}
     until(
@@ -43,7 +43,7 @@ def _settle(nodes: Sequence[Node]) -> None:
         node.learns("settled", str(wanted))
 
 
-def _rotate(nodes: Sequence[Node]) -> None:
+def _rotate(nodes: Sequence[NodeProcess]) -> None:
     """Kill the nodes, and give each the addresses of the next."""
     ports = [(node.http_port, node.raft_port) for node in nodes]
     for node, taken in zip(nodes, ports[1:] + ports[:1], strict=True):
@@ -51,19 +51,19 @@ def _rotate(nodes: Sequence[Node]) -> None:
         node.http_port, node.raft_port = taken
 
 
-def _start(nodes: Sequence[Node], join: Sequence[Node]) -> None:
+def _start(nodes: Sequence[NodeProcess], join: Sequence[NodeProcess]) -> None:
     for node in nodes:
         node.join = [target.http for target in join]
         node.start()
 
 
-def _remove(nodes: Sequence[Node], node: Node) -> None:
+def _remove(nodes: Sequence[NodeProcess], node: NodeProcess) -> None:
     path = f"/nodes/{node.id}"
     until(lambda: ask_leader(nodes, "DELETE", path).status in (200, 404), "removal")
 
 
 def test_advice_for_nodes_that_have_swapped_addresses_works(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     nodes = processes.cluster(3)
     _rotate(nodes)
@@ -79,7 +79,7 @@ def test_advice_for_nodes_that_have_swapped_addresses_works(
 
 
 def test_addresses_settle_if_they_change_after_a_joint_recovery(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     """The last member arrives when the source, which it waits for, does not lead."""
     nodes = processes.cluster(3)
@@ -99,7 +99,7 @@ def test_addresses_settle_if_they_change_after_a_joint_recovery(
 
 
 def test_nodes_find_each_other_through_a_node_that_does_not_know_them(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """The only node that ``--join`` names has missed the arrival of both others."""
     options = ("--dead-after", "0")
@@ -123,7 +123,7 @@ def test_nodes_find_each_other_through_a_node_that_does_not_know_them(
 
 @pytest.mark.parametrize("is_secure", [False, True])
 def test_node_cannot_take_the_place_of_another(
-    processes: Processes, request: pytest.FixtureRequest, is_secure: bool
+    processes: ProcessCluster, request: pytest.FixtureRequest, is_secure: bool
 ) -> None:
     options: tuple[str, ...] = ()
     if is_secure:
@@ -135,7 +135,7 @@ def test_node_cannot_take_the_place_of_another(
     _settle(nodes)
     victim, join = nodes[2], [nodes[0].http]
 
-    def is_refused(node: Node, reason: str) -> None:
+    def is_refused(node: NodeProcess, reason: str) -> None:
         node.join = join
         node.launch()
         until(lambda: reason in node.log, reason)
@@ -156,7 +156,7 @@ def test_node_cannot_take_the_place_of_another(
     _settle(nodes)
 
 
-def test_copy_of_a_running_member_cannot_be_elected(processes: Processes) -> None:
+def test_copy_of_a_running_member_cannot_be_elected(processes: ProcessCluster) -> None:
     """The copy is as current as the only other voter, but both have missed a write."""
     leader, lagging, member = nodes = processes.cluster(3)
     transfer_leadership_to(leader, nodes)
@@ -189,7 +189,7 @@ def test_copy_of_a_running_member_cannot_be_elected(processes: Processes) -> Non
 
 @pytest.mark.parametrize("released", ["0.5.0"], indirect=True)
 def test_previous_release_leads_members_that_have_lost_their_addresses(
-    processes: Processes, released: Path
+    processes: ProcessCluster, released: Path
 ) -> None:
     """The log advises starting such a member or removing it, and both work."""
     *running, voter = processes.cluster(3)

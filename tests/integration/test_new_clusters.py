@@ -9,13 +9,13 @@ import pytest
 
 from hraftd.client import PreconditionFailed
 from hraftd.client.blocking import Client
-from tests.integration.test_recovery import members_file, recovered
+from tests.integration.lifecycle import members_file, recovered
 from tests.tools.nodes import leader_among
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -26,7 +26,7 @@ def idempotency_key_of(client: Client) -> int:
 
 
 def test_restored_cluster_uses_higher_indexes_than_the_original(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """
     All nodes do so, even after a restart, so clients of the old cluster never
@@ -85,10 +85,10 @@ def test_restored_cluster_uses_higher_indexes_than_the_original(
 
 
 def test_node_recovered_from_stale_data_never_reuses_an_index(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     """Clients may still know the indexes of the lost entries."""
-    nodes: list[Node] = processes.cluster(3)
+    nodes: list[NodeProcess] = processes.cluster(3)
     left = nodes[0]
     with Client(left.http) as client:
         client.set("color", "red")

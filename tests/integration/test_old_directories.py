@@ -15,7 +15,7 @@ from .releases import released
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Processes
+    from tests.tools.nodes import ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -24,7 +24,7 @@ __all__ = ["released"]
 
 @pytest.mark.parametrize("released", ["0.6.0", "0.9.0"], indirect=True)
 def test_earlier_release_does_not_vote_for_its_successor_and_is_repaired(
-    processes: Processes, released: Path
+    processes: ProcessCluster, released: Path
 ) -> None:
     a, b = processes.cluster(2)
     old = processes.start("c", join=[a.http], prefix=[sys.executable, str(released)])

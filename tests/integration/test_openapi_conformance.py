@@ -17,7 +17,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, seed, settings
 
 from hraftd.web.openapi.document import DESCRIPTION
-from tests.tools.nodes import Processes
+from tests.tools.nodes import ProcessCluster
 from tests.tools.ports import free_port
 from tests.tools.processes import until
 from tests.tools.seeds import SEED
@@ -33,7 +33,7 @@ if IS_INSTALLED := bool(find_spec("schemathesis")):
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 pytestmark = [
     pytest.mark.release,
@@ -58,9 +58,9 @@ NOT_MADE_UP = ("/restore", "/v3/")
 
 
 @pytest.fixture(scope="module")
-def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sequence[Node]]:
+def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sequence[NodeProcess]]:
     """Run a leader, and a non-voting node that can never become the leader."""
-    processes = Processes(tmp_path_factory.mktemp("description"))
+    processes = ProcessCluster(tmp_path_factory.mktemp("description"))
     try:
         leader = processes.start("node0", options=["--inmem"])
         until(leader.leads, "it leads")
@@ -73,7 +73,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sequence[Node]]:
 
 
 @pytest.fixture(scope="module")
-def began(pair: Sequence[Node]) -> float:
+def began(pair: Sequence[NodeProcess]) -> float:
     """Return the time of the first request."""
     return time.monotonic()
 
@@ -105,7 +105,7 @@ def asked() -> Iterator[Any]:
 def test_responses_match_the_openapi_document(
     operation: Any,
     mode: Any,
-    pair: Sequence[Node],
+    pair: Sequence[NodeProcess],
     began: float,
     request: pytest.FixtureRequest,
 ) -> None:
@@ -153,14 +153,14 @@ def test_responses_match_the_openapi_document(
         assert codes - {400}, "every valid request got a 400"
 
 
-def test_openapi_document_is_served_unchanged(pair: Sequence[Node]) -> None:
+def test_openapi_document_is_served_unchanged(pair: Sequence[NodeProcess]) -> None:
     for node in pair:
         response = requests.get(f"http://{node.http}/openapi.json", timeout=15)
         assert response.headers["Content-Type"] == "application/json"
         assert response.json() == json.loads(json.dumps(DESCRIPTION))
 
 
-def test_watch_stream_matches_the_openapi_document(pair: Sequence[Node]) -> None:
+def test_watch_stream_matches_the_openapi_document(pair: Sequence[NodeProcess]) -> None:
     content = DESCRIPTION["paths"]["/watch"]["get"]["responses"]["200"]["content"]
     for node in pair:
         with requests.get(

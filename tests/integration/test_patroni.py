@@ -25,6 +25,8 @@ import yaml
 from attrs import define, field
 
 from tests.etcd_api import b64
+from tests.integration.etcd_command import EtcdCommandCluster, cluster
+from tests.integration.lifecycle import members_file, recovered
 from tests.project.pages import text_of
 from tests.tools.etcd_json import call
 from tests.tools.nodes import Connection, ask_leader, leader_among
@@ -34,13 +36,11 @@ from tests.tools.processes import ROOT, Program, command, until
 from .etcd_users import Members
 from .releases import upgrade
 from .secure import run
-from .test_etcd_command import Cluster, cluster
-from .test_recovery import members_file, recovered
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 __all__ = ["cluster"]
 
@@ -205,11 +205,11 @@ def password(secure_directory: Path) -> str:
 @pytest.fixture
 def nodes(
     request: pytest.FixtureRequest,
-    processes: Processes,
+    processes: ProcessCluster,
     secure_directory: Path,
     password: str,
     as_tls_admin: None,
-) -> list[Node]:
+) -> list[NodeProcess]:
     """Return a cluster of this version, or of the release that the test asks for."""
     prefix = []
     if "released" in request.fixturenames:
@@ -220,7 +220,7 @@ def nodes(
 
 @pytest.fixture
 def members(
-    nodes: list[Node], secure_directory: Path, password: str
+    nodes: list[NodeProcess], secure_directory: Path, password: str
 ) -> Iterator[list[Member]]:
     """Return the Patroni members, which have not been started yet."""
     store = {
@@ -260,7 +260,7 @@ def patroni_members(
 
 
 def test_failover_never_produces_two_primaries(
-    nodes: list[Node], members: list[Member]
+    nodes: list[NodeProcess], members: list[Member]
 ) -> None:
     """A new primary takes over when the old one dies, and never earlier."""
     first, second = members
@@ -316,7 +316,7 @@ def test_failover_never_produces_two_primaries(
 
 @pytest.mark.parametrize("released", ["0.3.0", "0.4.0"], indirect=True)
 def test_primary_survives_upgrade_and_restore_and_rows_survive_recovery(
-    released: Path, nodes: list[Node], members: list[Member], tmp_path: Path
+    released: Path, nodes: list[NodeProcess], members: list[Member], tmp_path: Path
 ) -> None:
     """
     The upgrade is a rolling one. In the restored backup, the other member holds the
@@ -385,7 +385,9 @@ def test_primary_survives_upgrade_and_restore_and_rows_survive_recovery(
         assert "Traceback" not in node.log
 
 
-def test_primary_outlasts_a_new_password_hash_and_the_leader(cluster: Cluster) -> None:
+def test_primary_outlasts_a_new_password_hash_and_the_leader(
+    cluster: EtcdCommandCluster,
+) -> None:
     """As with Pigsty, Patroni is one of etcd's users, with only its own prefix."""
     nodes = Members(cluster)
     scope = yaml.safe_load((ROOT / "conf/patroni.yml").read_text())["scope"]

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 #: An authority that the cluster does not know.
 PUBLIC = Authority("public")
@@ -54,7 +54,7 @@ def needs(program: str, package: str) -> pytest.MarkDecorator:
     )
 
 
-def scrape_settings(nodes: list[Node], directory: Path) -> str:
+def scrape_settings(nodes: list[NodeProcess], directory: Path) -> str:
     """Return the guide's settings for Prometheus, adapted to these nodes."""
     found = blocks(text_of("docs/guide/production.rst"), "yaml")
     [block] = (one for one in found if "hraftd-ca.pem" in one)
@@ -64,7 +64,7 @@ def scrape_settings(nodes: list[Node], directory: Path) -> str:
     return re.sub(r"/etc/\w+/hraftd-ca\.pem", str(directory / "ca.pem"), block)
 
 
-def settings_of(name: str, port: int, nodes: list[Node], directory: Path) -> str:
+def settings_of(name: str, port: int, nodes: list[NodeProcess], directory: Path) -> str:
     """Return the manual's configuration of a proxy, which shows the nodes' key."""
     ports = [node.http_port for node in nodes]
     return configuration(
@@ -81,8 +81,8 @@ def passwords(secure_directory: Path) -> dict[str, str]:
 
 @pytest.fixture
 def nodes(
-    processes: Processes, secure_directory: Path, passwords: dict[str, str]
-) -> list[Node]:
+    processes: ProcessCluster, secure_directory: Path, passwords: dict[str, str]
+) -> list[NodeProcess]:
     """Return a cluster that has these users and serves a certificate from PUBLIC."""
     (secure_directory / "http.pem").touch(0o600)
     (secure_directory / "http.pem").write_bytes(PUBLIC.issue(["localhost"]))
@@ -95,7 +95,7 @@ def nodes(
     return nodes
 
 
-def addresses(nodes: list[Node]) -> set[str]:
+def addresses(nodes: list[NodeProcess]) -> set[str]:
     """Return the client addresses in the nodes' audit logs."""
     text = "".join((node.directory / "audit").read_text() for node in nodes)
     lines = map(json.loads, text.splitlines())
@@ -170,7 +170,10 @@ def restart_under_load(nodes, connect, passwords):
 
 @needs("nginx", "nginx-light")
 def test_client_works_under_a_path_prefix_of_nginx_that_drops_etags(
-    nodes: list[Node], secure_directory: Path, passwords: dict[str, str], tmp_path: Path
+    nodes: list[NodeProcess],
+    secure_directory: Path,
+    passwords: dict[str, str],
+    tmp_path: Path,
 ) -> None:
     """The user may read only some keys, which must not prevent the listing."""
     port = free_port()
@@ -206,7 +209,7 @@ def test_client_works_under_a_path_prefix_of_nginx_that_drops_etags(
 )
 def test_proxy_passes_on_logins_and_watches_and_outlasts_restarts(
     name: str,
-    nodes: list[Node],
+    nodes: list[NodeProcess],
     secure_directory: Path,
     passwords: dict[str, str],
     tmp_path: Path,
@@ -230,7 +233,7 @@ def test_proxy_passes_on_logins_and_watches_and_outlasts_restarts(
 
 @needs("nginx", "nginx-light")
 def test_nginx_keeps_its_connections_to_the_nodes(
-    nodes: list[Node], secure_directory: Path, tmp_path: Path
+    nodes: list[NodeProcess], secure_directory: Path, tmp_path: Path
 ) -> None:
     """Otherwise, every request would cost a node a TLS handshake."""
 
@@ -259,7 +262,7 @@ def test_nginx_keeps_its_connections_to_the_nodes(
 
 @needs("prometheus", "prometheus")
 def test_prometheus_scrapes_all_nodes_and_alerts_when_they_are_down(
-    nodes: list[Node],
+    nodes: list[NodeProcess],
     secure_directory: Path,
     passwords: dict[str, str],
     tmp_path: Path,

@@ -12,9 +12,8 @@ import pytest
 
 from hraftd import Client
 from hraftd.testing.store import TemporaryStore
-from tests.client.test_documents import blocks
-from tests.project.pages import text_of
-from tests.project.test_example_types import as_blocking
+from tests.client.examples import blocks
+from tests.project.pages import as_blocking, text_of
 from tests.tools.processes import Program, until
 
 if TYPE_CHECKING:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import sys
 from typing import TYPE_CHECKING
@@ -10,8 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.client.blocking import Client
-from hraftd.node.recovery import stopped_node
-from tests.cli import real
+from tests.integration.lifecycle import last_entry, members_file, recover, recovered
 from tests.integration.releases import ROLLBACK_TARGETS
 from tests.tools.disks import MARK
 from tests.tools.nodes import leader_among, until_compared, write
@@ -19,52 +17,20 @@ from tests.tools.ports import free_port
 from tests.tools.processes import until
 
 if TYPE_CHECKING:
-    import subprocess
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
 
-def members_file(directory: Path, nodes: Sequence[Node]) -> Path:
-    """Write a members file that lists these nodes at their current addresses."""
-    file = directory / "members.json"
-    file.write_text(
-        json.dumps(
-            [{"id": node.id, "raft": node.raft, "http": node.http} for node in nodes]
-        ),
-        "utf-8",
-    )
-    return file
-
-
-def recover(
-    node: Node, members: Path, *options: str, typed: str = ""
-) -> subprocess.CompletedProcess[str]:
-    """Run ``hraftd recover`` on a node, with ``typed`` as its input."""
-    return real.run("recover", *options, str(node.data_dir), str(members), given=typed)
-
-
-def recovered(node: Node, members: Path) -> None:
-    """Recover a node, confirming the prompt."""
-    done = recover(node, members, typed="yes\n")
-    assert (done.returncode, done.stderr) == (0, "Type yes to continue: ")
-
-
-def last_entry(node: Node) -> tuple[int, int]:
-    """Return the term and the index at which the log of a stopped node ends."""
-    with stopped_node(node.data_dir) as stopped:
-        return stopped.position
-
-
-def until_logged(text: str, *nodes: Node) -> None:
+def until_logged(text: str, *nodes: NodeProcess) -> None:
     until(lambda: all(text in node.log for node in nodes), f"they log {text!r}")
 
 
 def test_advice_for_a_copy_of_a_running_node_leads_to_a_working_cluster(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     [node] = processes.cluster(1)
     write([node], early="1")
@@ -87,7 +53,7 @@ def test_advice_for_a_copy_of_a_running_node_leads_to_a_working_cluster(
 
 
 def test_last_survivor_recovers_with_all_acknowledged_writes(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     """
     Two of three nodes are lost with their disks. After recovery the third runs alone,
@@ -132,7 +98,7 @@ def test_last_survivor_recovers_with_all_acknowledged_writes(
 
 
 def test_fencing_tokens_and_terms_increase_after_each_recovery_from_a_copy(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     """Patroni compares terms, and services compare fencing tokens."""
     node = processes.start("node0")
@@ -158,7 +124,7 @@ def test_fencing_tokens_and_terms_increase_after_each_recovery_from_a_copy(
 
 
 def test_recovery_is_refused_while_the_other_members_have_a_leader(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     """Otherwise the node would become a second cluster."""
     nodes = processes.cluster(3)
@@ -173,7 +139,7 @@ def test_recovery_is_refused_while_the_other_members_have_a_leader(
 
 
 def test_cluster_recovers_after_all_addresses_change(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     """
     All nodes are recovered from one members file. They form a cluster again with the
@@ -213,7 +179,7 @@ def test_cluster_recovers_after_all_addresses_change(
 
 
 def test_member_with_later_entries_than_the_first_keeps_them_and_says_what_to_do(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     nodes = processes.cluster(3)
     behind, *others = sorted(nodes, key=lambda node: node is leader_among(nodes))
@@ -245,14 +211,14 @@ def test_member_with_later_entries_than_the_first_keeps_them_and_says_what_to_do
         node.learns("late", "1")
 
 
-def until_refused(recovered_node: Node, former: Node) -> None:
+def until_refused(recovered_node: NodeProcess, former: NodeProcess) -> None:
     """Wait until both sides have logged their refusal of a former member."""
     advice = f"the cluster was recovered without {former.id}"
     until_logged(advice, recovered_node, former)
 
 
 def former_members_cannot_interfere(
-    processes: Processes, tmp_path: Path, prefix: Sequence[str]
+    processes: ProcessCluster, tmp_path: Path, prefix: Sequence[str]
 ) -> None:
     """
     Recover one node of three, and bring back the other two, one after the other.
@@ -298,7 +264,7 @@ def former_members_cannot_interfere(
 
 
 def test_former_members_cannot_interfere_with_the_recovered_cluster(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     former_members_cannot_interfere(processes, tmp_path, ())
 
@@ -308,14 +274,14 @@ def test_former_members_cannot_interfere_with_the_recovered_cluster(
     "released", ["0.1.0", "0.4.0", *ROLLBACK_TARGETS], indirect=True
 )
 def test_former_members_that_run_a_released_version_cannot_interfere_either(
-    processes: Processes, tmp_path: Path, released: Path
+    processes: ProcessCluster, tmp_path: Path, released: Path
 ) -> None:
     prefix = (sys.executable, str(released))
     former_members_cannot_interfere(processes, tmp_path, prefix)
 
 
 def test_member_of_an_earlier_recovery_from_the_same_copies_is_refused(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     """Both recoveries use the same file, with the same three members."""
     nodes = processes.cluster(3)

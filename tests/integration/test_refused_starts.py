@@ -17,13 +17,13 @@ from tests.tools.processes import command, until
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
 
 def test_data_directory_in_use_is_refused(
-    processes: Processes, trio: list[Node]
+    processes: ProcessCluster, trio: list[NodeProcess]
 ) -> None:
     """The node that is using it is not disturbed."""
     node = processes.prepare(trio[0].id)
@@ -37,7 +37,7 @@ def test_data_directory_in_use_is_refused(
 
 
 def test_data_directory_that_is_damaged_too_new_or_from_another_node_is_refused(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """
     The directory is left unchanged.
@@ -79,7 +79,7 @@ def test_data_directory_that_is_damaged_too_new_or_from_another_node_is_refused(
 
 
 def test_port_in_use_is_reported_and_the_node_can_still_join_later(
-    processes: Processes, trio: list[Node]
+    processes: ProcessCluster, trio: list[NodeProcess]
 ) -> None:
     """On another port, the node starts as if nothing had happened."""
     node = processes.prepare("late")
@@ -95,7 +95,7 @@ def test_port_in_use_is_reported_and_the_node_can_still_join_later(
 
 
 def test_data_directory_that_cannot_be_created_is_reported(
-    processes: Processes, tmp_path: Path
+    processes: ProcessCluster, tmp_path: Path
 ) -> None:
     """One of its parent directories is a file."""
     node = processes.prepare("node0")
@@ -140,6 +140,8 @@ def test_invalid_options_are_reported_before_anything_is_created(
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no mode bits")
-def test_data_directory_is_accessible_only_to_its_owner(trio: list[Node]) -> None:
+def test_data_directory_is_accessible_only_to_its_owner(
+    trio: list[NodeProcess],
+) -> None:
     assert trio[0].data_dir.stat().st_mode & 0o777 == 0o700
     assert (trio[0].data_dir / "hraftd.sqlite3").stat().st_mode & 0o777 == 0o600

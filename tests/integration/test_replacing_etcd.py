@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from tests.integration.etcd_command import COMMAND, READY, until_logged
 from tests.integration.programs import attempt, background, eventually, needs
-from tests.integration.test_etcd_command import COMMAND, READY, until_logged
 from tests.project.pages import blocks, text_of
 from tests.tools.ports import free_port
 from tests.tools.processes import ROOT, command, until

@@ -17,7 +17,7 @@ from tests.tools.processes import until
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Processes
+    from tests.tools.nodes import ProcessCluster
 
 __all__ = ["as_tls_admin", "secure_directory"]
 
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.release
 
 @pytest.mark.usefixtures("as_tls_admin")
 def test_recover_logs_in_to_find_the_newer_node_of_a_secure_pair(
-    processes: Processes,
+    processes: ProcessCluster,
     secure_directory: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,

@@ -19,7 +19,9 @@ from hraftd.client.errors import NotAcquired
 from hraftd.client.transactions import Absent, Set
 from hraftd.kv.etcd.layout import PAUSED
 from hraftd.security.directory import add_certificate
+from tests.integration.etcd_command import EtcdCommandCluster as EtcdCluster
 from tests.integration.etcd_users import Members, log_in, send
+from tests.integration.lifecycle import members_file, recover
 from tests.integration.programs import Etcdctl, background, needs
 from tests.integration.releases import (
     BEFORE_1_3,
@@ -32,10 +34,8 @@ from tests.integration.releases import (
     transfer_leadership_to,
 )
 from tests.integration.secure import run, status_of
-from tests.integration.test_etcd_command import Cluster as EtcdCluster
-from tests.integration.test_recovery import members_file, recover
 from tests.replicated.clusters import until_voters
-from tests.replicated.test_processes import (
+from tests.replicated.processes import (
     RemoteMember,
     assert_no_copy_differs,
     take_snapshots,
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from tests.tools.etcd_json import Message
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.slow
 
@@ -65,11 +65,11 @@ RECORDS = 3000
 BUMP = 9 * 10**13
 
 
-class Cluster:
+class MixedReleaseCluster:
     """Secure members of a replicated class, each of which runs either version."""
 
     def __init__(
-        self, processes: Processes, released: Path, secure: Path, directory: Path
+        self, processes: ProcessCluster, released: Path, secure: Path, directory: Path
     ) -> None:
         self._processes, self._secure, self._directory = processes, secure, directory
         self._released = released
@@ -217,13 +217,13 @@ def restorable(stored: dict[str, Any]) -> object:
 @pytest.mark.usefixtures("as_tls_admin")
 @pytest.mark.parametrize("released", EARLIER, indirect=True)
 def test_rollback_in_place_keeps_everything(
-    processes: Processes, released: Path, secure_directory: Path, tmp_path: Path
+    processes: ProcessCluster, released: Path, secure_directory: Path, tmp_path: Path
 ) -> None:
     """
     Nothing prepares for the rollback: the members are killed one by one. The first
     comes back to a snapshot that this version took, and the others to its log.
     """
-    cluster = Cluster(processes, released, secure_directory, tmp_path)
+    cluster = MixedReleaseCluster(processes, released, secure_directory, tmp_path)
     first, _, last = members = [cluster.add(name, is_old=True) for name in "abc"]
     until_voters(members)
     cluster.use_everything("old")
@@ -273,7 +273,7 @@ def test_rollback_in_place_keeps_everything(
 
 @pytest.mark.parametrize("released", ROLLBACK_TARGETS, indirect=True)
 def test_previous_release_starts_from_a_recovery_by_this_version(
-    processes: Processes, released: Path, tmp_path: Path
+    processes: ProcessCluster, released: Path, tmp_path: Path
 ) -> None:
     """The recovery has a bump, and one member is first recovered with a wrong file."""
     source, other = nodes = processes.cluster(2)
@@ -303,7 +303,7 @@ def test_previous_release_starts_from_a_recovery_by_this_version(
 
 @pytest.mark.parametrize("released", ROLLBACK_TARGETS, indirect=True)
 def test_semaphore_and_present_key_are_kept_through_a_rollback(
-    processes: Processes, released: Path
+    processes: ProcessCluster, released: Path
 ) -> None:
     node = processes.start("node0")
     with (
@@ -331,7 +331,7 @@ def test_semaphore_and_present_key_are_kept_through_a_rollback(
 
 @pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
 def test_previous_release_verifies_the_files_and_resumes_an_etcd_watch(
-    processes: Processes, released: Path
+    processes: ProcessCluster, released: Path
 ) -> None:
     """Only the snapshot's record of deletions shows that the watch missed nothing."""
     node = processes.start("node0", options=["--snapshot-trailing", "1"])
@@ -387,7 +387,7 @@ def test_previous_release_keeps_etcds_users_and_their_tokens(
 @needs("etcdctl", "etcd")
 @pytest.mark.parametrize("released", EARLIER, indirect=True)
 def test_cluster_that_has_only_used_grpc_rolls_back(
-    processes: Processes, released: Path, tmp_path: Path
+    processes: ProcessCluster, released: Path, tmp_path: Path
 ) -> None:
     """The previous release replays all that etcdctl wrote, and then carries on."""
     nodes = processes.cluster(3)
@@ -411,7 +411,7 @@ def test_cluster_that_has_only_used_grpc_rolls_back(
     with background(tmp_path / "holder", etcdctl.line("lock", "lock", "--ttl=600")):
         [lock] = until(lambda: etcdctl.run("get", "lock/", "--prefix"), "it is locked")
 
-    def stored(node: Node) -> tuple[list[Message], list[Message]]:
+    def stored(node: NodeProcess) -> tuple[list[Message], list[Message]]:
         """Return the keys and leases, through JSON, which both versions speak."""
         keys = call(node, "kv/range", {"key": "\0", "range_end": "\0"})
         return keys["kvs"], call(node, "lease/leases", {})["leases"]

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Iterator, Sequence
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = [pytest.mark.release, pytest.mark.usefixtures("as_tls_admin")]
 
@@ -67,7 +67,7 @@ def can_refuse() -> bool:
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="needs Linux")
 @pytest.mark.parametrize("is_own", [False, True])
 def test_secure_nodes_run_without_writable_executable_memory(
-    processes: Processes, secure_directory: Path, is_own: bool
+    processes: ProcessCluster, secure_directory: Path, is_own: bool
 ) -> None:
     """
     It does not matter whether hraftd or the operator issued the certificates.
@@ -75,7 +75,7 @@ def test_secure_nodes_run_without_writable_executable_memory(
     ``ca.pem`` may be an intermediate authority.
     """
     popen = {"preexec_fn": refuse_executable_memory} if can_refuse() else {}
-    nodes: list[Node] = []
+    nodes: list[NodeProcess] = []
     for number in range(2):
         directory = secure_directory.with_name(f"secure{number}")
         shutil.copytree(secure_directory, directory)
@@ -113,7 +113,7 @@ def test_secure_nodes_run_without_writable_executable_memory(
 
 
 def test_unusable_security_directory_prevents_startup(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     """The node prints one line and exits with status 1."""
     (secure_directory / "ca.key").chmod(0o644)
@@ -126,7 +126,7 @@ def test_unusable_security_directory_prevents_startup(
 
 
 def test_secure_node_refuses_to_restart_without_the_secure_option(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     """Forgetting the option gives an error, not a node that is open to everyone."""
     node = processes.prepare("node0")
@@ -139,7 +139,7 @@ def test_secure_node_refuses_to_restart_without_the_secure_option(
     node.start()
 
 
-def raw(node: Node, request: bytes, context: ssl.SSLContext | None) -> bytes:
+def raw(node: NodeProcess, request: bytes, context: ssl.SSLContext | None) -> bytes:
     """Send these bytes, with TLS or without; return all that comes back."""
     answer = b""
     with socket.create_connection(("127.0.0.1", node.http_port), 10) as connection:
@@ -197,7 +197,7 @@ def requests(passwords: Sequence[str]) -> Iterator[bytes]:
 
 
 def test_clients_can_authenticate_after_a_401_challenge(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     """They send their password only after the node has asked for it."""
     ca = secure_directory / "ca.pem"
@@ -222,7 +222,7 @@ def test_clients_can_authenticate_after_a_401_challenge(
 
 
 def test_user_removal_takes_effect_even_if_a_certificate_file_is_broken(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     """
     Nodes load a new ``users`` file whatever is wrong with the certificates, but never a
@@ -265,7 +265,7 @@ def test_user_removal_takes_effect_even_if_a_certificate_file_is_broken(
     shutil.which("setpriv") is None or os.geteuid() != 0, reason="needs root on Linux"
 )
 def test_unreadable_users_file_is_reported(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     """``rsync -a`` can cause this, as it preserves the file's owner."""
     obeying = ("setpriv", "--bounding-set=-dac_override,-dac_read_search")
@@ -279,7 +279,7 @@ def test_unreadable_users_file_is_reported(
 
 
 def test_idempotency_keys_are_per_user_and_the_audit_log_names_each_user(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     options = ("--secure", str(secure_directory), "--audit-log", "audit")
     passwords = {
@@ -317,7 +317,7 @@ def test_idempotency_keys_are_per_user_and_the_audit_log_names_each_user(
 
 
 def test_joining_node_reports_why_it_was_refused(
-    processes: Processes, secure_directory: Path, tmp_path: Path
+    processes: ProcessCluster, secure_directory: Path, tmp_path: Path
 ) -> None:
     outdated = shutil.copytree(secure_directory, tmp_path / "outdated")
     (outdated / "admin.password").write_text("the-password-of-last-year\n")
@@ -334,7 +334,7 @@ def test_joining_node_reports_why_it_was_refused(
 
 
 def test_security_warnings_appear_in_the_status_and_the_log(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     """The log repeats them daily. A new cluster refuses to start with some."""
     guessable = "admin.password contains a weak password"
@@ -366,7 +366,7 @@ def test_security_warnings_appear_in_the_status_and_the_log(
 
 
 def test_passwords_and_private_keys_never_leak(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     """They stay in the security directory, whatever happens to a node."""
     password = add_user(secure_directory, "app", ["write:app/", "read:config/"])
@@ -433,7 +433,7 @@ def test_passwords_and_private_keys_never_leak(
 
 
 def test_first_tls_request_is_not_held_up_by_a_delayed_ack(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     """That would affect a client that uses Nagle's algorithm."""
     node = processes.start("node0", options=("--secure", str(secure_directory)))
@@ -452,7 +452,7 @@ def test_first_tls_request_is_not_held_up_by_a_delayed_ack(
 
 
 def test_client_that_never_reads_does_not_fill_the_nodes_memory(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     node = processes.start("node0", options=("--secure", str(secure_directory)))
     until(node.leads, "it leads")

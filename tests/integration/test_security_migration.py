@@ -17,12 +17,12 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
 
-def restart_all(nodes: Sequence[Node], *options: str) -> None:
+def restart_all(nodes: Sequence[NodeProcess], *options: str) -> None:
     """Restart one node after the other with these options, the leader last."""
     leader = leader_among(nodes)
     for node in [*(node for node in nodes if node is not leader), leader]:
@@ -37,7 +37,7 @@ def restart_all(nodes: Sequence[Node], *options: str) -> None:
 
 @pytest.mark.usefixtures("as_tls_admin")
 def test_security_can_be_turned_on_and_off_under_load(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     """
     Each direction takes two rolling restarts. No client waits longer than for an
@@ -72,7 +72,7 @@ HASTY = (
 
 
 def test_log_names_clients_that_still_connect_without_tls(
-    processes: Processes, secure_directory: Path
+    processes: ProcessCluster, secure_directory: Path
 ) -> None:
     """The message is repeated every day."""
     options = ("--secure", str(secure_directory), "--insecure-too")
@@ -81,7 +81,7 @@ def test_log_names_clients_that_still_connect_without_tls(
     until(lambda: plain(node) and node.log.count(said) > 2, "it repeats that")
 
 
-def plain(node: Node) -> bytes:
+def plain(node: NodeProcess) -> bytes:
     """Return a node's response to a client without TLS."""
     with socket.create_connection(("127.0.0.1", node.http_port), 10) as connection:
         head = b"GET /status HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"

@@ -24,7 +24,7 @@ from .faulty import children_of, own_processes, start_with
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Processes
+    from tests.tools.nodes import ProcessCluster
 
 pytestmark = [
     pytest.mark.release,
@@ -34,7 +34,9 @@ pytestmark = [
 ]
 
 
-def test_non_terminating_signals_leave_the_node_running(processes: Processes) -> None:
+def test_non_terminating_signals_leave_the_node_running(
+    processes: ProcessCluster,
+) -> None:
     """The term is unchanged, so the node has not even restarted."""
     node = processes.start("node0")
     until(node.leads, "it leads")
@@ -45,7 +47,7 @@ def test_non_terminating_signals_leave_the_node_running(processes: Processes) ->
     assert node.status()["term"] == term
 
 
-def test_node_resumes_after_ctrl_z(processes: Processes) -> None:
+def test_node_resumes_after_ctrl_z(processes: ProcessCluster) -> None:
     # The signal has no effect in the process group of a session leader.
     node = processes.start("node0", popen={"process_group": 0})
     until(node.leads, "it leads")
@@ -73,7 +75,7 @@ def test_hraftd_etcd_stops_on_sigint_as_a_background_job(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("name", [name for name in STOPPING if hasattr(signal, name)])
 def test_terminating_signals_cause_a_clean_shutdown(
-    processes: Processes, name: str
+    processes: ProcessCluster, name: str
 ) -> None:
     """The write-ahead log is merged, which happens only in a clean shutdown."""
     node = processes.start("node0")
@@ -88,7 +90,7 @@ def test_terminating_signals_cause_a_clean_shutdown(
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("is_in_container", [False, True])
 def test_signal_during_startup_exits_without_a_traceback(
-    processes: Processes, number: signal.Signals, is_in_container: bool
+    processes: ProcessCluster, number: signal.Signals, is_in_container: bool
 ) -> None:
     """
     A node that is still reading its data exits at once, even as process 1, which
@@ -116,7 +118,9 @@ def test_signal_during_startup_exits_without_a_traceback(
     assert "Traceback" not in node.log
 
 
-def test_node_shuts_down_cleanly_when_running_as_pid_1(processes: Processes) -> None:
+def test_node_shuts_down_cleanly_when_running_as_pid_1(
+    processes: ProcessCluster,
+) -> None:
     """``docker stop`` depends on this."""
     node = processes.prepare("node0")
     node.line = [*own_processes(), *node.arguments()]

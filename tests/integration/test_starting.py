@@ -3,52 +3,30 @@
 from __future__ import annotations
 
 import subprocess
-import time
 from threading import Thread
 from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.integration.lifecycle import first_answers
 from tests.tools.nodes import leader_among, write
-from tests.tools.processes import DEADLINE, command, environment, until
+from tests.tools.processes import command, environment, until
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
 
-def first_answers(node: Node) -> dict[str, set[int]]:
-    """
-    Poll a starting node for a key until it has it at every read level. Return the
-    statuses seen for each level, except 503.
-    """
-    statuses: dict[str, set[int]] = {}
-    levels = ("", "?level=local", "?level=weak", "?level=auto", "?freshness=1m")
-    end = time.monotonic() + DEADLINE
-    while time.monotonic() < end:
-        try:
-            now = {
-                level: node.ask("GET", f"/key/old{level}").status for level in levels
-            }
-        except OSError:
-            continue
-        for level, status in now.items():
-            statuses.setdefault(level, set()).add(status)
-        if set(now.values()) == {200}:
-            break
-    return {level: found - {503} for level, found in statuses.items()}
-
-
-def kill_and_start(nodes: Sequence[Node]) -> None:
+def kill_and_start(nodes: Sequence[NodeProcess]) -> None:
     """Kill all nodes, start them together, and check that none lacks a key."""
     for node in nodes:
         node.kill()
     found: dict[str, dict[str, set[int]]] = {}
 
-    def poll(node: Node) -> None:
+    def poll(node: NodeProcess) -> None:
         found[node.id] = first_answers(node)
 
     asking = [Thread(target=poll, args=(node,)) for node in nodes]
@@ -63,7 +41,7 @@ def kill_and_start(nodes: Sequence[Node]) -> None:
 
 
 def test_existing_key_is_never_reported_missing_during_startup(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     nodes = processes.cluster(3)
     write(nodes, old="here")
@@ -72,7 +50,7 @@ def test_existing_key_is_never_reported_missing_during_startup(
 
 
 def test_node_restarted_alone_serves_reads_only_at_level_none(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """At other levels it says that it has not caught up yet."""
     nodes = processes.cluster(3)

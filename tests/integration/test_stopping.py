@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.integration.lifecycle import PATIENT
 from tests.tools.nodes import TERMINATED, Connection, leader_among
 from tests.tools.other_processes import ctrl_c, is_running
 from tests.tools.processes import command, until
@@ -24,7 +25,7 @@ from tests.tools.processes import command, until
 from .faulty import own_processes, start_with
 
 if TYPE_CHECKING:
-    from tests.tools.nodes import Answer, Node, Processes
+    from tests.tools.nodes import Answer, NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -32,16 +33,9 @@ posix = pytest.mark.skipif(
     sys.platform == "win32", reason="Windows has hardly any signals, and no daemons"
 )
 
-#: Runs a node that does not give up on a shutdown, and so exits only after a clean one.
-PATIENT = (
-    *(sys.executable, "-c"),
-    "import sys; from hraftd.cli import tap; tap.STOP_TIMEOUT *= 10_000; "
-    "from hraftd.__main__ import main; del sys.argv[0]; main()",
-)
-
 
 def test_single_node_keeps_its_data_after_a_second_termination_signal(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """
     A cluster of one has no other copy, so everything must be on its disk.
@@ -69,7 +63,7 @@ def test_single_node_keeps_its_data_after_a_second_termination_signal(
 
 @posix
 def test_background_node_ignores_ctrl_c_but_stops_on_sigterm(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     """A shell starts background jobs with Ctrl-C ignored; the node respects that."""
     node = processes.prepare(
@@ -84,7 +78,9 @@ def test_background_node_ignores_ctrl_c_but_stops_on_sigterm(
     assert node.ended() == TERMINATED
 
 
-def test_write_without_a_quorum_does_not_delay_shutdown(processes: Processes) -> None:
+def test_write_without_a_quorum_does_not_delay_shutdown(
+    processes: ProcessCluster,
+) -> None:
     """The waiting client is told that the outcome is unknown."""
     nodes = processes.cluster(2, prefix=PATIENT)
     leader = leader_among(nodes)
@@ -111,7 +107,7 @@ def test_write_without_a_quorum_does_not_delay_shutdown(processes: Processes) ->
 
 
 def test_idle_and_non_reading_clients_do_not_delay_shutdown(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     node = processes.start("node0", prefix=PATIENT)
     until(node.leads, "it leads")
@@ -129,7 +125,7 @@ def test_idle_and_non_reading_clients_do_not_delay_shutdown(
     idle.close()
 
 
-def test_hanging_dns_lookup_does_not_delay_shutdown(processes: Processes) -> None:
+def test_hanging_dns_lookup_does_not_delay_shutdown(processes: ProcessCluster) -> None:
     """A lookup cannot be cancelled, so the node must not wait for it."""
     node = processes.prepare("node0", join=["db0.example:1", "db1.example:1"])
     start_with(
@@ -142,7 +138,7 @@ def test_hanging_dns_lookup_does_not_delay_shutdown(processes: Processes) -> Non
     node.stop()
 
 
-def test_hung_disk_does_not_delay_shutdown(processes: Processes) -> None:
+def test_hung_disk_does_not_delay_shutdown(processes: ProcessCluster) -> None:
     """Acknowledged writes are still there afterwards."""
     node = processes.prepare("node0")
     start_with(
@@ -180,7 +176,7 @@ def test_hung_disk_does_not_delay_shutdown(processes: Processes) -> None:
 
 
 @posix
-def test_leader_stops_when_no_follower_can_take_over(processes: Processes) -> None:
+def test_leader_stops_when_no_follower_can_take_over(processes: ProcessCluster) -> None:
     nodes = processes.cluster(3, prefix=PATIENT)
     leader = leader_among(nodes)
     with ExitStack() as stack:
@@ -191,7 +187,7 @@ def test_leader_stops_when_no_follower_can_take_over(processes: Processes) -> No
 
 
 @posix
-def test_stale_pid_file_does_not_prevent_a_restart(processes: Processes) -> None:
+def test_stale_pid_file_does_not_prevent_a_restart(processes: ProcessCluster) -> None:
     """
     ``twistd`` starts even though its pid file names a running process. Here that is the
     test itself; in a container it is the new node, which is process 1 again.
@@ -222,7 +218,9 @@ def test_stale_pid_file_does_not_prevent_a_restart(processes: Processes) -> None
 
 
 @posix
-def test_node_runs_as_a_daemon_and_stops_by_its_pid_file(processes: Processes) -> None:
+def test_node_runs_as_a_daemon_and_stops_by_its_pid_file(
+    processes: ProcessCluster,
+) -> None:
     """``twistd`` without ``-n`` forks, and the database is opened after the fork."""
     node = processes.prepare("node0")
     pid_file = node.directory / "pid"
@@ -281,7 +279,7 @@ def test_node_runs_as_a_daemon_and_stops_by_its_pid_file(processes: Processes) -
 
 @posix
 def test_failed_daemon_start_is_reported_and_leaves_no_pid_file(
-    processes: Processes, trio: list[Node]
+    processes: ProcessCluster, trio: list[NodeProcess]
 ) -> None:
     node = processes.prepare("node0")
     node.line = [

@@ -19,6 +19,7 @@ from hraftd.client.transactions import Absent, Get, Set
 from tests.faults.clients import LEVELS, ONE_ELECTION, Clients
 from tests.faults.counters import Counters
 from tests.faults.run import judge
+from tests.integration.lifecycle import first_answers
 from tests.integration.releases import (
     BEFORE_WIRE_4,
     EACH_WIRE_VERSION,
@@ -31,9 +32,8 @@ from tests.integration.releases import (
     unpack,
     upgrade,
 )
-from tests.integration.test_starting import first_answers
 from tests.replicated.clusters import until_voters
-from tests.replicated.test_processes import (
+from tests.replicated.processes import (
     RemoteMember,
     Traffic,
     take_snapshots,
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.slow
 
@@ -61,7 +61,7 @@ VOTES_MOVE = ("--dead-after", "2s")
 class Writes:
     """Unusual kinds of writes, and the state that they must leave behind."""
 
-    def __init__(self, nodes: Sequence[Node]) -> None:
+    def __init__(self, nodes: Sequence[NodeProcess]) -> None:
         self._nodes = nodes
         self._client = Client([node.http for node in nodes], timeout=DEADLINE)
         self._kept: dict[str, str] = {}
@@ -103,7 +103,7 @@ class Writes:
         for number in range(MANY):
             del self._kept[f"{keys}/many/{number:04}"]
 
-    def check_wire_4_is_refused(self, upgraded: Node) -> None:
+    def check_wire_4_is_refused(self, upgraded: NodeProcess) -> None:
         """Such writes would stop the members that are not upgraded yet."""
 
         def is_refused() -> bool:
@@ -128,7 +128,7 @@ class Writes:
             )
 
     @staticmethod
-    def _read(node: Node) -> dict[str, str]:
+    def _read(node: NodeProcess) -> dict[str, str]:
         with Client(node.http) as client:
             return {
                 item.key: item.value for item in client.items("stage/", level="none")
@@ -162,7 +162,9 @@ class Writes:
         return written
 
 
-def replace(gone: Node, nodes: Sequence[Node], processes: Processes) -> Node:
+def replace(
+    gone: NodeProcess, nodes: Sequence[NodeProcess], processes: ProcessCluster
+) -> NodeProcess:
     """Kill a node, and return a new node that takes over its vote."""
     gone.kill()
     others = [node.http for node in nodes if node is not gone]
@@ -176,7 +178,7 @@ def replace(gone: Node, nodes: Sequence[Node], processes: Processes) -> Node:
 
 
 def test_rolling_upgrade_under_load_loses_no_writes(
-    processes: Processes, released: Path
+    processes: ProcessCluster, released: Path
 ) -> None:
     """
     Nodes of both versions lead in turn. No write is applied twice, and no client waits
@@ -229,7 +231,9 @@ def test_rolling_upgrade_under_load_loses_no_writes(
         assert "Traceback" not in node.log
 
 
-def until_too_old(node: Node, wire_version: int, told: Sequence[Node]) -> None:
+def until_too_old(
+    node: NodeProcess, wire_version: int, told: Sequence[NodeProcess]
+) -> None:
     """Wait until the logs of some nodes say that a node's wire version is too old."""
     reason = f"{node.id} is too old for this cluster, .* up to version {wire_version}"
     until(lambda: all(re.search(reason, each.log) for each in told), reason)
@@ -237,7 +241,7 @@ def until_too_old(node: Node, wire_version: int, told: Sequence[Node]) -> None:
 
 @pytest.mark.release
 def test_outdated_nodes_are_refused_once_the_log_contains_a_batch(
-    processes: Processes, tmp_path_factory: pytest.TempPathFactory
+    processes: ProcessCluster, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """Both joining and returning nodes are refused, even after a restart."""
     releases = [
@@ -274,7 +278,7 @@ def test_outdated_nodes_are_refused_once_the_log_contains_a_batch(
     "released", [SINCE_WIRE_4[0], *ROLLBACK_TARGETS], indirect=True
 )
 def test_released_nodes_can_join_and_return_once_the_log_contains_a_batch(
-    processes: Processes, released: Path
+    processes: ProcessCluster, released: Path
 ) -> None:
     """One joins from this version's snapshot, and one reopens this version's files."""
     old_version = [sys.executable, str(released)]
@@ -302,7 +306,7 @@ def test_released_nodes_can_join_and_return_once_the_log_contains_a_batch(
 @pytest.mark.release
 @pytest.mark.parametrize("released", SINCE_WIRE_4, indirect=True)
 def test_upgrade_and_rollback_of_a_replicated_class_run_each_call_once(
-    processes: Processes, released: Path, tmp_path: Path
+    processes: ProcessCluster, released: Path, tmp_path: Path
 ) -> None:
     """Members of both versions lead in turn, and load each other's checkpoints."""
     old_version = {"PYTHONPATH": os.pathsep.join([str(released.parent), str(ROOT)])}
@@ -351,7 +355,7 @@ def test_upgrade_and_rollback_of_a_replicated_class_run_each_call_once(
 
 @pytest.mark.parametrize("released", EACH_WIRE_VERSION, indirect=True)
 def test_upgraded_node_serves_requests_when_restarted_with_an_outdated_leader(
-    processes: Processes, released: Path
+    processes: ProcessCluster, released: Path
 ) -> None:
     nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
     write(nodes, old="here")
@@ -367,7 +371,7 @@ def test_upgraded_node_serves_requests_when_restarted_with_an_outdated_leader(
 
 
 def test_bump_of_a_restore_is_carried_out_or_refused_but_never_ignored(
-    processes: Processes, released: Path
+    processes: ProcessCluster, released: Path
 ) -> None:
     """The backup is sent to an old leader, and then to its upgraded follower."""
     old = processes.start("old", prefix=[sys.executable, str(released)])
@@ -410,7 +414,7 @@ def test_bump_of_a_restore_is_carried_out_or_refused_but_never_ignored(
 
 @pytest.mark.parametrize("released", ["0.2.0"], indirect=True)
 def test_old_and_new_versions_form_a_cluster_when_an_http_certificate_is_set(
-    processes: Processes, released: Path, secure_directory: Path
+    processes: ProcessCluster, released: Path, secure_directory: Path
 ) -> None:
     """The old nodes present ``http.pem`` to every client, including other nodes."""
     own = Authority()
@@ -419,7 +423,7 @@ def test_old_and_new_versions_form_a_cluster_when_an_http_certificate_is_set(
     for name, pem in ("node", own.issue()), ("http", own.issue(["localhost"])):
         (secure_directory / f"{name}.pem").touch(0o600)
         (secure_directory / f"{name}.pem").write_bytes(pem)
-    nodes: list[Node] = []
+    nodes: list[NodeProcess] = []
     for prefix in (
         [sys.executable, str(released)],
         [],
@@ -460,7 +464,7 @@ task.react(lambda reactor: defer.ensureDeferred(main(reactor)))
 
 
 def test_old_and_new_client_versions_can_share_a_lock(
-    processes: Processes, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+    processes: ProcessCluster, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """
     A waiting client of each release gets its turns among new ones, and holds the lock

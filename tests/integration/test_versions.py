@@ -16,7 +16,7 @@ from .releases import released
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import Processes
+    from tests.tools.nodes import ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -25,7 +25,7 @@ __all__ = ["released"]
 
 @pytest.mark.parametrize("released", ["0.1.0", "0.6.0"], indirect=True)
 def test_mixed_cluster_shows_versions_and_can_be_backed_up(
-    processes: Processes, released: Path, tmp_path: Path
+    processes: ProcessCluster, released: Path, tmp_path: Path
 ) -> None:
     old = processes.start("old", prefix=[sys.executable, str(released)])
     new, other = (processes.start(name, join=[old.http]) for name in ("new", "other"))
@@ -48,7 +48,7 @@ def test_mixed_cluster_shows_versions_and_can_be_backed_up(
 
 @pytest.mark.parametrize("released", ["0.6.0"], indirect=True)
 def test_etcd_member_is_added_only_once_no_member_can_be_too_old(
-    processes: Processes, released: Path
+    processes: ProcessCluster, released: Path
 ) -> None:
     new = processes.start("new")
     other = processes.start("other", join=[new.http])

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.tools.nodes import TERMINATED, Processes, leader_among, write
+from tests.tools.nodes import TERMINATED, ProcessCluster, leader_among, write
 from tests.tools.ports import free_port
 from tests.tools.processes import command, until
 
@@ -24,13 +24,15 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-def with_nodes(test: Callable[[object, Processes], None]) -> Callable[[object], None]:
+def with_nodes(
+    test: Callable[[object, ProcessCluster], None],
+) -> Callable[[object], None]:
     """Give a test its nodes, stop them afterwards, and show their logs on failure."""
 
     @wraps(test)
     def run(case: object) -> None:
         with tempfile.TemporaryDirectory() as folder:
-            processes = Processes(Path(folder))
+            processes = ProcessCluster(Path(folder))
             try:
                 test(case, processes)
             except BaseException as error:
@@ -57,7 +59,7 @@ class Walkthrough(SynchronousTestCase):
 
     @with_nodes
     def test_three_nodes_replicate_and_survive_losing_the_leader(
-        self, processes: Processes
+        self, processes: ProcessCluster
     ) -> None:
         """
         The former leader catches up after its restart.
@@ -124,7 +126,7 @@ class Walkthrough(SynchronousTestCase):
     @pytest.mark.medium
     @with_nodes
     def test_single_dash_options_of_the_original_hraftd_are_accepted(
-        self, processes: Processes
+        self, processes: ProcessCluster
     ) -> None:
         node0 = processes.prepare("node0")
         node0.line = [
@@ -153,7 +155,7 @@ class Walkthrough(SynchronousTestCase):
         assert "data in memory" in node1.log
 
     @with_nodes
-    def test_node_runs_as_a_twistd_plugin(self, processes: Processes) -> None:
+    def test_node_runs_as_a_twistd_plugin(self, processes: ProcessCluster) -> None:
         """The data directory defaults to the node's id."""
         node = processes.prepare("node0")
         node.line = [

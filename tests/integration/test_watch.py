@@ -16,14 +16,14 @@ from tests.tools.processes import DEADLINE, until
 from .watching import WatcherPool
 
 if TYPE_CHECKING:
-    from tests.tools.nodes import Node, Processes
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
 def test_hundreds_of_watchers_are_notified_without_leaking_connections(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     node = processes.start("node0")
     until(lambda: node.ask("GET", "/readyz").status == 200, "it is ready")
@@ -40,7 +40,7 @@ def test_hundreds_of_watchers_are_notified_without_leaking_connections(
 
 
 def test_ten_fast_watchers_survive_an_expiry_that_exceeds_the_history(
-    processes: Processes,
+    processes: ProcessCluster,
 ) -> None:
     keys = 100_000
     node = processes.start("node0")
@@ -65,6 +65,6 @@ def test_ten_fast_watchers_survive_an_expiry_that_exceeds_the_history(
         assert [it.result() for it in counts] == [keys] * 10
 
 
-def open_files(node: Node) -> int:
+def open_files(node: NodeProcess) -> int:
     """Return how many files and connections its process has open."""
     return len(list(Path(f"/proc/{node.pid}/fd").iterdir()))

@@ -19,13 +19,13 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from tests.tools.nodes import Connection, Processes
+from tests.tools.nodes import Connection, ProcessCluster
 from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 
 #: Connections that are opened at a time. The listener's backlog is 50, and any more
@@ -77,21 +77,21 @@ class WatcherPool:
             one.close()
 
 
-def _memory(node: Node) -> int:
+def _memory(node: NodeProcess) -> int:
     """Return the bytes of memory that a node's process holds."""
     text = Path(f"/proc/{node.pid}/status").read_text("ascii")
     [line] = [line for line in text.splitlines() if line.startswith("VmRSS")]
     return int(line.split()[1]) * 1024
 
 
-def _cpu(node: Node) -> float:
+def _cpu(node: NodeProcess) -> float:
     """Return the seconds of CPU time that a node has used."""
     text = Path(f"/proc/{node.pid}/stat").read_text("ascii")
     user, system = text.rpartition(")")[2].split()[11:13]
     return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
 
-def _writes(node: Node, count: int) -> tuple[float, float]:
+def _writes(node: NodeProcess, count: int) -> tuple[float, float]:
     """Make sequential writes; return the wall and CPU seconds per write."""
     with contextlib.closing(Connection(node.http_port)) as connection:
         cpu, began = _cpu(node), time.monotonic()
@@ -109,14 +109,14 @@ def measure(count: int) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     assert hard > count + 100, f"no more than {hard} files may be open; see ulimit -n"
     with tempfile.TemporaryDirectory() as directory:
-        processes = Processes(Path(directory))
+        processes = ProcessCluster(Path(directory))
         try:
             _measure(processes.start("node0"), count)
         finally:
             processes.end()
 
 
-def _measure(node: Node, count: int) -> None:
+def _measure(node: NodeProcess, count: int) -> None:
     until(node.leads, "it leads itself")
     _writes(node, 500)
     for seconds, cpu in (_writes(node, 2000), _writes(node, 2000)):

@@ -29,28 +29,10 @@ from hraftd.kv.commands import (
 )
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
 from hraftd.kv.declarations import keys_of
-from hraftd.kv.idempotency import digest_of
 from hraftd.kv.results import RecordedResult, Skipped, result_of
 from hraftd.kv.store import KeyValueStore
+from tests.kv.commands import batch
 from tests.kv.stores import COMMANDS, WRITES, restored
-
-
-def batch(*writes, result_bytes=1 << 20) -> bytes:
-    """
-    Return the bytes of a batch of these writes, each with its idempotency key or
-    ``None``.
-    """
-    batched = tuple(
-        BatchedWrite(
-            write,
-            idempotency_key,
-            digest_of(encode_command(Idempotent(idempotency_key, write))),
-        )
-        if idempotency_key
-        else BatchedWrite(write)
-        for write, idempotency_key in writes
-    )
-    return encode_command(Batch(batched, result_bytes))
 
 
 def test_batch_encoding_is_stable() -> None:

@@ -27,6 +27,7 @@ from hraftd.kv.commands import (
 )
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
 from hraftd.kv.declarations import needs_time
+from tests.kv.commands import EXAMPLES, in_lines
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 INDEXES = st.lists(st.integers(0, 2**64 - 1), max_size=3).map(tuple)
@@ -67,42 +68,9 @@ COMMANDS = MAYBE_ONCE | st.builds(
     Timestamped, st.integers(0, 2**63 - 1), st.none() | MAYBE_ONCE
 )
 
-EXAMPLES = [
-    Set(()),
-    Set((("foo", "bar"),)),
-    Set((("twice", "1"), ("other", "2"), ("twice", "3"))),
-    Set((("", ""), ("\x00", "\ufeff"), ("ключ/😀", "\r\n\u2028"))),
-    Set((("large", "x" * 2**20),)),
-    Delete("foo"),
-    Delete("a/b/ё"),
-    Transaction((), ()),
-    Transaction(
-        (Exists("é"), HasValue("a", "b"), ChangedAt("k", (7, 2**64 - 1))),
-        (Set((("a", "1"), ("a", "2"))), Delete("b"), Get("c")),
-        (Get("é"),),
-    ),
-    Idempotent("~!" * 64, Set((("foo", "bar"),))),
-    Idempotent(
-        "t", Transaction((Absent(""), NotChangedAt("k", ())), (), (Delete("k"),))
-    ),
-    Set((("k", "v"), ("l", "")), 1),
-    Transaction((), (Set((("k", "v"),), 2**63 - 1), Set((("l", "v"),))), ()),
-    Timestamped(0),
-    Timestamped(2**63 - 1, Idempotent("t", Set((("k", "v"),), 1))),
-    Timestamped(1, Transaction((), (), (Delete("k"),))),
-    Timestamped(1, BackupChunk("r", 2, b"piece")),
-]
-
 
 def pair(key: bytes, value: bytes) -> bytes:
     return struct.pack(">II", len(key), len(value)) + key + value
-
-
-def in_lines(command: Command) -> bytes:
-    assert isinstance(command, Set)
-    keys, values = zip(*command.pairs, strict=True)
-    columns = ["\n".join(texts).encode() for texts in (keys, values)]
-    return b"P" + struct.pack(">II", *map(len, columns)) + b"".join(columns)
 
 
 @pytest.mark.medium

@@ -29,8 +29,8 @@ from hraftd.kv.growth import Forecast
 from hraftd.kv.records import index_in
 from hraftd.kv.results import plain
 from hraftd.kv.store import KeyValueStore
-from tests.etcd_api.test_resuming import load
-from tests.kv.test_etcd_shortcuts import Generator, replaced
+from tests.etcd_api.watches import load
+from tests.kv.commands import Generator, replaced
 from tests.tools.seeds import SEED
 
 

@@ -13,7 +13,7 @@ from hraftd.kv.etcd.leases import (
     lease_value,
 )
 from hraftd.kv.etcd.requests import Grant, Put
-from tests.kv.test_bulk_changes import Store
+from tests.kv.observers import Store
 
 NAME = f"{LEASES}7"
 

@@ -7,7 +7,6 @@ from random import Random
 from unittest.mock import Mock
 
 import pytest
-from attrs import define, field
 
 from hraftd.common.tuning import Tuning
 from hraftd.kv.codec import decode_pairs, encode_command
@@ -17,6 +16,7 @@ from hraftd.kv.history import _OVERHEAD, Change, History
 from hraftd.kv.history_index import HistoryIndex
 from hraftd.kv.records import encode_index, record_of
 from hraftd.kv.store import KeyValueStore
+from tests.kv.observers import Watcher
 
 #: Limits that are large enough to read everything at once.
 ALL = (1 << 30, 1 << 30)
@@ -41,14 +41,6 @@ def shown(change: Change) -> str:
     if record is None:
         return "expired" if is_expiry else "deleted"
     return record[8:].decode()
-
-
-@define(eq=False)
-class Watcher:
-    positions: list[int] = field(factory=list)
-
-    def changed_at(self, position: int) -> None:
-        self.positions.append(position)
 
 
 class TestStore:

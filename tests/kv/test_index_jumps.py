@@ -8,9 +8,8 @@ from hraftd.kv.etcd.layout import COMPACTED, compacted_revision
 from hraftd.kv.snapshot import encode_chunks
 from hraftd.kv.snapshot_header import Header
 from hraftd.kv.store import KeyValueStore
+from tests.kv.backups import NOW, Restored, backup
 from tests.kv.stores import restored
-from tests.kv.test_indexes import NOW
-from tests.kv.test_staged_backup import Restored, backup
 
 #: An import of revision 6 with this bump puts the first leader's entry at this index.
 BUMP = 10**13

@@ -16,8 +16,7 @@ from hraftd.kv.indexes import (
     seconds_ahead,
     timed_bump,
 )
-
-NOW = datetime(2027, 1, 1, tzinfo=UTC).timestamp()
+from tests.kv.backups import NOW
 
 #: An index that 0.4.0 assigned in a recovery a day ago.
 SIXTEEN_DIGITS = int((NOW - 86_400) * 10**6)

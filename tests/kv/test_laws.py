@@ -10,7 +10,7 @@ from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
 from hraftd.kv.declarations import DECLARATIONS
 from hraftd.kv.store import KeyValueStore
 from hraftd.simulator.whole.checks.states import State
-from tests.etcd_api.test_resuming import load
+from tests.etcd_api.watches import load
 from tests.kv.histories import History
 from tests.tools.seeds import SEED
 

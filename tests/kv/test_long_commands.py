@@ -28,8 +28,8 @@ from hraftd.kv.commands import (
 )
 from hraftd.kv.conditions import Exists
 from hraftd.kv.store import KeyValueStore
+from tests.kv.observers import Watcher
 from tests.kv.stores import COMMANDS, ONCE, SETS, WRITES
-from tests.kv.test_history import Watcher
 
 if TYPE_CHECKING:
     from collections.abc import Generator

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
+from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import (
     BackupChunk,
@@ -16,44 +16,13 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.store import KeyValueStore
+from tests.kv.backups import Restored, backup
 from tests.kv.stores import restored
 from tests.tools.memory import reachable_bytes
-
-HOUR = 3_600_000
 
 
 def state_of(store: KeyValueStore) -> bytes:
     return b"".join(store.snapshot())
-
-
-def backup(chunk_bytes: int = 30) -> list[bytes]:
-    """
-    Return the chunks of a backup with three keys, one idempotency key and
-    one TTL.
-    """
-    store = KeyValueStore(Tuning(chunk_bytes=chunk_bytes))
-    store.apply(70, encode_command(Idempotent("token", Set((("a", "1"), ("b", "2"))))))
-    store.apply(71, encode_command(Timestamped(HOUR, Set((("brief", "3"),), ttl=500))))
-    return list(store.snapshot())
-
-
-class Restored:
-    def __init__(self, tuning: Tuning = DEFAULT_TUNING) -> None:
-        self.store = KeyValueStore(tuning)
-        self.index = 0
-        self.apply(Idempotent("old", Set((("a", "old"), ("z", "old")))))
-        self.apply(Timestamped(10_000))
-
-    def apply(self, command: object) -> object:
-        self.index += 1
-        return self.store.apply(self.index, encode_command(command))
-
-    def put(self, name: str, *pieces: bytes, first: int = 0) -> list[object]:
-        """Apply chunks of a restore, and return the result of each."""
-        return [
-            self.apply(BackupChunk(name, number, piece))
-            for number, piece in enumerate(pieces, start=first)
-        ]
 
 
 def test_backup_replaces_the_state_atomically_at_the_last_chunk() -> None:

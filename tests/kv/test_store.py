@@ -44,8 +44,8 @@ from hraftd.kv.results import (
 )
 from hraftd.kv.store import KeyValueStore
 from hraftd.testbed.checks.model import Model
+from tests.kv.commands import in_lines
 from tests.kv.stores import COMMANDS, PAIRS, restore, restored
-from tests.kv.test_codec import in_lines
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator

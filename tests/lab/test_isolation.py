@@ -9,7 +9,7 @@ import pytest
 
 from hraftd.lab.stage_files import FILES
 from hraftd.web.page_files import DIRECTORY
-from tests.project.test_layers import code_modules, modules
+from tests.project.imports import code_modules, modules
 
 _LABORATORY = "hraftd.lab"
 

@@ -15,8 +15,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from tests.cli.dev_output import pids_of
 from tests.cli.real import DEADLINE, Process, free_base, until
-from tests.cli.test_dev import pids_of
 from tests.tools.other_processes import is_running, kill
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from hraftd.server.requests.proposals import Proposals
 from hraftd.web.watching.watcher import Watcher
 from tests.etcd_api.grpc import frames
 from tests.laws.streams import header_block
-from tests.node.joining.test_founders import host_of
+from tests.tools.virtual_cluster import host_of
 
 #: Each key with this in its name costs every node some time.
 COSTLY = "job"

@@ -26,11 +26,11 @@ from hraftd.common.tuning import Tuning
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.web.watching.watcher import Watcher
 from tests.etcd_api.grpc import framed, message, parse
-from tests.laws.nodes import Cluster, etcd, running
+from tests.laws.nodes import etcd, running
 from tests.laws.probes import Probes
-from tests.node.joining.test_founders import host_of
 from tests.tools.etcd_json import encoded, prefix
 from tests.tools.seeds import SEED
+from tests.tools.virtual_cluster import VirtualCluster, host_of
 
 pytestmark = pytest.mark.medium
 
@@ -278,9 +278,9 @@ def test_resyncing_client_needs_one_listing(tmp_path, monkeypatch):
 
 def test_new_member_needs_one_snapshot(tmp_path, monkeypatch):
     policy = SnapshotPolicy(threshold_entries=5, trailing_entries=2, expansion_factor=0)
-    run = Cluster._run
+    run = VirtualCluster._run
     monkeypatch.setattr(
-        Cluster,
+        VirtualCluster,
         "_run",
         lambda it, settings, *more: run(it, evolve(settings, snapshots=policy), *more),
     )

@@ -34,8 +34,9 @@ from tests.client import (
     World,
     busy,
 )
-from tests.laws.nodes import host_of, running
+from tests.laws.nodes import running
 from tests.laws.probes import probing
+from tests.tools.virtual_cluster import host_of
 from tests.web import OneNode, send
 
 pytestmark = pytest.mark.medium

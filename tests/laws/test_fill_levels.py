@@ -23,10 +23,10 @@ from hraftd.web.fast_path.dispatch import FastPath
 from tests.laws import elections
 from tests.laws.nodes import enable_authentication, etcd, log_in, running
 from tests.laws.probes import probing
-from tests.node.test_history_start import LARGE_INDEX, Exchange
-from tests.node.test_history_start import Story as HistoryStory
+from tests.node.history_story import LARGE_INDEX, HistoryStory
 from tests.tools.etcd_json import decoded, encoded, prefix
 from tests.tools.seeds import SEED
+from tests.tools.virtual_cluster import Exchange
 
 pytestmark = pytest.mark.medium
 

@@ -18,8 +18,8 @@ from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
 from hraftd.gateway.writes.attempts import Attempts
 from tests.laws.nodes import etcd, running
 from tests.laws.probes import probing
-from tests.node.joining.test_founders import host_of
 from tests.tools.seeds import SEED
+from tests.tools.virtual_cluster import host_of
 
 pytestmark = pytest.mark.medium
 

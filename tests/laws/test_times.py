@@ -18,8 +18,8 @@ from tests.laws.elections import FORMS, SEAMLESS, replace_removed, transfer
 from tests.laws.nodes import etcd, running
 from tests.laws.probes import probing
 from tests.laws.streams import GrpcStream
-from tests.node.joining.test_founders import host_of
 from tests.tools.seeds import SEED
+from tests.tools.virtual_cluster import host_of
 
 pytestmark = pytest.mark.medium
 

@@ -24,11 +24,10 @@ from hraftd.gateway.etcd.roster_keeper import RosterKeeper
 from hraftd.interfaces import Applicant
 from hraftd.node.joining.attempts import JoinAttempts
 from hraftd.node.joining.joiner import LEADER_TIMEOUT
-from tests.laws.nodes import Cluster, enable_authentication, etcd, running
+from tests.laws.nodes import enable_authentication, etcd, running
 from tests.laws.probes import probing
-from tests.node.joining.test_founders import host_of
-from tests.node.test_history_start import Exchange
 from tests.tools.seeds import SEED
+from tests.tools.virtual_cluster import Exchange, VirtualCluster, host_of
 
 pytestmark = pytest.mark.medium
 
@@ -84,7 +83,7 @@ def test_only_a_node_with_the_voters_data_completes_a_majority(
     """With any other node's vote, ``b`` would lead without the last write."""
     shutil.copytree(disks / "b", tmp_path / "b")
     shutil.copytree(disks / disk, tmp_path / "c")
-    cluster, address = Cluster(tmp_path, "abc"), f"{host_of('c')}:{port}"
+    cluster, address = VirtualCluster(tmp_path, "abc"), f"{host_of('c')}:{port}"
     cluster.start("b")
     peers = [f"{name}=http://{host_of(name)}:2380" for name in "ab"]
     cluster.start(

@@ -15,9 +15,10 @@ from hraftd.node.settings import Settings
 from hraftd.raft.configuration import Server
 from hraftd.security import directory as files
 from hraftd.security.credentials import POLL_SECONDS
-from tests.laws.nodes import Cluster, enable_authentication, etcd, host_of
+from tests.laws.nodes import enable_authentication, etcd
 from tests.laws.wires import HttpWire
 from tests.tools.etcd_json import prefix
+from tests.tools.virtual_cluster import VirtualCluster, host_of
 
 
 class Credentials(NamedTuple):
@@ -36,7 +37,7 @@ def with_password(name, password):
     return Credentials({"Authorization": header}, user=user)
 
 
-class ClusterWithUsers(Cluster):
+class ClusterWithUsers(VirtualCluster):
     """
     Two nodes.
 

@@ -8,65 +8,30 @@ reachable. A new table is thus covered as soon as one of these workloads fills i
 from __future__ import annotations
 
 import json
-from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
-from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
-from twisted.python.failure import Failure
 
 from hraftd.common import log_throttle
-from hraftd.common.tuning import SharedTuning, Tuning
-from hraftd.etcd_api.fallbacks.lease_sweeper import LeaseSweeper
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway import timeline
-from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.expiry import Expiry
-from hraftd.kv.store import KeyValueStore
-from hraftd.peers.links import PeerLinks
-from hraftd.raft.ready import Timing
 from hraftd.replicated.journal.remote_calls import RemoteCalls
-from hraftd.server.raft_server import RaftServer
-from hraftd.server.snapshots.lifecycle import SnapshotPolicy
-from hraftd.storage.memory_storage import MemoryStorage
 from hraftd.web.access import login_throttle
 from hraftd.web.fast_path import reading
 from hraftd.web.routes import keys
-from hraftd.web.site import HttpSite
 from tests.etcd_api import b64, kv
 from tests.etcd_api.grpc import Client, framed, message
+from tests.node.small_node import SIZE, SNAPSHOTS, TUNING, SmallNode
 from tests.tools.memory import growth_per_round
-from tests.tools.servers import Group
-from tests.web import ME, connect, received
+from tests.tools.servers import ServerGroup
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-#: Each table is full after this many rounds.
-SIZE = 10
 
 #: What a round may seem to leave behind, because numbers get longer and tables are
 #: trimmed in batches. The smallest leak, a number in a list, takes twice as much.
 NOISE_BYTES = 20
-
-SNAPSHOTS = SnapshotPolicy(1, trailing_entries=0, expansion_factor=0)
-
-TUNING = Tuning(
-    shared=SharedTuning(
-        idempotency_keys=SIZE, idempotency_chunk_keys=2, segment_keys=2, segments=5
-    ),
-    leaf_keys=8,
-    sorted_leaves=2,
-    history_changes=SIZE,
-    undo_bytes=2000,
-    backlog_bytes=2000,
-    sent_bytes=10_000,
-    deletion_bytes=200,
-    deletion_prefixes=4,
-    recent_entries=4,
-    cached_responses=4,
-)
 
 
 @pytest.fixture(autouse=True)
@@ -79,71 +44,17 @@ def small_caches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(timeline, "KEPT", 4)
 
 
-class Node:
-    """A single node with small tables, and a connection to it."""
-
-    def __init__(self) -> None:
-        clock = self.clock = Clock()
-        store = KeyValueStore(TUNING)
-        self.server = server = RaftServer(
-            ME.id,
-            MemoryStorage(),
-            store,
-            PeerLinks(ME.id, clock),
-            clock,
-            rng=Random(1),
-            timing=Timing(memory_entries=4),
-            snapshots=SNAPSHOTS,
-            tuning=TUNING,
-        )
-        server.bootstrap(ME)
-        server.startService()
-        clock.pump([0.025] * 10)
-        gateway = Gateway(server, store, clock)
-        self.site = HttpSite(gateway, server, clock, load_etcd_api)
-        Expiry(server, store, clock).startService()
-        LeaseSweeper(gateway, clock).startService()
-        self.connection = connect(self.site)
-
-    def send(self, line: str, body: str = "", *headers: str, over: Any = None) -> None:
-        length = f"Content-Length: {len(body)}"
-        lines = [f"{line} HTTP/1.1", "Host: x", *[length][: len(body)], *headers]
-        channel, _ = over or self.connection
-        channel.dataReceived("\r\n".join([*lines, "", body]).encode())
-        self.clock.pump([0, 0.025])
-
-    def ask(self, line: str, body: str = "", *headers: str, code: int = 200) -> None:
-        self.send(line, body, *headers)
-        _, transport = self.connection
-        for _ in range(10):
-            if not transport.value():
-                self.clock.advance(0.025)
-        [answer] = received(transport.value())
-        assert answer.code == code, answer.body
-        transport.clear()
-
-    def etcd(self, method: str, **fields: object) -> None:
-        self.ask(f"POST /v3/{method}", json.dumps(fields))
-
-    def abandon(self, line: str, body: str = "") -> None:
-        """Begin a request that waits, and close its connection."""
-        channel, transport = connection = connect(self.site)
-        self.send(line, body, over=connection)
-        assert transport.value()[:12] in (b"", b"HTTP/1.1 200")
-        channel.connectionLost(Failure(ConnectionLost()))
-
-
-def idempotent_writes(node: Node, name: str) -> None:
+def idempotent_writes(node: SmallNode, name: str) -> None:
     node.ask(f"PUT /key/{name}", "v", f"Idempotency-Key: {name}")
     node.ask(f"DELETE /key/{name}")
 
 
-def expiring_keys(node: Node, name: str) -> None:
+def expiring_keys(node: SmallNode, name: str) -> None:
     node.ask(f"PUT /key/{name}?ttl=0.1", "v")
     node.ask("PUT /key/renewed?ttl=100", name)
 
 
-def reads(node: Node, name: str) -> None:
+def reads(node: SmallNode, name: str) -> None:
     node.ask(f"PUT /key/{name}", "v")
     node.ask(f"GET /key/{name}?level=none")
     node.ask(f"GET /key/{name}")
@@ -151,29 +62,29 @@ def reads(node: Node, name: str) -> None:
     node.ask(f"DELETE /key?prefix={name}")
 
 
-def unknown_paths_and_methods(node: Node, name: str) -> None:
+def unknown_paths_and_methods(node: SmallNode, name: str) -> None:
     node.ask(f"GET /{name}", code=404)
     node.ask(f"POST /v3/{name}", "{}", code=501)
     node.ask(f"M{name} /status", code=405)
 
 
-def etcd_keys(node: Node, name: str) -> None:
+def etcd_keys(node: SmallNode, name: str) -> None:
     node.etcd("kv/put", **kv(name, "v"))
     node.etcd("kv/deleterange", key=b64(name))
 
 
-def leases(node: Node, name: str) -> None:
+def leases(node: SmallNode, name: str) -> None:
     node.etcd("lease/grant", ID=int(name), TTL=10)
     node.etcd("kv/put", **kv(name, "v", lease=int(name)))
     node.etcd("lease/revoke", ID=int(name))
 
 
-def watchers(node: Node, name: str) -> None:
+def watchers(node: SmallNode, name: str) -> None:
     node.abandon(f"GET /watch?prefix={name}")
     node.abandon("POST /v3/watch", json.dumps({"create_request": {"key": b64(name)}}))
 
 
-def lock_waiters(node: Node, name: str) -> None:
+def lock_waiters(node: SmallNode, name: str) -> None:
     if name == "1000":
         for lease in (1, 2):
             node.etcd("lease/grant", ID=lease, TTL=1000)
@@ -195,15 +106,17 @@ def lock_waiters(node: Node, name: str) -> None:
         lock_waiters,
     ],
 )
-def test_requests_leave_nothing_behind(workload: Callable[[Node, str], None]) -> None:
-    node = Node()
+def test_requests_leave_nothing_behind(
+    workload: Callable[[SmallNode, str], None],
+) -> None:
+    node = SmallNode()
     growth = growth_per_round(node, lambda n: workload(node, str(1000 + n)), SIZE)
     assert growth < NOISE_BYTES
 
 
 @pytest.mark.medium
 def test_grpc_calls_and_watches_leave_nothing_behind() -> None:
-    node = Node()
+    node = SmallNode()
     client = Client(node)
     stream = client.begin("Watch/Watch")
 
@@ -220,7 +133,7 @@ def test_grpc_calls_and_watches_leave_nothing_behind() -> None:
 @pytest.mark.medium
 def test_former_members_leave_nothing_behind() -> None:
     """Some deployments give each new process a new id."""
-    group = Group(policy=SNAPSHOTS, tuning=TUNING)
+    group = ServerGroup(policy=SNAPSHOTS, tuning=TUNING)
     leader = group.first("a")
     events = timeline.Timeline(leader, group.clock)
 

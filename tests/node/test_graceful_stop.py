@@ -9,7 +9,7 @@ from twisted.internet.defer import succeed
 
 from hraftd.node.graceful_stop import COMMIT_SECONDS, SERVING_SECONDS, GracefulStop
 from hraftd.server.timers import TICK
-from tests.server.test_handover import cluster, outcome
+from tests.server.groups import cluster, outcome
 from tests.tools.servers import set_command
 
 

@@ -7,7 +7,7 @@ import pytest
 from hraftd.gateway.client_requests import TRANSFER_SECONDS
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.commands import DeletePrefix
-from tests.node.joining.test_founders import Cluster, cluster
+from tests.tools.virtual_cluster import VirtualCluster, cluster
 
 __all__ = ["cluster"]
 
@@ -15,7 +15,9 @@ pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize(("killed", "status"), [("", 307), ("ab", 503)])
-def test_write_during_a_transfer(cluster: Cluster, killed: str, status: int) -> None:
+def test_write_during_a_transfer(
+    cluster: VirtualCluster, killed: str, status: int
+) -> None:
     cluster.start("abc")
     cluster.until_published()
     cluster.ask("a", lambda client: client.transfer("a"))

@@ -21,9 +21,8 @@ from hraftd.node.secure_setup import (
     wrap_in_tls,
 )
 from hraftd.security.directory import make_directory
+from tests.node.startup import SETTINGS
 from tests.security.authority import CLIENT, SERVER, Authority
-
-from .test_node import SETTINGS
 
 
 @pytest.fixture

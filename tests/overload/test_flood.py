@@ -3,58 +3,13 @@
 import json
 
 import pytest
-from twisted.internet.defer import Deferred
-from twisted.internet.error import ConnectionLost
-from twisted.python.failure import Failure
 
 from hraftd.overload.load_shedder import FLOOD_THRESHOLD
 from hraftd.web.connections.channel import BUFFER_BYTES
-from tests.node.test_churn import Node
-from tests.web import connect, received
+from tests.overload.stalled import LARGE, StalledNode, post, request
+from tests.web import received
 
 pytestmark = pytest.mark.medium
-
-LARGE = 40_000
-
-
-def request(line, content):
-    body = json.dumps(content) if content else ""
-    head = f"{line} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n"
-    return (head + body).encode()
-
-
-def post(size):
-    return request("POST /key", {"k": "v" * size})
-
-
-class StalledNode(Node):
-    """A node whose window stays full, so that all writes are queued."""
-
-    def __init__(self):
-        super().__init__()
-        self.ask("PUT /key/k", "first")
-        self.site._gateway._concurrency_limit.track(10**6, 0, Deferred())
-
-    def begin(self, data):
-        channel, transport = connect(self.site)
-        channel.dataReceived(data)
-        self.clock.pump([0] * 5)
-        return channel, transport
-
-    def crowd(self, count, size=LARGE):
-        return [self.begin(post(size))[0] for _ in range(count)]
-
-    def give_up(self, count, pause=0.0):
-        channels = self.crowd(count)
-        self.clock.advance(0.5)
-        for channel in channels:
-            channel.connectionLost(Failure(ConnectionLost()))
-            self.clock.advance(pause)
-
-    def refuses(self, size=LARGE):
-        channel, transport = self.begin(post(size))
-        channel.connectionLost(Failure(ConnectionLost()))
-        return [it.code for it in received(transport.value())] == [503]
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.security.authority import Authority
-from tests.tools.nodes import Processes
+from tests.tools.nodes import ProcessCluster
 from tests.tools.processes import command, until
 
 from .conftest import check_appearance
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 pytestmark = pytest.mark.release
 
@@ -28,9 +28,9 @@ MARKUP = "<img src=x onerror=alert(1)>"
 @pytest.fixture(scope="module")
 def processes(
     browser: Any, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Processes]:
+) -> Iterator[ProcessCluster]:
     """End all nodes after the last test."""
-    processes = Processes(tmp_path_factory.mktemp("page"))
+    processes = ProcessCluster(tmp_path_factory.mktemp("page"))
     try:
         yield processes
     finally:
@@ -38,7 +38,7 @@ def processes(
 
 
 @pytest.fixture(scope="module")
-def node(processes: Processes) -> Node:
+def node(processes: ProcessCluster) -> NodeProcess:
     """Start one node for most tests."""
     node = processes.start("node0")
     until(node.leads, "it leads")
@@ -51,7 +51,7 @@ def say(page: Any, words: str) -> None:
 
 
 def test_keys_and_values_that_look_like_markup_are_escaped(
-    new_page: Callable[..., Any], node: Node
+    new_page: Callable[..., Any], node: NodeProcess
 ) -> None:
     text = f"</td>{MARKUP}\r\n"
     node.set(**{MARKUP: text})
@@ -72,7 +72,7 @@ def test_keys_and_values_that_look_like_markup_are_escaped(
 
 @pytest.mark.every_change
 def test_keys_can_be_edited_by_keyboard_and_conflicts_are_detected(
-    new_page: Callable[..., Any], node: Node
+    new_page: Callable[..., Any], node: NodeProcess
 ) -> None:
     """A change needs confirmation, and fails if someone else changed the key."""
     page = new_page(f"http://{node.http}/")
@@ -118,7 +118,7 @@ def test_keys_can_be_edited_by_keyboard_and_conflicts_are_detected(
 
 
 def test_ttl_is_displayed_and_preserved_when_the_value_is_edited(
-    new_page: Callable[..., Any], node: Node
+    new_page: Callable[..., Any], node: NodeProcess
 ) -> None:
     node.set(colour="blue")
     page = new_page(f"http://{node.http}/")
@@ -137,7 +137,7 @@ def test_ttl_is_displayed_and_preserved_when_the_value_is_edited(
 
 
 def test_highlighted_row_stays_readable_when_the_colour_scheme_changes(
-    new_page: Callable[..., Any], node: Node
+    new_page: Callable[..., Any], node: NodeProcess
 ) -> None:
     node.set(colour="blue")
     page = new_page(f"http://{node.http}/")
@@ -155,7 +155,7 @@ def test_highlighted_row_stays_readable_when_the_colour_scheme_changes(
 
 
 def test_long_value_does_not_hide_other_keys_that_match_the_prefix_filter(
-    new_page: Callable[..., Any], node: Node
+    new_page: Callable[..., Any], node: NodeProcess
 ) -> None:
     """They are also listed after a reload, and after navigating back."""
     node.set(long="x" * 1_000_000, longer="1", other="1")
@@ -175,7 +175,7 @@ def test_long_value_does_not_hide_other_keys_that_match_the_prefix_filter(
 
 
 def test_page_warns_when_the_node_is_open_to_everyone(
-    new_page: Callable[..., Any], processes: Processes
+    new_page: Callable[..., Any], processes: ProcessCluster
 ) -> None:
     node = processes.prepare("open")
     node.options = ("--haddr", f"0.0.0.0:{node.http_port}", "--hadv", node.http)
@@ -185,7 +185,7 @@ def test_page_warns_when_the_node_is_open_to_everyone(
 
 
 def test_instructions_for_adding_a_second_node_work(
-    new_page: Callable[..., Any], processes: Processes
+    new_page: Callable[..., Any], processes: ProcessCluster
 ) -> None:
     first = processes.start("lonely")
     page = new_page(f"http://{first.http}/")
@@ -205,7 +205,7 @@ def test_instructions_for_adding_a_second_node_work(
     [(503, "Not saved: no leader."), (504, "Perhaps saved: no leader.")],
 )
 def test_failed_save_is_distinguished_from_an_unknown_outcome(
-    new_page: Callable[..., Any], node: Node, status: int, expected: str
+    new_page: Callable[..., Any], node: NodeProcess, status: int, expected: str
 ) -> None:
     page = new_page(f"http://{node.http}/")
     say(page, "node0 leads term")
@@ -220,7 +220,7 @@ def test_failed_save_is_distinguished_from_an_unknown_outcome(
 
 
 def test_page_updates_after_a_failed_key_listing_or_a_member_address_change(
-    new_page: Callable[..., Any], node: Node
+    new_page: Callable[..., Any], node: NodeProcess
 ) -> None:
     node.set(first="1")
     page = new_page(f"http://{node.http}/")
@@ -264,7 +264,7 @@ def member(name: str, address: str) -> dict[str, object]:
 
 
 def test_page_reports_a_killed_node_and_reconnects(
-    new_page: Callable[..., Any], node: Node
+    new_page: Callable[..., Any], node: NodeProcess
 ) -> None:
     """Meanwhile it keeps showing what it last knew."""
     page = new_page(f"http://{node.http}/")
@@ -282,7 +282,7 @@ def test_page_reports_a_killed_node_and_reconnects(
 
 
 def test_secure_page_asks_for_a_login_and_keeps_the_password_private(
-    new_page: Callable[..., Any], tmp_path: Path, processes: Processes
+    new_page: Callable[..., Any], tmp_path: Path, processes: ProcessCluster
 ) -> None:
     secure = tmp_path / "secure"
     subprocess.run([command("hraftd"), "secure", str(secure)], check=True)

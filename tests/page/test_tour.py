@@ -54,7 +54,7 @@ SEEN = """() => {
 }"""
 
 
-class Nodes:
+class ReportedState:
     """The state that the nodes themselves report over HTTP."""
 
     def __init__(self, text: str) -> None:
@@ -111,16 +111,16 @@ class Nodes:
 
 
 @pytest.fixture
-def start() -> Iterator[Callable[..., tuple[str, Nodes]]]:
+def start() -> Iterator[Callable[..., tuple[str, ReportedState]]]:
     """Return a function that starts a cluster, which is stopped after the test."""
     running = []
 
-    def begin(*options: str) -> tuple[str, Nodes]:
+    def begin(*options: str) -> tuple[str, ReportedState]:
         dev = Process("dev", "--port", str(free_base()), *options)
         running.append(dev)
         dev.says("Ctrl-C stops it.")
         [address] = re.findall(r"^    (http://127\.0\.0\.1:\S+)$", dev.text, re.M)
-        return address, Nodes(dev.text)
+        return address, ReportedState(dev.text)
 
     yield begin
     for dev in running:
@@ -129,7 +129,7 @@ def start() -> Iterator[Callable[..., tuple[str, Nodes]]]:
         dev.end()
 
 
-def is_true(number: int, question: str, answer: str, nodes: Nodes) -> bool:
+def is_true(number: int, question: str, answer: str, nodes: ReportedState) -> bool:
     """Return whether an answer matches what the nodes report."""
     [victim, *_] = [*re.findall(r"node\d", question), None]
     match number:
@@ -152,7 +152,7 @@ def is_true(number: int, question: str, answer: str, nodes: Nodes) -> bool:
 @pytest.mark.parametrize("options", [(), ("--slow", "5")])
 def test_tutorial_answers_and_headlines_match_the_running_cluster(
     new_page: Callable[..., Any],
-    start: Callable[..., tuple[str, Nodes]],
+    start: Callable[..., tuple[str, ReportedState]],
     options: tuple[str, ...],
 ) -> None:
     address, nodes = start(*options)
@@ -214,7 +214,7 @@ def set_all_wires(page: Any, state: str) -> None:
 
 
 def test_tutorial_repeats_a_question_if_the_leader_steps_down(
-    new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, ReportedState]]
 ) -> None:
     """If its write was not committed, the question moves to the next leader."""
     address, _ = start()
@@ -243,7 +243,7 @@ def test_tutorial_repeats_a_question_if_the_leader_steps_down(
 
 
 def test_tutorial_can_change_the_leader_even_if_earlier_questions_were_skipped(
-    new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, ReportedState]]
 ) -> None:
     """One of the skipped questions would have repaired the links."""
     address, _ = start()
@@ -274,7 +274,7 @@ def stroke(page: Any, start: float, end: float, height: float) -> None:
 
 def test_ui_can_control_links_nodes_and_speed_and_can_save_a_recording(
     new_page: Callable[..., Any],
-    start: Callable[..., tuple[str, Nodes]],
+    start: Callable[..., tuple[str, ReportedState]],
     tmp_path: Path,
 ) -> None:
     """They also work without a mouse."""
@@ -329,7 +329,7 @@ def choose(page: Any, node: str, action: str) -> None:
 
 
 def test_slow_and_hung_disks_are_displayed_and_can_be_repaired(
-    new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, ReportedState]]
 ) -> None:
     address, nodes = start()
     page = new_page(address, viewport={"width": 1280, "height": 720})
@@ -362,7 +362,7 @@ def test_slow_and_hung_disks_are_displayed_and_can_be_repaired(
 
 
 def test_tutorial_explains_a_commit_that_did_not_wait_for_the_leaders_disk(
-    new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, ReportedState]]
 ) -> None:
     address, nodes = start()
     page = new_page(address, viewport={"width": 1280, "height": 720})

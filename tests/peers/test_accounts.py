@@ -7,7 +7,7 @@ from attrs import define
 from hraftd.interfaces import ClientRequest
 from hraftd.raft.configuration import Configuration
 from tests.peers import CLUSTER, servers
-from tests.peers.test_inbound import CLIENT_REQUESTS, LATE, InboundTestCase
+from tests.peers.callers import CLIENT_REQUESTS, LATE, InboundTestCase
 
 WRITE = ClientRequest(b"set")
 

@@ -26,7 +26,7 @@ from hraftd.peers.client_commands import (
     encode_refusal,
 )
 from hraftd.peers.forwarding_window import MAX_FORWARDED, MAX_FORWARDED_BYTES
-from hraftd.raft.configuration import MembershipConflict, Server, Suffrage
+from hraftd.raft.configuration import MembershipConflict, Server
 from hraftd.raft.errors import (
     CannotTransfer,
     ChangeInProgress,
@@ -34,31 +34,7 @@ from hraftd.raft.errors import (
     TransferInProgress,
 )
 from tests.peers import request_box, response_box
-
-LEADER = Server("n3", "127.0.0.1:12003", "127.0.0.1:11003")
-
-REQUESTS = [
-    interfaces.ClientRequest(b""),
-    interfaces.ClientRequest(b"x" * (8 << 20)),
-    *[interfaces.ReadIndex(assurance) for assurance in ReadConfirmation],
-    *[
-        interfaces.AddServer(Server("n4", "node4:12000", http, suffrage))
-        for http in ("", "node4:11000")
-        for suffrage in Suffrage
-    ],
-    interfaces.RemoveServer("n4"),
-    interfaces.RemoveServer("n4", force=True),
-    interfaces.TransferLeadership("n4"),
-    interfaces.TransferLeadership(None),
-    interfaces.CommandList((b"set", b"")),
-]
-
-
-def outcome_for(request: interfaces.LeaderRequest) -> object:
-    """Return an outcome of the kind that a request has."""
-    if isinstance(request, interfaces.CommandList):
-        return [Applied(7, "done", 0), NotLeader(LEADER)]
-    return Applied(7, "done") if isinstance(request, interfaces.ClientRequest) else 7
+from tests.peers.callers import LEADER, REQUESTS
 
 
 @pytest.mark.medium

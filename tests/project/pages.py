@@ -104,3 +104,8 @@ def sections(text: str) -> dict[str, str]:
     """Return the sections of a page by their titles."""
     _, *parts = re.split(r"^(.+)\n-{4,}\n", text, flags=re.M)
     return dict(zip(parts[::2], parts[1::2], strict=True))
+
+
+def as_blocking(source: str) -> str:
+    """Rewrite an example for the blocking client, as the manual says to."""
+    return re.sub(r"\b(async|await) ", "", source).replace(".guard(", ".guard(lambda: ")

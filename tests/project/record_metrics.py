@@ -25,7 +25,13 @@ from typing import TYPE_CHECKING
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.faults.disks import SmallDisk, SyncDelay
-from tests.tools.nodes import Node, Processes, leader_among, until_caught_up, write
+from tests.tools.nodes import (
+    NodeProcess,
+    ProcessCluster,
+    leader_among,
+    until_caught_up,
+    write,
+)
 from tests.tools.processes import until
 
 if TYPE_CHECKING:
@@ -48,7 +54,7 @@ def load(scenario: str) -> dict[str, list[float | None]]:
     return json.loads(lzma.decompress((FOLDER / f"{scenario}.json.xz").read_bytes()))
 
 
-class Recorder(Processes):
+class Recorder(ProcessCluster):
     """Nodes, and what Prometheus would have stored of them."""
 
     def __init__(self, directory: Path) -> None:
@@ -74,7 +80,7 @@ class Recorder(Processes):
         (FOLDER / f"{scenario}.json.xz").write_bytes(lzma.compress(text))
 
 
-def _samples(node: Node) -> Iterator[tuple[str, float]]:
+def _samples(node: NodeProcess) -> Iterator[tuple[str, float]]:
     def series(name: str, labels: dict[str, str]) -> str:
         labels = {"job": "hraftd", "instance": node.id, **labels}
         pairs = ",".join(f'{label}="{value}"' for label, value in labels.items())
@@ -89,7 +95,7 @@ def _samples(node: Node) -> Iterator[tuple[str, float]]:
                     yield series(name, labels), round(value, 3)
 
 
-def _add_entries(node: Node, count: int) -> None:
+def _add_entries(node: NodeProcess, count: int) -> None:
     """Write to one key, because such writes cannot share an entry."""
     request = (
         b"PUT /key/count HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n1"
@@ -106,12 +112,12 @@ def _add_entries(node: Node, count: int) -> None:
                 link.recv(4096)
 
 
-def _store(nodes: list[Node], megabytes: int) -> None:
+def _store(nodes: list[NodeProcess], megabytes: int) -> None:
     for batch in range(megabytes):
         write(nodes, **{f"{batch}/{number}": "v" * 9800 for number in range(100)})
 
 
-def _fill(node: Node) -> None:
+def _fill(node: NodeProcess) -> None:
     """Add keys until the node refuses."""
     number = 0
     while node.set(**{f"filler{number}": "v" * 100_000}).status == 200:

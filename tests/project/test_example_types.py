@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.kv import declarations
-from tests.project.pages import PAGES, ROOT, blocks, text_of
+from tests.project.pages import PAGES, ROOT, as_blocking, blocks, text_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -82,11 +82,6 @@ def annotate(tree: ast.Module) -> None:
             else:
                 is_object = re.search(rf"(?<![\w.]){name}\.\w", ast.unparse(function))
                 assert not is_object, f"add the type of {name!r} to PARAMETERS"
-
-
-def as_blocking(source: str) -> str:
-    """Rewrite an example for the blocking client, as the manual says to."""
-    return re.sub(r"\b(async|await) ", "", source).replace(".guard(", ".guard(lambda: ")
 
 
 def variants(source: str) -> Iterator[tuple[str, str]]:

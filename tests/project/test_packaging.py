@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 import hraftd
+from tests.project.imports import section
 from tests.project.pages import blocks, text_of
-from tests.project.test_layers import section
 
 ROOT = Path(__file__).parents[2]
 

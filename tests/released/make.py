@@ -55,7 +55,7 @@ import offered
 
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState
-from tests.web.test_metrics import served
+from tests.web.monitoring import served
 
 try:
     from hraftd.storage.database import Database

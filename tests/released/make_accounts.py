@@ -23,8 +23,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tests.integration.etcd_command import EtcdCommandCluster
 from tests.integration.etcd_users import enabling, log_in, send
-from tests.integration.test_etcd_command import Cluster
 from tests.tools.etcd_json import encoded, prefix
 from tests.tools.processes import until
 
@@ -33,7 +33,7 @@ from tests.tools.processes import until
 def running(data_dir):
     """Run ``hraftd-etcd`` on a data directory, and yield its port once it is ready."""
     with TemporaryDirectory() as scratch, ExitStack() as stack:
-        cluster = Cluster(Path(scratch), stack)
+        cluster = EtcdCommandCluster(Path(scratch), stack)
         cluster.start("a", f"--data-dir={data_dir}", members="a", scheme="http")
         port = cluster.client["a"]
         until(lambda: send(port, "/readyz")[0] == 200, "the node is ready")

@@ -32,7 +32,7 @@ from inventory import RemoteInventory
 from make_formats import ENVIRONMENT, ask, journal_in
 
 from hraftd.replicated import Member
-from tests.tools.nodes import Node, Processes, ask_leader
+from tests.tools.nodes import NodeProcess, ProcessCluster, ask_leader
 from tests.tools.processes import until
 
 ARTICLE = {
@@ -84,7 +84,7 @@ def call_remotely(node, name):
 def make_remote(scratch, folder):
     """Make the directory and the backup with remote calls; return their contents."""
     # This node is never started. It only sends requests to the member's port.
-    node = Node(scratch / "member", "node0")
+    node = NodeProcess(scratch / "member", "node0")
     options = {"haddr": node.http, "raddr": node.raft, "snapshot_trailing": 1}
     with Member(RemoteInventory, id=node.id, data=node.data_dir, **options) as member:
 
@@ -114,7 +114,7 @@ def main():
     with TemporaryDirectory() as scratch:
         folder = Path(scratch, "clusters")
         folder.mkdir()
-        processes = Processes(Path(scratch))
+        processes = ProcessCluster(Path(scratch))
         try:
             expected = make_formed(processes, folder)
         finally:

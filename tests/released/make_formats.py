@@ -50,7 +50,7 @@ from hraftd.gateway.backups.backup_file import BackupReader
 from hraftd.kv.store import KeyValueStore
 from hraftd.replicated import Member
 from tests.tools.etcd_json import call, prefix
-from tests.tools.nodes import Node, Processes
+from tests.tools.nodes import NodeProcess, ProcessCluster
 from tests.tools.processes import until
 
 YEAR = 31_536_000
@@ -294,7 +294,7 @@ def call_all_commands(member, name):
 def make_journal(scratch, folder):
     """Make the directory and the backup with a journal; return their contents."""
     # This node is never started. It only sends requests to the member's port.
-    node = Node(scratch / "member", "node0")
+    node = NodeProcess(scratch / "member", "node0")
     addresses = {"haddr": node.http, "raddr": node.raft}
     with Member(
         Inventory, id=node.id, data=node.data_dir, snapshot_trailing=1, **addresses
@@ -331,7 +331,7 @@ def main():
     with TemporaryDirectory() as scratch:
         folder = Path(scratch, "formats")
         folder.mkdir()
-        processes = Processes(Path(scratch))
+        processes = ProcessCluster(Path(scratch))
         try:
             expected = make_keys(processes, folder)
         finally:

@@ -25,7 +25,7 @@ from tempfile import TemporaryDirectory
 from make_formats import ask, start
 
 from tests.tools.etcd_json import call
-from tests.tools.nodes import Processes
+from tests.tools.nodes import ProcessCluster
 from tests.tools.ports import free_port
 from tests.tools.processes import until
 
@@ -53,7 +53,7 @@ def main():
     [version] = sys.argv[1:]
     with TemporaryDirectory() as scratch:
         folder = Path(scratch, "members")
-        processes = Processes(Path(scratch))
+        processes = ProcessCluster(Path(scratch))
         try:
             node = start(processes, "node0")
             expected = change_members(processes, node)

@@ -31,10 +31,10 @@ from tempfile import TemporaryDirectory
 
 from make_formats import YEAR, ask, restart, send_together, start
 
-from tests.integration.test_history_start import Members
+from tests.integration.mixed_members import Members
 from tests.tools.disks import reload
 from tests.tools.etcd_json import call, encoded, prefix
-from tests.tools.nodes import Processes, until_caught_up
+from tests.tools.nodes import ProcessCluster, until_caught_up
 from tests.tools.processes import until
 
 LEASE = -7
@@ -82,7 +82,7 @@ def main():
     [version] = sys.argv[1:]
     with TemporaryDirectory() as scratch:
         folder = Path(scratch, "revisions")
-        processes = Processes(Path(scratch))
+        processes = ProcessCluster(Path(scratch))
         try:
             node = start(processes, "node0")
             expected = write(node)

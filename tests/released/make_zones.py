@@ -29,7 +29,7 @@ from inventory import Calendar
 from make_formats import ask, journal_in
 
 from hraftd.replicated import Member
-from tests.tools.nodes import Node
+from tests.tools.nodes import NodeProcess
 from tests.tools.processes import until
 
 ZONES = (
@@ -55,7 +55,7 @@ def plan(member, name, count):
 def make_zoned(scratch, folder):
     """Make the directory and the backup; return their contents."""
     # This node is never started. It only sends requests to the member's port.
-    node = Node(scratch / "member", "node0")
+    node = NodeProcess(scratch / "member", "node0")
     options = {"haddr": node.http, "raddr": node.raft, "snapshot_trailing": 1}
     with Member(Calendar, id=node.id, data=node.data_dir, **options) as member:
 

@@ -18,7 +18,7 @@ import msgspec
 import pytest
 
 from tests.released.inventory import RemoteInventory
-from tests.released.test_formats import (
+from tests.released.stored import (
     chunks_of,
     commands_of,
     expected,
@@ -33,7 +33,7 @@ from tests.tools.processes import DEADLINE
 
 if TYPE_CHECKING:
     from hraftd.replicated import Member
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 __all__ = ["node"]
 
@@ -85,7 +85,7 @@ def test_log_has_remote_calls_that_no_checkpoint_covers(data: Path) -> None:
 
 @pytest.mark.slow
 def test_cluster_that_has_formed_and_shrunk_accepts_writes(
-    node: Node, data: Path
+    node: NodeProcess, data: Path
 ) -> None:
     (data / "formed").rename(node.data_dir)
     start(node)
@@ -93,7 +93,7 @@ def test_cluster_that_has_formed_and_shrunk_accepts_writes(
     assert node.set(new="1").status == 200
 
 
-def call(node: Node, path: str, body: str, token: str) -> tuple[int, Any]:
+def call(node: NodeProcess, path: str, body: str, token: str) -> tuple[int, Any]:
     with closing(HTTPConnection("127.0.0.1", node.http_port, DEADLINE)) as connection:
         connection.request("POST", path, body, {"Idempotency-Key": token})
         response = connection.getresponse()
@@ -101,7 +101,7 @@ def call(node: Node, path: str, body: str, token: str) -> tuple[int, Any]:
 
 
 def assert_recognises_calls(
-    member: Member[RemoteInventory], node: Node, seen: dict[str, Any]
+    member: Member[RemoteInventory], node: NodeProcess, seen: dict[str, Any]
 ) -> None:
     """Check that retries get their first responses, and that only a new call runs."""
     assert json.loads(member.read(msgspec.json.encode)) == seen["object"]
@@ -117,7 +117,7 @@ def assert_recognises_calls(
 
 @pytest.mark.slow
 def test_member_recognises_retried_remote_calls_from_a_released_journal(
-    node: Node, data: Path
+    node: NodeProcess, data: Path
 ) -> None:
     (data / "remote").rename(node.data_dir)
     with member_at(node, RemoteInventory) as member:
@@ -126,7 +126,7 @@ def test_member_recognises_retried_remote_calls_from_a_released_journal(
 
 @pytest.mark.slow
 def test_member_recognises_retried_remote_calls_from_a_released_backup(
-    node: Node, data: Path
+    node: NodeProcess, data: Path
 ) -> None:
     backup = data / "remote.backup"
     with member_at(node, RemoteInventory) as member:

@@ -29,8 +29,9 @@ from hraftd.raft.messages import Entry, HardState, NoOp
 from hraftd.storage.database import Database
 from hraftd.storage.wal_pairing import MixedFiles, verify_pair
 from tests.integration.releases import BEFORE_0_7
+from tests.released.stored import is_ready, listing
 from tests.tools.disks import reload
-from tests.tools.nodes import Node
+from tests.tools.nodes import NodeProcess
 from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
@@ -47,11 +48,6 @@ def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """Return a folder with all the data that a version left."""
     shutil.unpack_archive(request.param, tmp_path / "data")
     return tmp_path / "data"
-
-
-def is_ready(node: Node) -> bool:
-    """Return whether a node leads and has applied its log."""
-    return node.leads() and node.ask("GET", "/readyz").status == 200
 
 
 def expected(data: Path) -> tuple[list[Any], list[Any]]:
@@ -83,13 +79,6 @@ def replay(directory: Path) -> tuple[KeyValueStore, int, str]:
             if entry.index > stored.snapshot.last_index:
                 store.apply(entry.index, entry.payload)
     return store, stored.entries[-1].index, restore
-
-
-def listing(store: KeyValueStore) -> list[list[object]]:
-    """Return each key of a state with its value and index."""
-    page = store.page("", None, 10_000)
-    assert not page.more
-    return [[key, held.value, held.index] for key, held in page.items]
 
 
 @pytest.mark.medium
@@ -171,9 +160,9 @@ def test_replaying_snapshot_and_log_gives_the_original_state(data: Path) -> None
 
 
 @pytest.fixture
-def node(data: Path, tmp_path: Path) -> Iterator[Node]:
+def node(data: Path, tmp_path: Path) -> Iterator[NodeProcess]:
     """Run a node on the directory that was stopped."""
-    node = Node(tmp_path / "node0", "node0")
+    node = NodeProcess(tmp_path / "node0", "node0")
     node.directory.mkdir()
     (data / "stopped").rename(node.data_dir)
     try:
@@ -185,7 +174,7 @@ def node(data: Path, tmp_path: Path) -> Iterator[Node]:
             node.kill()
 
 
-def keys_of(node: Node) -> list[list[object]]:
+def keys_of(node: NodeProcess) -> list[list[object]]:
     """Return each key of a node with its value and index."""
     found: list[list[object]] = []
     more = True
@@ -199,7 +188,7 @@ def keys_of(node: Node) -> list[list[object]]:
 
 @pytest.mark.slow
 def test_node_starts_on_a_past_releases_data_and_recognises_retried_requests(
-    node: Node, data: Path
+    node: NodeProcess, data: Path
 ) -> None:
     keys, retries = expected(data)
     assert keys_of(node) == keys
@@ -216,7 +205,7 @@ def test_node_starts_on_a_past_releases_data_and_recognises_retried_requests(
 
 
 @pytest.mark.slow
-def test_released_backup_can_be_restored(node: Node, data: Path) -> None:
+def test_released_backup_can_be_restored(node: NodeProcess, data: Path) -> None:
     keys, _ = expected(data)
     answer = node.ask("POST", "/restore", (data / "second.backup").read_bytes())
     assert answer.status == 200
@@ -238,7 +227,7 @@ def test_program_written_for_a_release_still_works(
     user = json.loads((tmp_path / "expected.json").read_text("utf-8"))["user"]
     for file in (secure := tmp_path / "secure").iterdir():
         file.chmod(0o600)
-    node = Node(tmp_path / "node0", "node0", options=["--secure", str(secure)])
+    node = NodeProcess(tmp_path / "node0", "node0", options=["--secure", str(secure)])
     node.directory.mkdir()
     (tmp_path / "secured").rename(node.data_dir)
     node.launch()

@@ -20,22 +20,32 @@ import msgspec
 import pytest
 
 from hraftd.common.markers import MarkerFile
-from hraftd.gateway.backups.backup_file import BackupReader
 from hraftd.kv.codec import decode_command
 from hraftd.kv.etcd.layout import KEYS, span_of
-from hraftd.kv.store import KeyValueStore
-from hraftd.replicated import Member
 from hraftd.server.identity.comparison import decode_recovery
 from tests.integration.releases import BEFORE_0_7, BEFORE_1_2, BEFORE_1_3
 from tests.released.inventory import Inventory
-from tests.released.test_data import is_ready, listing
+from tests.released.stored import (
+    chunks_of,
+    commands_of,
+    expected,
+    listing,
+    load,
+    member_at,
+    node,
+    replay,
+    start,
+    unwrapped,
+)
 from tests.tools.disks import reload
 from tests.tools.etcd_json import call
-from tests.tools.nodes import Node
-from tests.tools.processes import DEADLINE, environment, until
+from tests.tools.processes import DEADLINE, environment
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from hraftd.replicated import Member
+    from tests.tools.nodes import NodeProcess
+
+__all__ = ["node"]
 
 ARCHIVES = sorted(Path(__file__).parent.glob("*/formats.zip"))
 
@@ -55,64 +65,10 @@ def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
-def expected(path: Path) -> dict[str, Any]:
-    """Return what the released version's clients saw in a directory or a backup."""
-    return json.loads(path.with_name("expected.json").read_text("utf-8"))[path.name]
-
-
-def chunks_of(path: Path) -> list[bytes]:
-    """Return the chunks of a backup, or of the snapshot in a data directory."""
-    if path.is_dir():
-        return list(reload(path).pieces)
-    reader = BackupReader()
-    chunks = reader.feed(path.read_bytes())
-    reader.end()
-    return chunks
-
-
-def commands_of(directory: Path) -> dict[int, bytes]:
-    """Return the commands that a node has to apply after its snapshot, by index."""
-    stored = reload(directory)
-    applied = stored.snapshot.last_index if stored.snapshot else 0
-    return {
-        entry.index: entry.payload
-        for entry in stored.entries
-        if entry.index > applied and isinstance(entry.payload, bytes)
-    }
-
-
-def unwrapped(command: bytes) -> bytes:
-    """Strip a command's timestamp and idempotency key, without today's codec."""
-    if command[:1] == b"C":
-        command = command[9:]
-    if command[:1] == b"O":
-        command = command[5 + int.from_bytes(command[1:5], "big") :]
-    return command
-
-
 def bodies_of(directory: Path, letter: bytes) -> list[Any]:
     """Return the MessagePack bodies of the commands with this letter."""
     commands = map(unwrapped, commands_of(directory).values())
     return [msgspec.msgpack.decode(each[1:]) for each in commands if each[:1] == letter]
-
-
-def load(chunks: Iterable[bytes]) -> KeyValueStore:
-    store = KeyValueStore()
-    restoration = store.restore()
-    for chunk in chunks:
-        restoration.add(chunk)
-    restoration.finish()
-    return store
-
-
-def replay(path: Path) -> KeyValueStore:
-    """Return the state that a backup or a data directory holds."""
-    chunks = chunks_of(path)
-    store = load(chunks) if chunks else KeyValueStore()
-    if path.is_dir():
-        for index, command in commands_of(path).items():
-            store.apply(index, command)
-    return store
 
 
 def ttls_of(keys: list[dict[str, Any]]) -> dict[str, float | None]:
@@ -283,30 +239,17 @@ def test_log_from_before_a_recovery_is_read_from_its_marker(data: Path) -> None:
     assert log.starts
 
 
-@pytest.fixture
-def node(tmp_path: Path) -> Iterator[Node]:
-    """Return a node that has not been started."""
-    node = Node(tmp_path / "node0", "node0")
-    node.directory.mkdir()
-    yield node
-    node.kill()
-    assert "Traceback" not in node.log
-
-
-def start(node: Node) -> None:
-    node.start()
-    until(lambda: is_ready(node), "it has applied its log")
-
-
-def keys_of(node: Node) -> list[dict[str, Any]]:
+def keys_of(node: NodeProcess) -> list[dict[str, Any]]:
     return node.ask("GET", "/key?limit=1000").content["keys"]
 
 
-def etcd_keys_of(node: Node) -> list[dict[str, Any]]:
+def etcd_keys_of(node: NodeProcess) -> list[dict[str, Any]]:
     return call(node, "kv/range", {"key": "\0", "range_end": "\0"})["kvs"]
 
 
-def retry(node: Node, method: str, path: str, body: str | None, token: str) -> Any:
+def retry(
+    node: NodeProcess, method: str, path: str, body: str | None, token: str
+) -> Any:
     with closing(HTTPConnection("127.0.0.1", node.http_port, DEADLINE)) as connection:
         connection.request(method, path, body, {"Idempotency-Key": token})
         response = connection.getresponse()
@@ -328,7 +271,7 @@ def without_etcd(keys: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return [each for each in keys if not each["key"].startswith("etcd/")]
 
 
-def assert_serves(node: Node, seen: dict[str, Any]) -> None:
+def assert_serves(node: NodeProcess, seen: dict[str, Any]) -> None:
     """Check that a node has what clients saw, and continues from there."""
     for *request, response in seen["retries"]:
         assert retry(node, *request) == response
@@ -346,7 +289,7 @@ def assert_serves(node: Node, seen: dict[str, Any]) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", DIRECTORIES)
 def test_node_serves_released_data_and_recognises_retried_requests(
-    node: Node, data: Path, name: str
+    node: NodeProcess, data: Path, name: str
 ) -> None:
     seen = expected(data / name)
     (data / name).rename(node.data_dir)
@@ -360,7 +303,7 @@ def test_node_serves_released_data_and_recognises_retried_requests(
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["snapshot", "recovered"])
 def test_recovering_released_data_keeps_it_and_raises_its_indexes(
-    node: Node, data: Path, name: str
+    node: NodeProcess, data: Path, name: str
 ) -> None:
     (data / name).rename(node.data_dir)
     members = data / "members.json"
@@ -378,7 +321,7 @@ def test_recovering_released_data_keeps_it_and_raises_its_indexes(
 @pytest.mark.slow
 @pytest.mark.parametrize("name", BACKUPS)
 def test_released_backup_is_restored_into_a_new_cluster_with_higher_indexes(
-    node: Node, data: Path, name: str
+    node: NodeProcess, data: Path, name: str
 ) -> None:
     """A restore never revives a lease, so the keys of leases are left out."""
     seen = expected(data / name)
@@ -399,14 +342,8 @@ def test_released_backup_is_restored_into_a_new_cluster_with_higher_indexes(
     assert_same_keys(without_etcd(keys_of(node)), restored, "value", "index")
 
 
-def member_at(node: Node, cls: type[Inventory] = Inventory) -> Member[Inventory]:
-    """Return a member with the directory and addresses of a stopped node."""
-    addresses = {"haddr": node.http, "raddr": node.raft}
-    return Member(cls, id=node.id, data=node.data_dir, timeout=DEADLINE, **addresses)
-
-
 def assert_replicates(
-    member: Member[Inventory], node: Node, seen: dict[str, Any]
+    member: Member[Inventory], node: NodeProcess, seen: dict[str, Any]
 ) -> None:
     """Check that a member has the object that was seen, and continues from there."""
     assert json.loads(member.read(msgspec.json.encode)) == seen["object"]
@@ -417,7 +354,7 @@ def assert_replicates(
 
 @pytest.mark.slow
 def test_member_rebuilds_its_object_from_a_released_journal(
-    node: Node, data: Path
+    node: NodeProcess, data: Path
 ) -> None:
     seen = expected(data / "journal")
     assert "in the log" in seen["object"]["articles"]
@@ -428,7 +365,7 @@ def test_member_rebuilds_its_object_from_a_released_journal(
 
 @pytest.mark.slow
 def test_member_rebuilds_its_object_from_a_released_backup(
-    node: Node, data: Path
+    node: NodeProcess, data: Path
 ) -> None:
     backup = data / "journal.backup"
     with member_at(node) as member:

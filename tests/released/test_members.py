@@ -12,9 +12,11 @@ import pytest
 
 from hraftd.common.markers import MarkerFile
 from hraftd.node.replica_monitor import _name_of
-from tests.released.test_formats import node, start  # noqa: F401
+from tests.released.stored import node, start
 from tests.tools.disks import reload
 from tests.tools.etcd_json import call
+
+__all__ = ["node"]
 
 ARCHIVES = sorted(Path(__file__).parent.glob("*/members.zip"))
 
@@ -33,7 +35,7 @@ def test_witness_marker_still_names_the_snapshot(data):
 
 
 @pytest.mark.slow
-def test_node_keeps_an_added_member_and_refuses_a_removed_one(node, data):  # noqa: F811
+def test_node_keeps_an_added_member_and_refuses_a_removed_one(node, data):
     seen = json.loads((data / "expected.json").read_text("utf-8"))
     (data / "node0").rename(node.data_dir)
     start(node)

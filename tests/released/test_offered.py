@@ -30,7 +30,7 @@ from tests.released.offered import (
     promised,
     tool_options,
 )
-from tests.web.test_metrics import served
+from tests.web.monitoring import served
 
 RELEASED = Path(__file__).parent
 DOCS = RELEASED.parents[1] / "docs"

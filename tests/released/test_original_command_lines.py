@@ -20,7 +20,7 @@ from attrs import frozen
 from twisted.scripts import twistd
 
 from hraftd.__main__ import main
-from tests.tools.nodes import Processes, write
+from tests.tools.nodes import ProcessCluster, write
 from tests.tools.processes import command, until
 
 if TYPE_CHECKING:
@@ -159,7 +159,7 @@ def test_every_spelling_gives_the_settings_that_the_original_would_use(
 def test_nodes_that_are_started_in_different_spellings_form_a_cluster(
     tmp_path: Path,
 ) -> None:
-    processes = Processes(tmp_path)
+    processes = ProcessCluster(tmp_path)
     nodes = first, second, third = [processes.prepare(f"node{n}") for n in range(3)]
     lines = (
         f"hraftd -id node0 -haddr :{first.http_port} -raddr :{first.raft_port} data",

@@ -17,7 +17,7 @@ from attrs import frozen
 
 from hraftd.client.blocking import Client
 from tests.released.make_restored import TEN_YEARS, ask, b64
-from tests.tools.nodes import Node, ended_with_one_line
+from tests.tools.nodes import NodeProcess, ended_with_one_line
 from tests.tools.processes import DEADLINE
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ class Released:
     """The files that a released version left, and a node of this version for them."""
 
     folder: Path
-    node: Node
+    node: NodeProcess
     expected: dict[str, Any]
 
     def start(self) -> None:
@@ -61,7 +61,7 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Release
     shutil.unpack_archive(request.param, tmp_path)
     for file in (tmp_path / "secure").iterdir():
         file.chmod(0o600)
-    node = Node(tmp_path / "node0", "node0")
+    node = NodeProcess(tmp_path / "node0", "node0")
     node.directory.mkdir()
     (tmp_path / "data").rename(node.data_dir)
     expected = json.loads((tmp_path / "expected.json").read_text("utf-8"))

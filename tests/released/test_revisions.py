@@ -14,7 +14,7 @@ from hraftd.kv.codec import decode_command
 from hraftd.kv.etcd.batches import EtcdBatch
 from hraftd.kv.etcd.layout import KEYS
 from tests.integration.releases import BEFORE_1_2, BEFORE_1_3
-from tests.released.test_formats import (  # noqa: F401
+from tests.released.stored import (
     chunks_of,
     commands_of,
     expected,
@@ -25,6 +25,8 @@ from tests.released.test_formats import (  # noqa: F401
 )
 from tests.tools.disks import reload
 from tests.tools.etcd_json import call, encoded, prefix
+
+__all__ = ["node"]
 
 ARCHIVES = sorted(Path(__file__).parent.glob("*/revisions.zip"))
 
@@ -75,7 +77,7 @@ def test_bumped_import_jumps_to_the_same_index_as_in_its_release(data):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["log", "snapshot"])
-def test_node_keeps_the_revision_the_compaction_and_a_negative_lease(node, data, name):  # noqa: F811
+def test_node_keeps_the_revision_the_compaction_and_a_negative_lease(node, data, name):
     seen = json.loads((data / "expected.json").read_text("utf-8"))
     (data / name).rename(node.data_dir)
     start(node)

@@ -19,7 +19,7 @@ import pytest
 from hraftd.replicated import command
 from hraftd.replicated.testing import check_upgrade
 from tests.released.inventory import Calendar
-from tests.released.test_formats import (
+from tests.released.stored import (
     chunks_of,
     commands_of,
     expected,
@@ -29,7 +29,7 @@ from tests.released.test_formats import (
 )
 
 if TYPE_CHECKING:
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 __all__ = ["node"]
 
@@ -118,7 +118,7 @@ def test_edits_are_noticed_by_the_stored_checksums(
 
 @pytest.mark.slow
 def test_member_continues_from_a_released_journal_with_zones(
-    node: Node, data: Path
+    node: NodeProcess, data: Path
 ) -> None:
     (data / "zoned").rename(node.data_dir)
     with member_at(node, Calendar) as member:

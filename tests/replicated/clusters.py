@@ -2,14 +2,14 @@
 
 import pytest
 
-from tests.tools.nodes import Processes
+from tests.tools.nodes import ProcessCluster
 from tests.tools.processes import until
 
 
 @pytest.fixture
 def processes(tmp_path):
     """Kill all nodes after the test, and show their logs if it has failed."""
-    processes = Processes(tmp_path)
+    processes = ProcessCluster(tmp_path)
     yield processes
     processes.end()
     for title, log in processes.logs():

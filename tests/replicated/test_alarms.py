@@ -8,7 +8,7 @@ import pytest
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
 from hraftd.replicated import Member, command, retired
-from tests.replicated.virtual import VirtualCluster
+from tests.replicated.virtual import VirtualMembers
 from tests.tools.processes import DEADLINE, until
 
 pytestmark = pytest.mark.medium
@@ -61,14 +61,14 @@ def test_copies_are_disputed_exactly_if_no_majority_agrees(names):
         balances = [0, *others]
         if others != tuple(sorted(others)):
             continue
-        cluster = VirtualCluster(Old, names)
+        cluster = VirtualMembers(Old, names)
         diverge(cluster, dict(zip(names, balances, strict=True)))
         has_majority = max(map(balances.count, balances)) > len(names) / 2
         assert disputing(cluster, names) == set("" if has_majority else names), balances
 
 
 def test_former_agreement_of_an_absent_member_settles_no_dispute():
-    cluster = VirtualCluster(Old)
+    cluster = VirtualMembers(Old)
     diverge(cluster, {})
     cluster.kill("c")
     cluster.run(2)
@@ -100,7 +100,7 @@ def test_metric_reports_disputed_copies():
 
 
 def test_correct_upgrade_logs_warnings_but_no_error():
-    cluster = VirtualCluster(Old)
+    cluster = VirtualMembers(Old)
     with capturedLogs() as events:
         for name in "abc":
             cluster.stop(name)

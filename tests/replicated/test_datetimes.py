@@ -23,8 +23,8 @@ from hraftd.replicated.journal.outcomes import encode_outcome
 from hraftd.replicated.remote.queries import RemoteInterface
 from hraftd.replicated.runtime.calls import CallSender
 from hraftd.replicated.upgrades.manifests import TIME_ZONES
-from tests.replicated.test_remote import post, started
-from tests.replicated.virtual import VirtualCluster
+from tests.replicated.members import post, started
+from tests.replicated.virtual import VirtualMembers
 from tests.tools.processes import DEADLINE
 from tests.tools.seeds import SEED
 
@@ -211,7 +211,7 @@ def test_generated_values_come_back_from_a_remote_call(batch):
 def test_generated_values_are_the_same_on_all_members(seed):
     hint, make = Types(Random(f"{SEED} members {seed}")).new()
     cls, values = keeper(hint), [make() for _ in range(6)]
-    cluster = VirtualCluster(cls, tuning=Tuning(part_items=3))
+    cluster = VirtualMembers(cls, tuning=Tuning(part_items=3))
     for value in values[:3]:
         cluster.call("a", "keep", value)
     cluster.until_checkpoint()
@@ -272,7 +272,7 @@ def test_large_container_behind_a_new_type_is_stored_in_small_parts():
     parts = Application(cls).checkpoints.split(cls([values]))
     # A datetime with a zone takes up 18 bytes.
     assert max(len(data) for _, data in parts) < 20 * DEFAULT_TUNING.part_items
-    cluster = VirtualCluster(cls, "a")
+    cluster = VirtualMembers(cls, "a")
     cluster.call("a", "keep", values)
     cluster.stop("a")
     cluster.restart("a", cls)
@@ -373,7 +373,7 @@ def test_stored_forms_of_zones_never_change():
 
 
 def test_data_has_format_3_only_while_it_has_zones():
-    cluster = VirtualCluster(Diary, "a")
+    cluster = VirtualMembers(Diary, "a")
     cluster.call("a", "keep", LATE_IN_UTC)
     cluster.until_checkpoint()
     assert formats(cluster, "a") == (PLAIN, PLAIN)
@@ -403,7 +403,7 @@ def old_members(monkeypatch):
 @pytest.mark.medium
 def test_old_member_gets_arguments_in_utc_and_no_checkpoint_with_zones(old_members):
     old_members.add("c")
-    cluster = VirtualCluster(Diary)
+    cluster = VirtualMembers(Diary)
     cluster.call("a", "keep", LATE)
     assert {repr(cluster.state(name).kept) for name in "abc"} == {repr([LATE_IN_UTC])}
     with pytest.raises(Unavailable, match="c has not announced support for time zones"):
@@ -431,7 +431,7 @@ def with_silent_member(cluster, monkeypatch):
 
 
 def test_calls_wait_in_order_for_a_member_that_is_about_to_announce(monkeypatch):
-    cluster = VirtualCluster(Diary)
+    cluster = VirtualMembers(Diary)
     announce, service = with_silent_member(cluster, monkeypatch), cluster.services["a"]
     for value in LATE, datetime.min:
         call = service.replica.application.encode_call(Diary.keep, [value], {})
@@ -444,7 +444,7 @@ def test_calls_wait_in_order_for_a_member_that_is_about_to_announce(monkeypatch)
 
 
 def test_member_that_stays_silent_counts_as_old_and_delays_only_one_call(monkeypatch):
-    cluster = VirtualCluster(Diary)
+    cluster = VirtualMembers(Diary)
     with_silent_member(cluster, monkeypatch)
     assert repr(cluster.call("a", "keep", LATE)) == repr(LATE_IN_UTC)
     before = cluster.now
@@ -455,7 +455,7 @@ def test_member_that_stays_silent_counts_as_old_and_delays_only_one_call(monkeyp
 
 @pytest.mark.medium
 def test_silent_member_changes_nothing_once_the_data_has_zones(monkeypatch):
-    cluster = VirtualCluster(Diary)
+    cluster = VirtualMembers(Diary)
     cluster.call("a", "keep", LATE)
     with_silent_member(cluster, monkeypatch)
     assert repr(cluster.call("a", "keep", LATE)) == repr(LATE)
@@ -465,7 +465,7 @@ def test_silent_member_changes_nothing_once_the_data_has_zones(monkeypatch):
 
 @pytest.mark.parametrize("how", ["kill", "stop"])
 def test_member_that_lacks_a_zone_says_so(how, monkeypatch):
-    cluster = VirtualCluster(Diary, "a")
+    cluster = VirtualMembers(Diary, "a")
     cluster.call("a", "keep", LATE)
     getattr(cluster, how)("a")
     monkeypatch.setattr(zones, "_known_keys", set)

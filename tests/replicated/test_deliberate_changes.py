@@ -1,6 +1,5 @@
 """``hraftd_accept_changes``: it lets one edit through, and no other."""
 
-import json
 from dataclasses import field, make_dataclass
 from decimal import Decimal
 from enum import Enum
@@ -9,7 +8,8 @@ import pytest
 
 from hraftd.replicated import command
 from hraftd.replicated.classes import Application
-from tests.replicated.virtual import VirtualCluster
+from tests.replicated.versions import suggested
+from tests.replicated.virtual import VirtualMembers
 from tests.tools.processes import ROOT
 
 ORIGINAL = Enum("State", "HELD PAID")
@@ -37,11 +37,6 @@ def shop(item, accepted=(), *, has_note=True):
     )
 
 
-def suggested(message):
-    _, _, rest = message.partition("set hraftd_accept_changes = ")
-    return json.loads(rest.removesuffix(" in the class"))
-
-
 def follow_advice(cluster, name, make):
     """Restart a member with each switch that it suggests, and return the last one."""
     accepted = []
@@ -60,7 +55,7 @@ def paths(accepted):
 @pytest.mark.medium
 @pytest.mark.parametrize("is_clean", [True, False])
 def test_enum_member_is_renamed_in_a_rolling_restart_while_all_members_call(is_clean):
-    cluster = VirtualCluster(shop(ORIGINAL))
+    cluster = VirtualMembers(shop(ORIGINAL))
     states = dict.fromkeys("abc", ORIGINAL.PAID)
     cluster.call("a", "add", ORIGINAL.PAID)
     cluster.until_checkpoint()
@@ -90,7 +85,7 @@ def test_enum_member_is_renamed_in_a_rolling_restart_while_all_members_call(is_c
 
 @pytest.mark.medium
 def test_old_member_that_was_down_is_not_sent_the_changed_data():
-    cluster = VirtualCluster(shop(ORIGINAL), trailing=0)
+    cluster = VirtualMembers(shop(ORIGINAL), trailing=0)
     cluster.call("a", "annotate", "to be dropped")
     cluster.stop("a")
     without_note = lambda entries: shop(ORIGINAL, entries, has_note=False)  # noqa: E731
@@ -119,7 +114,7 @@ def paying(states, accepted=()):
 
 def with_first_member_shifted():
     """Return a cluster in which ``a`` reads the stored PAID as RESERVED."""
-    cluster = VirtualCluster(paying(ORIGINAL))
+    cluster = VirtualMembers(paying(ORIGINAL))
     cluster.call("a", "pay")
     cluster.stop("a")
     shifted = Enum("State", "HELD RESERVED PAID")
@@ -161,7 +156,7 @@ def test_change_that_depends_on_its_timing_stops_a_member_whose_advice_works():
 
 @pytest.mark.medium
 def test_old_member_replays_the_calls_of_an_upgraded_one_after_a_crash():
-    cluster = VirtualCluster(shop(ORIGINAL))
+    cluster = VirtualMembers(shop(ORIGINAL))
     cluster.call("a", "add", ORIGINAL.PAID)
     cluster.stop("a")
     follow_advice(cluster, "a", lambda entries: shop(RENAMED, entries))
@@ -172,7 +167,7 @@ def test_old_member_replays_the_calls_of_an_upgraded_one_after_a_crash():
 
 def renamed_alone():
     """Return a cluster of one member that is still to be restarted, and the switch."""
-    trial, cluster = (VirtualCluster(shop(ORIGINAL), "a") for _ in range(2))
+    trial, cluster = (VirtualMembers(shop(ORIGINAL), "a") for _ in range(2))
     for each in trial, cluster:
         each.call("a", "add", ORIGINAL.PAID)
         each.stop("a")
@@ -226,7 +221,7 @@ def holding(first, second, **attributes):
 
 
 def test_switch_accepts_only_the_paths_that_it_names():
-    cluster = VirtualCluster(holding(str, str), "a")
+    cluster = VirtualMembers(holding(str, str), "a")
     cluster.call("a", "fill")
     cluster.stop("a")
     cluster.restart("a", holding(Decimal, Decimal))
@@ -237,7 +232,7 @@ def test_switch_accepts_only_the_paths_that_it_names():
 
 
 def test_accepting_replays_does_not_accept_changes_of_stored_values():
-    cluster = VirtualCluster(holding(str, str), "a")
+    cluster = VirtualMembers(holding(str, str), "a")
     cluster.call("a", "fill")
     cluster.stop("a")
     cluster.restart("a", holding(Decimal, str, hraftd_accept_replay=True))

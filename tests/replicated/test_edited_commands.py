@@ -6,7 +6,7 @@ import pytest
 
 from hraftd.replicated import OutcomeUnknown, Unavailable, command
 from hraftd.replicated.journal.remote_calls import tag_of
-from tests.replicated.virtual import VirtualCluster
+from tests.replicated.virtual import VirtualMembers
 
 
 @dataclass
@@ -38,7 +38,7 @@ class New:
 @pytest.mark.medium
 @pytest.mark.parametrize("names", ["a", "ab", "abc", "abcd"])
 def test_only_a_majority_answers_during_a_rolling_restart(names):
-    cluster, classes = VirtualCluster(Old, names), dict.fromkeys(names, Old)
+    cluster, classes = VirtualMembers(Old, names), dict.fromkeys(names, Old)
     for upgraded in names:
         cluster.stop(upgraded)
         cluster.restart(upgraded, New)
@@ -67,14 +67,14 @@ def test_members_may_have_different_settings(monkeypatch):
 
         return Greeter
 
-    cluster = VirtualCluster(new_class())
+    cluster = VirtualMembers(new_class())
     monkeypatch.setitem(globals(), "VERBOSE", True)
     cluster.restart("a", new_class())
     assert cluster.call("a", "greet") == "hello"
 
 
 def test_outvoted_member_keeps_no_result_for_a_retry():
-    cluster, tag = VirtualCluster(Old), tag_of("key", b"")
+    cluster, tag = VirtualMembers(Old), tag_of("key", b"")
     cluster.restart("a", New)
     service = cluster.services["b"]
     invocation = service.replica.application.encode_call(Old.fits, [3], {})
@@ -85,7 +85,7 @@ def test_outvoted_member_keeps_no_result_for_a_retry():
 
 
 def test_call_that_was_sent_before_the_member_knew_has_no_result():
-    cluster = VirtualCluster(Old)
+    cluster = VirtualMembers(Old)
     cluster.restart("a", New)
     cluster.services["a"]._sender._upgrade_needed = lambda call: None
     with pytest.raises(OutcomeUnknown, match="has run, but the code of Hotel"):

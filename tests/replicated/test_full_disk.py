@@ -6,7 +6,7 @@ import pytest
 
 from hraftd.replicated import Unavailable, command
 from hraftd.replicated.runtime import service
-from tests.replicated.virtual import VirtualCluster
+from tests.replicated.virtual import VirtualMembers
 
 JOB = "j" * 1000
 
@@ -25,7 +25,7 @@ class Queue:
 
 
 def test_emptying_the_object_works_and_soon_shrinks_its_checkpoint(monkeypatch):
-    cluster = VirtualCluster(Queue, "a")
+    cluster = VirtualMembers(Queue, "a")
     running = cluster.machines["a"].running
     cluster.call("a", "put", 10 * JOB)
     cluster.until_checkpoint()

@@ -11,7 +11,7 @@ import pytest
 from hraftd.replicated import Member, Remote, command, query
 from hraftd.replicated.classes import Application, is_command
 from hraftd.replicated.code.guards import guard_commands
-from tests.replicated.test_members import ANY_PORT
+from tests.replicated.members import ANY_PORT
 from tests.tools.processes import DEADLINE
 
 

@@ -20,9 +20,9 @@ from hraftd.replicated.remote.queries import RemoteInterface
 from hraftd.server.requests.refusals import Refusal
 from tests.replicated.clusters import processes
 from tests.replicated.tally import Tally
-from tests.replicated.virtual import VirtualCluster
+from tests.replicated.virtual import VirtualMembers
 from tests.tools.network import Network
-from tests.tools.nodes import Node
+from tests.tools.nodes import NodeProcess
 from tests.tools.processes import DEADLINE, until
 from tests.tools.seeds import SEED
 
@@ -37,7 +37,7 @@ class Callers:
     """Makes remote calls to a cluster in virtual time."""
 
     def __init__(self, names="abc", tuning=SMALL_TABLE):
-        self.cluster = VirtualCluster(Tally, names, trailing=0, tuning=tuning)
+        self.cluster = VirtualMembers(Tally, names, trailing=0, tuning=tuning)
         #: When each call was first attempted.
         self.began = {}
 
@@ -259,7 +259,7 @@ def test_late_retry_states_its_age_and_accepts_a_final_answer(status, content):
 
 
 @define(eq=False)
-class TallyMember(Node):
+class TallyMember(NodeProcess):
     def arguments(self):
         options = {"id": self.id, "data": str(self.data_dir)}
         options |= {"haddr": self.http, "raddr": self.raft}

@@ -17,7 +17,7 @@ from hraftd.common.tuning import Tuning
 from hraftd.replicated import Failed, OutcomeUnknown
 from hraftd.replicated.classes import Application
 from tests.replicated.generated import Version, edit, flatten, random_type
-from tests.replicated.virtual import VirtualCluster
+from tests.replicated.virtual import VirtualMembers
 from tests.tools.seeds import SEED, fresh_seed
 
 #: Small values are split like large ones.
@@ -29,7 +29,7 @@ def check_storage(seed):
     random = Random(f"{seed} storage")
     version = Version(random_type(random))
     mischief = random.choice([0, 0.003, 0.03])
-    cluster = VirtualCluster(version.cls, "a", tuning=SMALL_PARTS)
+    cluster = VirtualMembers(version.cls, "a", tuning=SMALL_PARTS)
     for _ in range(2):
         cluster.call("a", "plant", random.getrandbits(32), mischief)
     cluster.until_checkpoint()
@@ -50,7 +50,7 @@ def check_upgrade(seed):
     name, is_safe = edit(item, random)
     new = Version(item, has_default=name == "default")
     Application(new.cls)
-    cluster = VirtualCluster(old.cls, trailing=0, tuning=SMALL_PARTS)
+    cluster = VirtualMembers(old.cls, trailing=0, tuning=SMALL_PARTS)
 
     def put(member, version):
         note = {} if version is new and name == "default" else {"note": 1}

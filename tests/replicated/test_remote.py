@@ -15,7 +15,6 @@ import pytest
 from hraftd.client import NotAllowed, NotAuthenticated, Refused, Unavailable
 from hraftd.replicated import (
     AsyncRemote,
-    Member,
     Remote,
     RemoteError,
     command,
@@ -25,6 +24,14 @@ from hraftd.replicated import (
 from hraftd.replicated.exceptions import Raised, rebuild_exception
 from hraftd.security.directory import add_user, make_directory
 from tests.replicated.bank import Bank
+from tests.replicated.members import (
+    members,
+    post,
+    snapshot,
+    started,
+    until_checkpoint,
+    voters,
+)
 from tests.replicated.shop import (
     GiftOrder,
     NewShop,
@@ -35,13 +42,6 @@ from tests.replicated.shop import (
     Shop,
     Voucher,
 )
-from tests.replicated.test_members import (
-    ANY_PORT,
-    members,
-    snapshot,
-    until_checkpoint,
-    voters,
-)
 from tests.tools.processes import DEADLINE, until
 from tests.tools.refusals import until_unavailable
 from tests.web import SLOW_HEADER
@@ -51,25 +51,12 @@ __all__ = ["members"]
 TEA = '{"order": {"item": "tea"}}'
 
 
-def post(member, path, body="", key=None, **headers):
-    if key is not None:
-        headers["Idempotency-Key"] = key
-    with closing(HTTPConnection(member.address, timeout=DEADLINE)) as connection:
-        connection.request("POST", path, body, headers)
-        response = connection.getresponse()
-        return response.status, json.load(response)
-
-
 def post_until_answered(*arguments, **options):
     def answered():
         status, content = post(*arguments, **options)
         return status not in (503, 504) and (status, content)
 
     return until(answered, "a member responds")
-
-
-def started(cls, **options):
-    return Member(cls, data=None, **ANY_PORT, **options)
 
 
 @pytest.fixture(scope="module")

@@ -3,8 +3,8 @@
 import pytest
 
 from hraftd.replicated import Closed
-from tests.replicated.test_members import hraftd, members, status
-from tests.replicated.test_upgrades import Account, Charging, Fixed, Retiring
+from tests.replicated.members import hraftd, members, status
+from tests.replicated.versions import Account, Charging, Fixed, Retiring
 from tests.tools.processes import DEADLINE, until
 
 __all__ = ["members"]

@@ -21,7 +21,7 @@ from hraftd.replicated import (
     command,
 )
 from hraftd.replicated.runtime import service
-from tests.replicated.test_members import ANY_PORT, run_python
+from tests.replicated.members import ANY_PORT, run_python
 from tests.tools.ports import free_port
 from tests.tools.processes import DEADLINE, until
 

@@ -12,7 +12,7 @@ import pytest
 from hraftd.replicated import command
 from hraftd.replicated.classes import Application
 from hraftd.replicated.remote.json_calls import RemoteMethod
-from tests.replicated.virtual import VirtualCluster
+from tests.replicated.virtual import VirtualMembers
 from tests.tools.seeds import SEED
 
 SAMPLES = {
@@ -98,7 +98,7 @@ def test_command_receives_the_plain_value_from_local_and_remote_calls(seed):
 
 
 def test_callers_own_member_sees_the_plain_value_too():
-    cluster = VirtualCluster(class_taking(list[str]))
+    cluster = VirtualMembers(class_taking(list[str]))
     assert cluster.call("a", "show", [subclass(str)("tea")]) == "['tea']"
     assert {cluster.state(name).seen for name in "abc"} == {"['tea']"}
 

@@ -9,8 +9,8 @@ import pytest
 from msgspec import defstruct
 
 from hraftd.replicated import Unavailable
-from tests.replicated.test_upgrades import assert_healthy, taking
-from tests.replicated.virtual import VirtualCluster
+from tests.replicated.versions import assert_healthy, taking
+from tests.replicated.virtual import VirtualMembers
 
 pytestmark = pytest.mark.medium
 
@@ -32,7 +32,7 @@ kinds = pytest.mark.parametrize(
 @pytest.mark.parametrize("given", [{}, {"phone": "1"}])
 def test_removal_is_refused_once_a_call_has_set_the_field(define, ending, given):
     wide, narrow = define("Guest", [NAME, PHONE]), define("Guest", [NAME])
-    cluster = VirtualCluster(taking(dict[int, list[wide]]), "a")
+    cluster = VirtualMembers(taking(dict[int, list[wide]]), "a")
     cluster.call("a", "take", {1: [wide(name="x"), wide(name="y", **given)]})
     getattr(cluster, ending)("a")
     cluster.restart("a", taking(dict[int, list[narrow]]))
@@ -42,7 +42,7 @@ def test_removal_is_refused_once_a_call_has_set_the_field(define, ending, given)
 @kinds
 def test_only_calls_that_set_the_field_wait_during_its_removal(define):
     wide, narrow = define("Guest", [NAME, PHONE]), define("Guest", [NAME])
-    cluster = VirtualCluster(taking(wide))
+    cluster = VirtualMembers(taking(wide))
     cluster.call("b", "take", wide(name="x"))
     cluster.restart("a", taking(narrow))
     cluster.call("a", "take", narrow(name="x"))
@@ -55,7 +55,7 @@ def test_only_calls_that_set_the_field_wait_during_its_removal(define):
 @pytest.mark.parametrize("other", [("phone", Decimal, Decimal()), ("fax", str, "")])
 def test_unset_field_is_not_replayed_as_another(other):
     guest = array("Guest", [NAME, PHONE])
-    cluster = VirtualCluster(taking(guest), "a")
+    cluster = VirtualMembers(taking(guest), "a")
     cluster.call("a", "take", guest("x"))
     cluster.restart("a", taking(array("Guest", [NAME, other])))
     assert "already used take(x).phone" in cluster.stopped["a"]
@@ -66,7 +66,7 @@ def test_records_with_only_defaults_set_the_field_that_holds_them(count):
     contact = make_dataclass("Contact", [PHONE])
     contacts = "contacts", list[contact], field(default_factory=list)
     guest = make_dataclass("Guest", [NAME, contacts])
-    cluster = VirtualCluster(taking(guest), "a")
+    cluster = VirtualMembers(taking(guest), "a")
     cluster.call("a", "take", guest("x", [contact()] * count))
     cluster.restart("a", taking(make_dataclass("Guest", [NAME])))
     assert len(cluster.stopped) == count

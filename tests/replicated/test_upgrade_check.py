@@ -17,7 +17,7 @@ from hraftd.replicated import CannotStart, Closed
 from hraftd.replicated.testing import check_upgrade
 from tests.integration.secure import run
 from tests.released.inventory import Inventory
-from tests.replicated.test_members import hraftd, members, voters
+from tests.replicated.members import hraftd, members, voters
 from tests.tools.processes import until
 
 __all__ = ["members"]

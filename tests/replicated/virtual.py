@@ -15,7 +15,7 @@ from hraftd.testbed.trace import Transcript
 CALL_SECONDS = 1.5
 
 
-class VirtualCluster:
+class VirtualMembers:
     """
     A cluster without random faults, whose members a test restarts and upgrades.
 

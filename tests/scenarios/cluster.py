@@ -1,8 +1,9 @@
 """
 The cluster behind a transcript, which controls messages, ticks and crashes.
 
-Nothing happens by itself: time passes in :meth:`Cluster.tick`, and messages arrive in
-:meth:`Cluster.deliver`. Events are recorded in :attr:`Cluster.chronicle`.
+Nothing happens by itself: time passes in :meth:`ScriptedGroup.tick`, and messages
+arrive in :meth:`ScriptedGroup.deliver`. Events are recorded in
+:attr:`ScriptedGroup.chronicle`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from hraftd.server.monitoring.status import describe
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from tests.raft.one_server import entries
 from tests.scenarios.chronicle import Chronicle
-from tests.tools.servers import Group, set_command
+from tests.tools.servers import ServerGroup, set_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -36,7 +37,7 @@ def snapshots_keeping(trailing: int) -> SnapshotPolicy:
     return SnapshotPolicy(1 << 30, 1 << 40, trailing, 1 << 40)
 
 
-class Cluster(Group):
+class ScriptedGroup(ServerGroup):
     """Servers whose messages wait until they are delivered or lost."""
 
     def __init__(self, timing: Timing | None = None) -> None:
@@ -52,7 +53,7 @@ class Cluster(Group):
         logs: dict[str, Sequence[int]],
         timing: Timing | None = None,
         tuning: Tuning = DEFAULT_TUNING,
-    ) -> Cluster:
+    ) -> ScriptedGroup:
         """Start voters whose disks hold logs with entries of these terms."""
         cluster = cls(timing)
         cluster.cluster.tuning = tuning

@@ -82,7 +82,7 @@ from hraftd.raft.ready import Timing
 from hraftd.server import timers
 from tests.raft.one_server import member
 from tests.scenarios.chronicle import describe_message
-from tests.scenarios.cluster import Cluster, snapshots_keeping
+from tests.scenarios.cluster import ScriptedGroup, snapshots_keeping
 from tests.tools.servers import set_command
 
 if TYPE_CHECKING:
@@ -133,7 +133,7 @@ class Script:
     """Carries out the commands of one transcript."""
 
     logs: dict[str, list[int]] = Factory(dict)
-    cluster: Cluster = Factory(Cluster)
+    cluster: ScriptedGroup = Factory(ScriptedGroup)
     #: Whether the latest command is still being issued.
     is_asking: bool = False
     tuning: Tuning = DEFAULT_TUNING
@@ -327,7 +327,7 @@ class Script:
         if how and not one_by_one:
             raise ValueError(f"servers do not start {' '.join(how)!r}")
         timing = Timing(max_append_bytes=1) if one_by_one else None
-        self.cluster = Cluster.with_logs(self.logs, timing, self.tuning)
+        self.cluster = ScriptedGroup.with_logs(self.logs, timing, self.tuning)
         return list(self.cluster.chronicle.lines)
 
     def _rows(self) -> list[str]:

@@ -4,20 +4,15 @@ from __future__ import annotations
 
 import shutil
 import ssl
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import pytest
-from twisted.internet.protocol import Protocol
-from twisted.internet.task import Clock
-from twisted.internet.testing import StringTransport
 from twisted.logger import capturedLogs, formatEvent
 
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.node.secure_setup import wrap_in_tls
 from hraftd.security.certificates import new_certificate
 from hraftd.security.contexts import NODE_NAME, for_clients
-from hraftd.security.credentials import Credentials, NodeSecurity
+from hraftd.security.credentials import Credentials
 from hraftd.security.directory import (
     add_certificate,
     add_user,
@@ -28,121 +23,20 @@ from hraftd.security.directory import (
     remove_user,
 )
 from hraftd.security.errors import SecurityError
-from hraftd.security.tls import TlsLayer
-from hraftd.web.site import HttpSite
-from tests.web import OneNode, received
+from tests.security.links import CertifiedNode, Link
 from tests.web.secure import request
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    Files = tuple[Path, Path]
-
-
-class Link:
-    """A TLS client that is connected to a server's TLS layer in memory."""
-
-    def __init__(
-        self,
-        layer: TlsLayer,
-        context: ssl.SSLContext,
-        name: str,
-        clock: Clock,
-        session: ssl.SSLSession | None = None,
-    ) -> None:
-        self.layer, self.clock = layer, clock
-        self.transport = StringTransport(lenient=True)
-        layer.makeConnection(self.transport)
-        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.tls = context.wrap_bio(
-            self.incoming, self.outgoing, server_hostname=name, session=session
-        )
-        for _ in range(3):
-            with suppress(ssl.SSLWantReadError):
-                self.tls.do_handshake()
-            self.exchange()
-
-    def exchange(self) -> None:
-        if data := self.outgoing.read():
-            self.layer.dataReceived(data)
-        self.clock.pump([0.001] * 5)
-        self.incoming.write(self.transport.value())
-        self.transport.clear()
-
-    def read(self) -> bytes:
-        self.exchange()
-        data = b""
-        with suppress(ssl.SSLWantReadError):
-            while part := self.tls.read():
-                data += part
-        return data
-
-    def send(self, data: bytes) -> bytes:
-        self.tls.write(data)
-        return self.read()
-
-    def status(
-        self, line: str, user: str | None = None, body: str = "", *headers: str
-    ) -> int:
-        [answer] = received(self.send(request(line, user, body, *headers)))
-        return answer.code
-
-
-class Node:
-    """An in-memory node with a real security directory, and the users app and other."""
-
-    def __init__(self, folder: Path, *, fast_path: bool) -> None:
-        self.folder, self.directory = folder, folder / "secure"
-        make_directory(self.directory)
-        add_user(self.directory, "app", ["write:app/"])
-        password = add_user(self.directory, "other", ["write:other/"])
-        self.other = f"other:{password}"
-        self.clock = Clock()
-        self.security = NodeSecurity(self.directory, [], self.clock)
-        node = OneNode(self.clock)
-        self.site = HttpSite(
-            node.gateway,
-            node.server,
-            self.clock,
-            load_etcd_api,
-            fast_path=fast_path,
-            security=self.security,
-            allowed_origins=["https://trusted.example"],
-        )
-
-    def reload(self) -> None:
-        # A change takes effect when the node sees it for the second time.
-        for _ in range(2):
-            self.security._apply(self.security._read())
-
-    def issue(self, user: str, stem: str = "") -> Files:
-        base = self.folder / (stem or user)
-        files = base.with_suffix(".crt"), base.with_suffix(".key")
-        add_certificate(self.directory, user, *files)
-        self.reload()
-        return files
-
-    def connect(
-        self, files: Files | None, name: str = "localhost", *, to_raft: bool = False
-    ) -> Link:
-        context = for_clients((self.directory / "ca.pem").read_bytes())
-        if files is not None:
-            context.load_cert_chain(*files)
-        certificates = self.security.current.certificates
-        if to_raft:
-            layer = TlsLayer(Protocol(), certificates.peers_in, owner=NODE_NAME)
-        else:
-            layer = TlsLayer(self.site.buildProtocol(None), certificates.http)
-        return Link(layer, context, name, self.clock)
-
 
 @pytest.fixture(params=[True, False], ids=["fast path", "twisted.web"])
-def node(request: pytest.FixtureRequest, tmp_path: Path) -> Node:
-    return Node(tmp_path, fast_path=request.param)
+def node(request: pytest.FixtureRequest, tmp_path: Path) -> CertifiedNode:
+    return CertifiedNode(tmp_path, fast_path=request.param)
 
 
 @pytest.mark.medium
-def test_certificate_has_the_current_rights_of_its_user(node: Node) -> None:
+def test_certificate_has_the_current_rights_of_its_user(node: CertifiedNode) -> None:
     link = node.connect(node.issue("app"))
     assert link.status("PUT /key/app/x", None, "1") == 200
     assert link.status("GET /key/other/x") == 403
@@ -154,7 +48,9 @@ def test_certificate_has_the_current_rights_of_its_user(node: Node) -> None:
 
 
 @pytest.mark.medium
-def test_identical_requests_are_judged_by_their_own_connections(node: Node) -> None:
+def test_identical_requests_are_judged_by_their_own_connections(
+    node: CertifiedNode,
+) -> None:
     add_user(node.directory, "anyone", ["read:other/"])
     app, other = node.connect(node.issue("app")), node.connect(node.issue("other"))
     anonymous = node.connect(None)
@@ -167,14 +63,14 @@ def test_identical_requests_are_judged_by_their_own_connections(node: Node) -> N
 
 
 @pytest.mark.medium
-def test_password_takes_precedence(node: Node) -> None:
+def test_password_takes_precedence(node: CertifiedNode) -> None:
     link = node.connect(node.issue("app"))
     assert link.status("GET /key/app/x", node.other) == 403
     assert link.status("GET /key/other/x", node.other) == 404
     assert link.status("GET /key/app/x", "app:wrong") == 401
 
 
-def test_browser_cannot_use_a_certificate(node: Node) -> None:
+def test_browser_cannot_use_a_certificate(node: CertifiedNode) -> None:
     link = node.connect(node.issue("app"))
     for header in (
         "Sec-Fetch-Site: cross-site",
@@ -189,7 +85,7 @@ def test_browser_cannot_use_a_certificate(node: Node) -> None:
 @pytest.mark.medium
 @pytest.mark.parametrize("by_hand", [False, True])
 def test_certificate_ends_with_its_user_and_is_not_inherited(
-    node: Node, by_hand: bool
+    node: CertifiedNode, by_hand: bool
 ) -> None:
     files = node.issue("app")
     node.issue("other")
@@ -217,7 +113,7 @@ def test_certificate_ends_with_its_user_and_is_not_inherited(
 
 
 @pytest.mark.medium
-def test_rotation_keeps_only_the_newest_certificate(node: Node) -> None:
+def test_rotation_keeps_only_the_newest_certificate(node: CertifiedNode) -> None:
     both = [node.issue("app", stem) for stem in ("old", "new")]
     old, new = map(node.connect, both)
     assert [link.status("GET /status") for link in (old, new)] == [200, 200]
@@ -228,7 +124,7 @@ def test_rotation_keeps_only_the_newest_certificate(node: Node) -> None:
 
 
 @pytest.mark.medium
-def test_clients_are_asked_only_while_a_certificate_exists(node: Node) -> None:
+def test_clients_are_asked_only_while_a_certificate_exists(node: CertifiedNode) -> None:
     def is_asking() -> bool:
         return node.security.current.certificates.http.verify_mode != ssl.CERT_NONE
 
@@ -242,7 +138,9 @@ def test_clients_are_asked_only_while_a_certificate_exists(node: Node) -> None:
 
 
 @pytest.mark.medium
-def test_certificate_works_under_both_names_of_a_node_with_http_pem(node: Node) -> None:
+def test_certificate_works_under_both_names_of_a_node_with_http_pem(
+    node: CertifiedNode,
+) -> None:
     files = node.issue("app")
     contents = read_directory(node.directory)
     certificate = new_certificate(contents["ca.pem"], contents["ca.key"], ["localhost"])
@@ -255,7 +153,7 @@ def test_certificate_works_under_both_names_of_a_node_with_http_pem(node: Node) 
 
 
 @pytest.mark.medium
-def test_certificate_is_never_a_nodes(node: Node) -> None:
+def test_certificate_is_never_a_nodes(node: CertifiedNode) -> None:
     add_user(node.directory, NODE_NAME, ["write"])
     files = node.issue(NODE_NAME, "impostor")
     with pytest.raises(ssl.SSLError, match="UNKNOWN_CA"):
@@ -264,7 +162,7 @@ def test_certificate_is_never_a_nodes(node: Node) -> None:
 
 
 @pytest.mark.medium
-def test_certificate_from_another_cluster_is_ignored(node: Node) -> None:
+def test_certificate_from_another_cluster_is_ignored(node: CertifiedNode) -> None:
     copy = shutil.copytree(node.directory, node.folder / "copy")
     files = node.folder / "copy.crt", node.folder / "copy.key"
     add_certificate(copy, "app", *files)
@@ -276,7 +174,7 @@ def test_certificate_from_another_cluster_is_ignored(node: Node) -> None:
 
 @pytest.mark.medium
 def test_certificate_works_on_an_open_connection_once_the_node_knows_it(
-    node: Node,
+    node: CertifiedNode,
 ) -> None:
     """A program may start before the users file has reached the node."""
     node.issue("other")
@@ -303,7 +201,7 @@ def test_damaged_certificate_is_reported(tmp_path: Path, rest: str) -> None:
 
 
 def test_file_with_a_damaged_certificate_changes_nothing(tmp_path: Path) -> None:
-    node = Node(tmp_path, fast_path=True)
+    node = CertifiedNode(tmp_path, fast_path=True)
     files = node.issue("app")
     users = node.directory / "users"
     text = users.read_text()
@@ -319,7 +217,7 @@ def test_file_with_a_damaged_certificate_changes_nothing(tmp_path: Path) -> None
 
 @pytest.mark.medium
 def test_log_says_why_an_unknown_certificate_is_refused(tmp_path: Path) -> None:
-    node = Node(tmp_path, fast_path=True)
+    node = CertifiedNode(tmp_path, fast_path=True)
     context = for_clients((node.directory / "ca.pem").read_bytes())
     context.load_cert_chain(*node.issue("app"))
     node.issue("other")

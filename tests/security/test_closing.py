@@ -11,7 +11,7 @@ from twisted.internet.testing import StringTransport
 
 from hraftd.security import contexts
 from hraftd.security.closing import abort_connection, half_close
-from tests.security.test_tls import CA, Server, pause
+from tests.security.links import CA, Server, pause
 
 
 @pytest.mark.parametrize("context", [None, contexts.for_clients(CA)])

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from cryptography import x509
 from twisted.internet.defer import Deferred
-from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.security import certificates
@@ -32,37 +31,12 @@ from hraftd.security.directory import (
 from hraftd.security.errors import SecurityError
 from hraftd.security.users import ANYONE
 from hraftd.storage.directory_lock import DirectoryLock
+from tests.tools.reactors import SynchronousReactor
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from pathlib import Path
 
 posix = pytest.mark.skipif(os.name != "posix", reason="modes are a matter of POSIX")
-
-
-class Reactor(Clock):
-    """A clock whose thread pool runs its work synchronously."""
-
-    def getThreadPool(self) -> Reactor:
-        return self
-
-    def callInThreadWithCallback(
-        self,
-        tell: Callable[[bool, object], object],
-        work: Callable[..., object],
-        *arguments: object,
-    ) -> None:
-        try:
-            result: Any = work(*arguments)
-        except SecurityError:
-            from twisted.python.failure import Failure
-
-            tell(False, Failure())
-        else:
-            tell(True, result)
-
-    def callFromThread(self, work: Callable[..., object], *arguments: object) -> None:
-        work(*arguments)
 
 
 @pytest.fixture
@@ -74,7 +48,7 @@ def directory(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def node(directory: Path) -> NodeSecurity:
-    return NodeSecurity(directory, ["db1"], Reactor())
+    return NodeSecurity(directory, ["db1"], SynchronousReactor())
 
 
 def poll(node: NodeSecurity) -> list[str]:
@@ -193,7 +167,7 @@ def test_error_names_the_missing_file_and_how_to_create_it(
             read_directory(tmp_path / "loop")
     (directory / "ca.key").unlink()
     with pytest.raises(SecurityError, match=r"ca\.key is missing"):
-        NodeSecurity(directory, [], Reactor())
+        NodeSecurity(directory, [], SynchronousReactor())
     # An administrator needs no key.
     for_administrator(directory)
 
@@ -204,7 +178,7 @@ def test_error_names_the_damaged_file(directory: Path) -> None:
         for damaged in (b"", b"x", b"\xff\xfe", whole[: len(whole) // 2]):
             (directory / name).write_bytes(damaged)
             with pytest.raises(SecurityError, match=name):
-                NodeSecurity(directory, [], Reactor())
+                NodeSecurity(directory, [], SynchronousReactor())
         (directory / name).write_bytes(whole)
 
 
@@ -330,7 +304,7 @@ def test_node_certificate_is_used_if_the_http_certificate_expired(
     (directory / "http.pem").write_bytes(pem)
     with monkeypatch.context() as patch:
         patch.setattr(certificates.Certificate, "seconds_left", -1.0)
-        node = NodeSecurity(directory, [], Reactor())
+        node = NodeSecurity(directory, [], SynchronousReactor())
         assert node.current.certificates.of_http is None
     assert "http.pem expired" in node.load_error
     node.startService()
@@ -402,7 +376,7 @@ def test_node_warns_a_month_before_a_certificate_expires(
 
 
 def test_hung_disk_does_not_prevent_the_node_from_stopping(directory: Path) -> None:
-    reactor = Reactor()
+    reactor = SynchronousReactor()
     node = NodeSecurity(directory, [], reactor)
     reactor.callInThreadWithCallback = lambda *_: Deferred()  # type: ignore[method-assign]
     node.startService()

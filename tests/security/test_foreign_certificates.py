@@ -27,9 +27,8 @@ from hraftd.security.certificates import new_certificate
 from hraftd.security.contexts import NODE_NAME, for_clients
 from hraftd.security.directory import add_user, read_directory, remove_user
 from hraftd.security.tls import TlsLayer
+from tests.security.links import CertifiedNode, Link
 from tests.tools.seeds import SEED
-
-from .test_client_certificates import Link, Node
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -62,7 +61,7 @@ def make(path: Path, name: x509.Name, period: str, issuers: int = 0) -> bytes:
     return chain[0].public_bytes(Encoding.DER)
 
 
-def certificates(node: Node) -> dict[tuple[Path, ...], str | None]:
+def certificates(node: CertifiedNode) -> dict[tuple[Path, ...], str | None]:
     """Return the files of all kinds of certificates, and the user that each proves."""
     folder, users = node.folder, node.directory / "users"
     found = {node.issue("app", "revoked"): None, (own := node.issue("app")): "app"}
@@ -95,7 +94,7 @@ def test_only_a_users_current_certificate_counts(
     tmp_path: Path, version: ssl.TLSVersion
 ) -> None:
     rng = Random(f"{SEED} {version.name}")
-    node = Node(tmp_path, fast_path=rng.random() < 0.5)
+    node = CertifiedNode(tmp_path, fast_path=rng.random() < 0.5)
     add_user(node.directory, "anyone", ["read:anyone/"])
     cases = list(certificates(node).items())
     node.reload()

@@ -11,10 +11,7 @@ from weakref import ref
 import pytest
 from pytest_twisted import ensureDeferred
 from twisted.internet import reactor
-from twisted.internet.defer import Deferred
-from twisted.internet.endpoints import TCP4ClientEndpoint, TCP4ServerEndpoint
 from twisted.internet.interfaces import IPushProducer
-from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.threads import deferToThread
 from zope.interface import implementer, providedBy
 from zope.interface.verify import verifyObject
@@ -22,84 +19,8 @@ from zope.interface.verify import verifyObject
 from hraftd.security import contexts
 from hraftd.security.certificates import new_authority, new_certificate
 from hraftd.security.contexts import NODE_NAME
-from hraftd.security.tls import TlsClientEndpoint, TlsFactory, TlsLayer
-
-CA, KEY = new_authority()
-CERTIFICATE = new_certificate(CA, KEY, ["localhost", "127.0.0.1"]).pem
-
-
-class Talk(Protocol):
-    """A protocol that records the bytes it receives."""
-
-    def __init__(self) -> None:
-        self.heard = b""
-        self.waiting: tuple[int, Deferred] | None = None
-        self.over: Deferred = Deferred()
-
-    def dataReceived(self, data: bytes) -> None:
-        """Fire the waiting Deferred once enough bytes have arrived."""
-        self.heard += data
-        if self.waiting is not None and len(self.heard) >= self.waiting[0]:
-            (_, heard), self.waiting = self.waiting, None
-            heard.callback(self.heard)
-
-    def hear(self, count: int) -> Deferred:
-        heard: Deferred = Deferred()
-        self.waiting = count, heard
-        self.dataReceived(b"")
-        return heard.addTimeout(10, reactor)
-
-    def connectionLost(self, reason: Any = None) -> None:
-        self.over.callback(None)
-
-
-class Server:
-    def __init__(self, **options: Any) -> None:
-        self.made: list[Talk] = []
-        self.failures: list[str] = []
-        factory = Factory()
-        factory.buildProtocol = self.build
-        mutual = options.get("owner") is not None
-        context = (
-            contexts.for_inbound_peers(CERTIFICATE, CA)
-            if mutual
-            else contexts.for_http(CERTIFICATE)
-        )
-        self.factory = TlsFactory(
-            factory,
-            lambda: context,
-            failed=lambda host, reason: self.failures.append(reason),
-            **options,
-        )
-        self.port: Any = None
-
-    def build(self, addr: object) -> Talk:
-        self.made.append(Talk())
-        return self.made[-1]
-
-    async def listen(self) -> None:
-        endpoint = TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1")
-        self.port = await endpoint.listen(self.factory)
-
-    async def connect(self, context: Any = None, name: str = "localhost") -> Talk:
-        """Connect a client, which uses TLS only if a context is given."""
-        endpoint: Any = TCP4ClientEndpoint(
-            reactor, "127.0.0.1", self.port.getHost().port
-        )
-        if context is not None:
-            endpoint = TlsClientEndpoint(endpoint, context, name, reactor, 10)
-        client = await endpoint.connect(Factory.forProtocol(Talk)).addTimeout(
-            10, reactor
-        )
-        assert isinstance(client, Talk)
-        return client
-
-    async def close(self, *clients: Talk) -> None:
-        for client in clients:
-            client.transport.loseConnection()
-        for one in (*clients, *self.made):
-            await one.over.addTimeout(10, reactor)
-        await self.port.stopListening()
+from hraftd.security.tls import TlsLayer
+from tests.security.links import CA, CERTIFICATE, Server, Talk, pause
 
 
 async def connected() -> tuple[Server, Talk]:
@@ -107,13 +28,6 @@ async def connected() -> tuple[Server, Talk]:
     server = Server()
     await server.listen()
     return server, await server.connect(contexts.for_clients(CA))
-
-
-async def pause() -> None:
-    """Let the reactor run the calls that are due."""
-    paused: Deferred = Deferred()
-    reactor.callLater(0, paused.callback, None)
-    await paused
 
 
 @pytest.mark.medium

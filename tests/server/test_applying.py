@@ -12,7 +12,7 @@ from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from tests.server.journal import Journal
-from tests.tools.servers import Group
+from tests.tools.servers import ServerGroup
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -60,7 +60,7 @@ class LongCommandTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         policy = SnapshotPolicy(trailing_entries=0)
-        self.group = Group(policy=policy, make_store=SlowJournal)
+        self.group = ServerGroup(policy=policy, make_store=SlowJournal)
         self.server = self.group.first("a")
         self.journal = self.group.stores["a"]
 

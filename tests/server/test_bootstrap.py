@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import Stopped
 from hraftd.server.identity.bootstrap import UNDECIDED, Bootstrap, next_promise
-from tests.tools.servers import Group, member
+from tests.tools.servers import ServerGroup, member
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ class PromiseTests(SynchronousTestCase):
     """Servers without data that see each other's promises."""
 
     def setUp(self) -> None:
-        self.group = Group()
+        self.group = ServerGroup()
         self.founding = {one: self.start(one) for one in "abc"}
 
     def start(self, server_id: str) -> Bootstrap:

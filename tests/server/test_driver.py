@@ -8,14 +8,14 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.errors import LeadershipLost, Stopped
 from hraftd.interfaces import StorageError
 from hraftd.raft.consensus import ConsensusModule
-from tests.tools.servers import Group, set_command
+from tests.tools.servers import ServerGroup, set_command
 
 
 class SingleServerTests(SynchronousTestCase):
     """A cluster of one."""
 
     def setUp(self) -> None:
-        self.group = Group()
+        self.group = ServerGroup()
         self.server = self.group.first("a")
 
     def test_failed_save_stops_the_server(self) -> None:
@@ -90,7 +90,7 @@ def test_error_in_any_step_of_the_driver_loop_stops_the_server(
     def fail(*_: object) -> None:
         raise ValueError(f"half of {step}")
 
-    group = Group()
+    group = ServerGroup()
     a = group.first("a")
     group.join("b")
     monkeypatch.setattr(ConsensusModule, step, fail)
@@ -104,7 +104,7 @@ def test_error_in_any_step_of_the_driver_loop_stops_the_server(
 
 
 def test_transfer_ends_on_time_although_no_message_arrives() -> None:
-    group = Group()
+    group = ServerGroup()
     a, errors = group.first("a"), []
     group.join("b")
     group.holds = lambda _: not a.leads

@@ -18,23 +18,8 @@ from hraftd.raft.messages import AppendEntriesResponse, Unfitness
 from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.raft.ready import Timing
 from hraftd.server.timers import TICK
-from tests.tools.servers import Group, member, set_command
-
-
-def cluster(names, **options):
-    group = Group(**options)
-    group.first(names[0])
-    for name in names[1:]:
-        group.join(name)
-    group.ticks(5)
-    return group
-
-
-def outcome(group, answer, ticks=400):
-    outcomes = []
-    answer.addBoth(outcomes.append)
-    group.until(lambda: bool(outcomes), ticks)
-    return outcomes[0]
+from tests.server.groups import cluster, outcome
+from tests.tools.servers import ServerGroup, member, set_command
 
 
 def stop(group, name):
@@ -48,7 +33,7 @@ def failures_of_handover(group, seconds, ticks):
 
 
 @pytest.mark.parametrize("stopping", [*combinations("bcd", 1), *combinations("bcd", 2)])
-@pytest.mark.parametrize("leave", [stop, Group.kill])
+@pytest.mark.parametrize("leave", [stop, ServerGroup.kill])
 def test_successor_is_not_a_server_that_leaves_at_the_same_time(stopping, leave):
     group = cluster("abcde")
     leader = group.leader()

@@ -8,7 +8,7 @@ import pytest
 
 from hraftd.raft.log import size_of
 from hraftd.server.health import COPIES_ON_DISK
-from tests.server.test_slow_disks import cluster, write
+from tests.server.slow_disks import cluster, write
 from tests.tools.servers import set_command
 
 ROOM = 1_000_000

@@ -16,7 +16,7 @@ from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.messages import RequestVote, TimeoutNow
 from tests.tools.seeds import SEED
-from tests.tools.servers import Group
+from tests.tools.servers import ServerGroup
 
 if TYPE_CHECKING:
     from tests.tools.servers import Message
@@ -30,7 +30,7 @@ class Race:
     """Three servers, and a network that is hostile to transfers."""
 
     def __init__(self, rng: Random) -> None:
-        self.rng, self.group = rng, Group()
+        self.rng, self.group = rng, ServerGroup()
         self.group.cluster.found([*NAMES])
         for name in NAMES:
             self.group.start(name)

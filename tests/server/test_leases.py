@@ -11,7 +11,7 @@ from hraftd.interfaces import ReadConfirmation, ReadIndex
 from hraftd.raft.messages import TimeoutNow
 from hraftd.server.leadership.leases import LeasePolicy
 from hraftd.testbed.peers import SimulatedPeers
-from tests.tools.servers import Group, set_command
+from tests.tools.servers import ServerGroup, set_command
 
 if TYPE_CHECKING:
     from hraftd.server.raft_server import RaftServer
@@ -31,7 +31,7 @@ class LeaseTests(SynchronousTestCase):
         self.patch(
             SimulatedPeers, "honours_leases", lambda _, one: one not in self.earlier
         )
-        self.group = Group()
+        self.group = ServerGroup()
         self.a = self.group.first("a")
         self.b = self.group.join("b")
         self.c = self.group.join("c")
@@ -84,7 +84,7 @@ class LeaseTests(SynchronousTestCase):
         """The lease uses a clock that keeps running then, unlike the timers' clock."""
         asleep = [0.0]
         policy = LeasePolicy(seconds=lambda: group.clock.seconds() + asleep[0])
-        group = Group(leases=policy)
+        group = ServerGroup(leases=policy)
         a = group.first("a")
         group.join("b")
         group.ticks(10)
@@ -93,7 +93,7 @@ class LeaseTests(SynchronousTestCase):
         assert not self.reads_at_once(a)
 
     def test_new_leader_has_no_lease_until_it_commits_an_entry(self) -> None:
-        group = Group()
+        group = ServerGroup()
         group.first("a")
         disks = [group.disk(server_id) for server_id in "bc"]
         for server_id in "bc":
@@ -169,7 +169,7 @@ def test_negative_or_non_finite_clock_drift_is_rejected(drift: float) -> None:
 
 def test_lease_survives_followers_with_slow_disks() -> None:
     """They keep answering heartbeats while they write."""
-    group = Group()
+    group = ServerGroup()
     a = group.first("a")
     for server_id in "bc":
         group.join(server_id)

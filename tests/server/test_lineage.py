@@ -35,7 +35,7 @@ from hraftd.server.identity.lineage import FORKED, MAX_TERMS, LogSummary, are_ap
 from hraftd.server.raft_server import POLL_TICKS, RaftServer
 from hraftd.server.timers import TICK
 from hraftd.storage.memory_storage import MemoryStorage
-from tests.tools.servers import Group, set_command
+from tests.tools.servers import ServerGroup, set_command
 
 # A history has a letter for each committed entry: "a" for term 1, "b" for term 2, and
 # so on. A capital stands for a second leader of that term, elected after a restore.
@@ -150,7 +150,7 @@ def test_summary_describes_only_entries_that_the_log_has() -> None:
 
 
 def test_leader_records_its_term_once_after_committing_its_first_entry() -> None:
-    group = Group()
+    group = ServerGroup()
     a, b = group.first("a"), group.join("b")
     term, index = a.consensus.log.end
     group.holds = lambda it: it.sender == "b" and isinstance(it.request, AppendEntries)

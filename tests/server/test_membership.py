@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from unittest.mock import Mock
 
 from attrs import evolve
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError
 from twisted.logger import capturedLogs, formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -35,12 +35,11 @@ from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import TimeoutNow
 from hraftd.server.membership.address_book import MISSED_POLLS, PeerAddressBook
 from hraftd.server.membership.changes import Change
-from tests.tools.servers import Group, member, set_command
+from tests.server.groups import ChangesTestCase
+from tests.tools.servers import member, set_command
 
 if TYPE_CHECKING:
     from twisted.logger import LogEvent
-
-    from hraftd.server.raft_server import RaftServer
 
 
 def nonvoter(server_id: str) -> Server:
@@ -77,30 +76,6 @@ class RequestedChangeTests(SynchronousTestCase):
         configuration = Configuration((member("a"), nonvoter("d")))
         assert not Change("d", None).is_done(configuration)
         assert Change("e", None).is_done(configuration)
-
-
-class ChangesTestCase(SynchronousTestCase):
-    """Three voters; a leads."""
-
-    def setUp(self) -> None:
-        self.group = Group()
-        self.a = self.group.first("a")
-        self.b, self.c = self.group.join("b"), self.group.join("c")
-        self.group.ticks(5)
-
-    def done(self, change: Deferred[int], ticks: int = 10) -> int:
-        self.group.ticks(ticks)
-        return self.successResultOf(change)
-
-    def write(self, server: RaftServer) -> None:
-        answer = server.propose(set_command("k", "v"))
-        self.group.ticks(2)
-        self.successResultOf(answer)
-
-    def member(self, server_id: str) -> Server:
-        found = self.a.status().configuration.get(server_id)
-        assert found is not None
-        return found
 
 
 class AddingTests(ChangesTestCase):

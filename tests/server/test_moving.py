@@ -13,9 +13,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.interfaces import AddServer, Applicant
 from hraftd.raft.configuration import MembershipConflict, Server, Suffrage
 from hraftd.server.membership.address_book import MAX_REPORTS, PeerAddressBook
+from tests.server.groups import ChangesTestCase
 from tests.tools.servers import member
-
-from .test_membership import ChangesTestCase
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.raft.messages import AppendEntries
 from hraftd.raft.ready import Timing
 from hraftd.server.timers import PIPELINE_SECONDS
-from tests.tools.servers import Group, set_command
+from tests.tools.servers import ServerGroup, set_command
 
 #: Seconds by which the clock advances in each step.
 STEP = 0.001
@@ -20,7 +20,7 @@ class PipeliningTests(SynchronousTestCase):
     """Three servers, of which the first leads."""
 
     def start(self, round_trip: float, timing: Timing | None = None) -> None:
-        self.group = Group(timing=timing)
+        self.group = ServerGroup(timing=timing)
         self.leader = self.group.first("a")
         for name in "bc":
             self.group.join(name)

@@ -19,14 +19,14 @@ from hraftd.errors import (
 from hraftd.raft.errors import ProtocolViolation
 from hraftd.raft.messages import AppendEntries, RequestVote
 from hraftd.server.raft_server import MAX_COMMAND_BYTES
-from tests.tools.servers import Group, member, set_command
+from tests.tools.servers import ServerGroup, member, set_command
 
 
 class OneServerTests(SynchronousTestCase):
     """A cluster of one."""
 
     def setUp(self) -> None:
-        self.group = Group()
+        self.group = ServerGroup()
         self.server = self.group.first("a")
         self.disk = self.group.disk("a")
 
@@ -153,7 +153,7 @@ class JoiningTests(SynchronousTestCase):
     """How a server becomes a member."""
 
     def setUp(self) -> None:
-        self.group = Group()
+        self.group = ServerGroup()
         self.a = self.group.first("a")
 
     def test_server_from_another_cluster_is_not_added(self) -> None:

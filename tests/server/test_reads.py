@@ -9,7 +9,7 @@ from hraftd.common.tuning import Tuning
 from hraftd.errors import Overloaded
 from hraftd.interfaces import ReadConfirmation
 from hraftd.server.waiters import Waiters
-from tests.tools.servers import Group, set_command
+from tests.tools.servers import ServerGroup, set_command
 
 
 class WaitersTests(SynchronousTestCase):
@@ -75,7 +75,7 @@ class ServerTests(SynchronousTestCase):
         self.start(Tuning())
 
     def start(self, tuning: Tuning) -> None:
-        self.group = Group(tuning=tuning)
+        self.group = ServerGroup(tuning=tuning)
         self.a = self.group.first("a")
         self.b, _ = self.group.join("b"), self.group.join("c")
         self.write("old")

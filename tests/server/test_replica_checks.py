@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.raft.errors import CannotTransfer
-from tests.server.test_slow_disks import cluster
+from tests.server.slow_disks import cluster
 
 if TYPE_CHECKING:
-    from tests.tools.servers import Group
+    from tests.tools.servers import ServerGroup
 
 
-def compared(digests: str, steps: int = 1) -> Group:
+def compared(digests: str, steps: int = 1) -> ServerGroup:
     """Return a cluster half a second into a round. A member with "-" abstains."""
     group = cluster()
     for server, digest in zip(group.servers.values(), digests, strict=True):

@@ -13,49 +13,25 @@ from hraftd.raft.ready import Timing
 from hraftd.server.monitoring.slowness import RECOVERED_SECONDS
 from hraftd.server.timers import TICK
 from hraftd.storage.memory_storage import MemoryStorage
-from tests.tools.servers import Group, set_command
+from tests.server.slow_disks import cluster, slow_parts, write
+from tests.tools.servers import ServerGroup, set_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from hraftd.server.raft_server import RaftServer
 
-
-def cluster(names: str = "abc", **options: object) -> Group:
-    """Return a cluster that ``a`` leads."""
-    group = Group(**options)
-    group.first("a")
-    for name in names[1:]:
-        group.join(name)
-    group.ticks(20)
-    return group
-
-
-def slow_down(group: Group, names: str, seconds: float) -> None:
+def slow_down(group: ServerGroup, names: str, seconds: float) -> None:
     for name in names:
         group.disk(name).fastest = group.disk(name).slowest = seconds
 
 
-def write(group: Group, value: str = "v") -> float:
-    """Write on the leader, and return how many seconds that took."""
-    began = group.clock.seconds()
-    answer = group.leader().propose(set_command("k", value))
-    group.until(lambda: answer.called)
-    assert answer.result.index
-    return group.clock.seconds() - began
-
-
-def keep_writing(group: Group, seconds: float) -> float:
+def keep_writing(group: ServerGroup, seconds: float) -> float:
     """Write five times a second or less, and return the longest wait."""
     ends, longest = group.clock.seconds() + seconds, 0.0
     while group.clock.seconds() < ends:
         longest = max(longest, write(group))
         group.ticks(8)
     return longest
-
-
-def slow_parts(server: RaftServer) -> list[tuple[str, str]]:
-    return [(one.problem.value, one.server_id) for one in server.status().slow]
 
 
 @pytest.fixture

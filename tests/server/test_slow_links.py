@@ -11,15 +11,15 @@ from hraftd.raft.messages import AppendEntries
 from hraftd.raft.ready import Timing
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
-from tests.server.test_slow_disks import cluster, slow_parts, write
-from tests.tools.servers import Group, Message, set_command
+from tests.server.slow_disks import cluster, slow_parts, write
+from tests.tools.servers import Message, ServerGroup, set_command
 
 pytestmark = pytest.mark.medium
 
 MEGABIT = 1_000_000 / 8
 
 
-def move_apart(group: Group, round_trip: float) -> None:
+def move_apart(group: ServerGroup, round_trip: float) -> None:
     """Give all links this round-trip time, and let the leader notice."""
     for pair in permutations(group.machines, 2):
         path = group.network.path(*pair)

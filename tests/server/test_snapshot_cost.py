@@ -11,7 +11,7 @@ from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, DeletePrefix, Set
 from hraftd.raft.log import ENTRY_OVERHEAD
 from hraftd.server.snapshots.lifecycle import ENTRY_BYTES, SnapshotPolicy
-from tests.tools.servers import Group
+from tests.tools.servers import ServerGroup
 
 pytestmark = pytest.mark.medium
 
@@ -23,12 +23,12 @@ VALUE = "v" * 100
 ITEM_BYTES = 4 + 4 + 8
 
 
-class Node:
+class ModelledServer:
     """A single server, and a dictionary with what it should hold."""
 
     def __init__(self, threshold_entries: int = 8192, **options) -> None:
         policy = SnapshotPolicy(threshold_entries, THRESHOLD_BYTES)
-        self.group = Group(policy=policy, **options)
+        self.group = ServerGroup(policy=policy, **options)
         self.server = self.group.first("a")
         self.snapshots = self.group.disk("a").compacted
         self.expected: dict[str, str] = {}
@@ -71,7 +71,7 @@ def test_loaded_keys_are_not_rewritten_until_they_are_overwritten(is_sorted) -> 
     numbers = list(range(3000))
     if not is_sorted:
         Random(1).shuffle(numbers)
-    node = Node(threshold_entries=10)
+    node = ModelledServer(threshold_entries=10)
     node.load(numbers)
     assert node.log_bytes > 10 * THRESHOLD_BYTES
     assert node.snapshots == []
@@ -80,7 +80,7 @@ def test_loaded_keys_are_not_rewritten_until_they_are_overwritten(is_sorted) -> 
 
 
 def test_entry_threshold_holds_for_a_short_log_of_new_keys() -> None:
-    node = Node(threshold_entries=3)
+    node = ModelledServer(threshold_entries=3)
     node.load(range(KEYS_PER_WRITE))
     node.write(range(100, 150))
     assert node.log_bytes < THRESHOLD_BYTES
@@ -88,7 +88,7 @@ def test_entry_threshold_holds_for_a_short_log_of_new_keys() -> None:
 
 
 def test_size_of_deleted_data_is_forgotten_with_the_next_snapshot() -> None:
-    node = Node()
+    node = ModelledServer()
     node.load(range(1000))
     node.delete("key")
     node.group.settled(node.server.take_snapshot())
@@ -99,7 +99,7 @@ def test_size_of_deleted_data_is_forgotten_with_the_next_snapshot() -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_log_never_outgrows_the_largest_size_of_the_data(seed: int) -> None:
-    rng, node = Random(seed), Node()
+    rng, node = Random(seed), ModelledServer()
     limit = THRESHOLD_BYTES
     for step in range(1, 100):
         if node.expected and rng.random() < 0.2:
@@ -118,7 +118,7 @@ def test_snapshot_outpaces_a_bulk_load_unless_its_batches_are_limited(
 ) -> None:
     """Otherwise a start would have to replay up to three quarters of the keys."""
     tuning = Tuning(snapshot_batch_bytes=1) if is_limited else Tuning()
-    node, loaded = Node(tuning=tuning), 30_000
+    node, loaded = ModelledServer(tuning=tuning), 30_000
     pairs = [(f"key{number:09}", "v") for number in range(2 * loaded)]
     node.server.propose(encode_command(Set(tuple(pairs[:loaded]))))
     node.group.ticks(40)
@@ -138,7 +138,7 @@ def test_snapshot_outpaces_a_bulk_load_unless_its_batches_are_limited(
 
 def test_snapshot_returns_to_one_chunk_at_a_time_after_a_burst() -> None:
     """A batch of chunks blocks the reactor, so only growth may call for one."""
-    node = Node()
+    node = ModelledServer()
     node.write(range(10_000))
     node.group.ticks(40)
     disk, before, batches = node.group.disk("a"), len(node.snapshots), []
@@ -159,7 +159,7 @@ def test_snapshot_returns_to_one_chunk_at_a_time_after_a_burst() -> None:
 def test_chunks_are_batched_once_the_log_has_grown_by_keep_up_bytes(shortfall) -> None:
     command = encode_command(Delete("x" * 200_000))
     growth = len(command) + ENTRY_OVERHEAD + ENTRY_BYTES
-    node = Node(tuning=Tuning(keep_up_bytes=growth + shortfall))
+    node = ModelledServer(tuning=Tuning(keep_up_bytes=growth + shortfall))
     node.write(range(10_000))
     node.group.ticks(40)
     disk = node.group.disk("a")

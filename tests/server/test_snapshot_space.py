@@ -18,7 +18,7 @@ from hraftd.kv.commands import Delete, Set, Timestamped
 from hraftd.raft.messages import InstallSnapshot, Piece
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
-from tests.tools.servers import Group
+from tests.tools.servers import ServerGroup
 
 #: More ticks than a snapshot waits for further deletes, or for another attempt.
 A_WHILE = 200
@@ -39,7 +39,9 @@ class SpaceTestCase(SynchronousTestCase):
             least_gain_bytes=VALUE_BYTES,
             small_snapshot_bytes=VALUE_BYTES,
         )
-        self.group = Group(policy=self.policy, chunk_bytes=VALUE_BYTES, tuning=tuning)
+        self.group = ServerGroup(
+            policy=self.policy, chunk_bytes=VALUE_BYTES, tuning=tuning
+        )
         self.a = self.group.first("a")
         for name in self.names[1:]:
             self.group.join(name)

@@ -18,7 +18,7 @@ from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.raft.ready import Timing
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from tests.server.journal import Journal
-from tests.tools.servers import Group, member
+from tests.tools.servers import ServerGroup, member
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
@@ -39,7 +39,7 @@ class SnapshotsTestCase(SynchronousTestCase):
     names: Sequence[str] = "abc"
 
     def setUp(self) -> None:
-        self.group = Group(
+        self.group = ServerGroup(
             policy=self.policy,
             timing=self.timing,
             make_store=Journal,
@@ -416,7 +416,7 @@ class RestartTests(SingleServerTestCase):
 
     @pytest.mark.medium
     def test_snapshot_is_taken_only_after_the_whole_log_is_replayed(self) -> None:
-        group = Group(policy=self.policy, make_store=Journal)
+        group = ServerGroup(policy=self.policy, make_store=Journal)
         log = [Entry(index, 1, b"%d" % index) for index in range(2, 3 * MAX_COMMITTED)]
         first = Entry(1, 1, Configuration((member("a"),)))
         disk = group.disk("a")

@@ -17,7 +17,7 @@ from hraftd.server.monitoring.stats import BOUNDS, Durations
 from hraftd.server.monitoring.status import removed
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
-from tests.tools.servers import Group, member, set_command
+from tests.tools.servers import ServerGroup, member, set_command
 
 if TYPE_CHECKING:
     from hraftd.server.monitoring.status import MemberStatus, Status
@@ -27,7 +27,7 @@ class StatusTests(SynchronousTestCase):
     """Two voters and a member without a vote; a leads."""
 
     def setUp(self) -> None:
-        self.group = Group()
+        self.group = ServerGroup()
         self.a, self.b = self.group.first("a"), self.group.join("b")
         self.n = self.group.start("n")
         self.a.add_server(evolve(member("n"), suffrage=Suffrage.NONVOTER))
@@ -156,7 +156,7 @@ class StatisticsTests(SynchronousTestCase):
     """The statistics and backlog of running servers."""
 
     def setUp(self) -> None:
-        self.group = Group()
+        self.group = ServerGroup()
         self.server = self.group.first("node0")
         self.disk = self.group.disk("node0")
 
@@ -236,7 +236,7 @@ class StatisticsTests(SynchronousTestCase):
         assert sum(self.server.counts.apply.counts) == times + 1
 
     def test_backlog_can_be_read_while_a_snapshot_is_being_installed(self) -> None:
-        group = Group(policy=SnapshotPolicy(trailing_entries=0, trailing_bytes=0))
+        group = ServerGroup(policy=SnapshotPolicy(trailing_entries=0, trailing_bytes=0))
         leader = group.first("node0")
         for number in range(50):
             leader.propose(set_command(f"key{number}", "1"))

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.raft.configuration import Suffrage
 from hraftd.server.membership.voter_management import VotePolicy
 from hraftd.server.timers import TICK
-from tests.tools.servers import Group, member
+from tests.tools.servers import ServerGroup, member
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -40,7 +40,7 @@ class VoterTestCase(SynchronousTestCase):
     policy = VotePolicy(DEAD, GONE)
 
     def setUp(self) -> None:
-        self.group = Group(votes=self.policy)
+        self.group = ServerGroup(votes=self.policy)
         self.a = self.group.first("a")
         self.b = self.group.join("b")
         self.c = self.group.join("c")
@@ -190,7 +190,7 @@ class DisabledTests(SynchronousTestCase):
     @pytest.mark.medium
     def test_voters_are_never_replaced_automatically_without_a_policy(self) -> None:
         """A newcomer gets a vote immediately, and a dead member keeps its vote."""
-        group = Group()
+        group = ServerGroup()
         a = group.first("a")
         for server_id in "bc":
             group.join(server_id)

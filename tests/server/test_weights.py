@@ -10,7 +10,7 @@ from hraftd.errors import Overloaded
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.server.snapshots.lifecycle import ENTRY_BYTES, SnapshotPolicy
-from tests.tools.servers import Group
+from tests.tools.servers import ServerGroup
 
 
 class Counter(KeyValueStore):
@@ -52,7 +52,7 @@ class Loaded(Counter):
 
 
 def three(make_store=Counter, **options):
-    group = Group(make_store=make_store, **options)
+    group = ServerGroup(make_store=make_store, **options)
     group.first("a")
     group.join("b")
     group.join("c")

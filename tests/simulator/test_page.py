@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from base64 import b64encode
 from copy import copy
@@ -12,14 +11,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.simulator.page import write_page
+from tests.simulator.pages import content_of
 
 if TYPE_CHECKING:
     from hraftd.simulator.recording import Recording
-
-
-def content_of(page: str) -> dict[str, object]:
-    [content] = re.findall(r'<script type="application/json".*?>(.*?)</script>', page)
-    return json.loads(content)
 
 
 @pytest.mark.medium

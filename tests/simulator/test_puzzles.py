@@ -12,7 +12,7 @@ import pytest
 from hraftd.cli.arguments.dev_options import PUZZLES as COUNT
 from hraftd.simulator.puzzles import PUZZLES, make_puzzle
 from tests.cli.real import run
-from tests.simulator.test_page import content_of
+from tests.simulator.pages import content_of
 
 pytestmark = pytest.mark.medium
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from traceback import print_exc
 
 from tests import soak
-from tests.faults.cluster import Cluster
+from tests.faults.cluster import FaultyCluster
 
 try:
     from .operations import OPERATIONS
@@ -53,7 +53,7 @@ def main() -> int:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     directory = Path(tempfile.mkdtemp(prefix="hraftd-soak-"))
-    cluster = Cluster(directory, given.seed, options=options)
+    cluster = FaultyCluster(directory, given.seed, options=options)
     try:
         # In sessions of their own, the nodes do not get the terminal's Ctrl-C.
         nodes = cluster.cluster(3, popen={"start_new_session": True})

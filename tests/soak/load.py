@@ -20,7 +20,7 @@ from .record import Record, Write
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 #: The number of concurrent writers for each API.
 WRITERS = 24
@@ -42,7 +42,7 @@ _DELETION_SECONDS = 600
 class Load:
     """All writers. Other threads may read the results, and set ``stopping``."""
 
-    def __init__(self, nodes: Sequence[Node], seed: int) -> None:
+    def __init__(self, nodes: Sequence[NodeProcess], seed: int) -> None:
         self.stopping = Event()
         #: The nodes that get requests. Other threads may assign another sequence.
         self.nodes = nodes

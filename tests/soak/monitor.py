@@ -13,7 +13,7 @@ from urllib.parse import quote
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 _ERROR_LINE = re.compile(r"^\S+ ((?:error|critical): .*)", re.MULTILINE)
 
@@ -28,7 +28,7 @@ _NOISE_MEGABYTES = 10
 
 
 class Monitor:
-    def __init__(self, nodes: Sequence[Node]) -> None:
+    def __init__(self, nodes: Sequence[NodeProcess]) -> None:
         #: How many polls found each alarm. Numbers are masked, to group similar ones.
         self.alarms: Counter[str] = Counter()
         #: The memory of the first node, which is never stopped, at each poll.
@@ -46,7 +46,7 @@ class Monitor:
                 assert _EXPECTED.match(alarm), f"alarm of {node.id}: {alarm}"
         self.megabytes.append(resident_megabytes(self._nodes[0]))
 
-    def _alarms_of(self, node: Node) -> Iterator[str]:
+    def _alarms_of(self, node: NodeProcess) -> Iterator[str]:
         with node.log_file.open("rb") as log:
             log.seek(self._log_offsets[node])
             yield from _ERROR_LINE.findall(log.read().decode("utf-8", "replace"))
@@ -62,7 +62,7 @@ class Monitor:
         yield from (f"etcd's alarm {each['alarm']}" for each in etcd.get("alarms", ()))
 
 
-def resident_megabytes(node: Node) -> int:
+def resident_megabytes(node: NodeProcess) -> int:
     pages = Path(f"/proc/{node.pid}/statm").read_text().split()[1]
     return int(pages) * mmap.PAGESIZE // 10**6
 
@@ -76,12 +76,12 @@ def check_levels_off(megabytes: Sequence[int]) -> None:
     assert is_level, f"memory is still rising, from {third:.0f} to {last:.0f} MB"
 
 
-def are_replicas_equal(nodes: Sequence[Node]) -> bool:
+def are_replicas_equal(nodes: Sequence[NodeProcess]) -> bool:
     first, *others = map(_replica, nodes)
     return all(other == first for other in others)
 
 
-def _replica(node: Node) -> list[tuple[str, str, int]]:
+def _replica(node: NodeProcess) -> list[tuple[str, str, int]]:
     """Return each key in a node's own data, with its value and index."""
     items, query = [], "/key?level=none&limit=1000"
     page = node.ask("GET", query).content

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from random import Random
 
-    from tests.faults.cluster import Cluster
-    from tests.tools.nodes import Node
+    from tests.faults.cluster import FaultyCluster
+    from tests.tools.nodes import NodeProcess
 
     from .load import Load
 
@@ -44,7 +44,7 @@ class Operator:
     """Sends its requests to the first node, and stops only the others."""
 
     def __init__(
-        self, cluster: Cluster, load: Load, rng: Random, hold: Callable[[], None]
+        self, cluster: FaultyCluster, load: Load, rng: Random, hold: Callable[[], None]
     ) -> None:
         """:param hold: waits long enough for several elections."""
         self._cluster = cluster
@@ -53,7 +53,7 @@ class Operator:
         self._load = load
         self._hold = hold
         #: The member that was replaced last, with its old directory and addresses.
-        self._old: Node | None = None
+        self._old: NodeProcess | None = None
         #: The requests that failed, by kind.
         self.errors: Counter[str] = Counter()
 
@@ -157,14 +157,14 @@ class Operator:
                     outage.enter_context(killed(self._cluster, self._rng, node))
             self._bring_back(old, successor)
 
-    def _last_replacement(self) -> tuple[Node, Node, Node]:
+    def _last_replacement(self) -> tuple[NodeProcess, NodeProcess, NodeProcess]:
         """Return the replaced member, its successor, and the third node."""
         old = self._old
         assert old is not None, "an earlier operation must replace a member"
         successor, third = sorted(self._others, key=lambda node: node.id != old.id)
         return old, successor, third
 
-    def _bring_back(self, old: Node, successor: Node) -> None:
+    def _bring_back(self, old: NodeProcess, successor: NodeProcess) -> None:
         """Run a replaced member for a while, at its own or its successor's address."""
         if self._rng.random() < 0.5:
             old = evolve(successor, directory=old.directory)
@@ -187,11 +187,11 @@ class Operator:
     def _change_member(self, change: str, request: object, done_before: int) -> None:
         self._ask("POST", f"/v3/cluster/member/{change}", request, done_before)
 
-    def _transfer_to(self, node: Node) -> None:
+    def _transfer_to(self, node: NodeProcess) -> None:
         if leader_among(self._cluster.nodes) is not node:
             self._ask("POST", "/leader?forward", {"id": node.id})
 
-    def _retire_one(self) -> Node:
+    def _retire_one(self) -> NodeProcess:
         """Stop a node, and move its data aside, in place of its predecessor's."""
         node = self._rng.choice(self._others)
         node.stop()

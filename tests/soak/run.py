@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from concurrent.futures import Future
 
-    from tests.faults.cluster import Cluster
+    from tests.faults.cluster import FaultyCluster
 
 #: Seconds between two lines of the report, and between two polls of the nodes.
 _REPORT_SECONDS, _POLL_SECONDS = 60.0, 1.0
@@ -33,7 +33,7 @@ _LEVEL_SECONDS = 1800.0
 class Soak:
     """One run. A failed check raises :exc:`AssertionError`."""
 
-    def __init__(self, cluster: Cluster, seed: int, fault_seconds: float) -> None:
+    def __init__(self, cluster: FaultyCluster, seed: int, fault_seconds: float) -> None:
         """:param fault_seconds: how long a node stays down, or an old node runs."""
         self._cluster = cluster
         self._nodes = cluster.nodes

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import socket
-import subprocess
 import sys
 from typing import TYPE_CHECKING, Any
 
@@ -12,16 +10,12 @@ import pytest
 from hraftd.client.blocking import Client
 from hraftd.testing import controller
 from hraftd.testing.controller import Controller, HostError
-from tests.tools.processes import DEADLINE, ROOT, environment, until
+from tests.testing.subprocesses import ALONE, NO_AUTOLOAD, PYTEST, is_listening, run
+from tests.tools.processes import ROOT, until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-PYTEST = [sys.executable, "-m", "pytest", "-q", "-W", "error", "-p", "no:cacheprovider"]
-
-#: Loads only this plugin, which is quicker, and needs no installation.
-ALONE = ["-p", "hraftd.testing.plugin"]
-NO_AUTOLOAD = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 
 needs_pythonpath = pytest.mark.skipif(
     bool(sys.flags.ignore_environment), reason="embedded Python ignores PYTHONPATH"
@@ -91,27 +85,6 @@ USERS_VARIABLES = {
     "HRAFTD_SECURE": "missing",
     "HRAFTD_TYPO": "1",
 }
-
-
-def run(folder: Path, suite: str, line: list[str], **variables: str) -> str:
-    """Run a suite, and return pytest's output."""
-    (folder / "test_suite.py").write_text(suite)
-    return subprocess.run(
-        line,
-        cwd=folder,
-        env=environment(variables),
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        timeout=2 * DEADLINE,
-    ).stdout
-
-
-def is_listening(address: str) -> bool:
-    host, _, port = address.partition(":")
-    with socket.socket() as probe:
-        return probe.connect_ex((host, int(port))) == 0
 
 
 @pytest.mark.medium

@@ -12,7 +12,7 @@ import pytest
 from hraftd import Client
 from hraftd.testing.store import TemporaryStore
 from tests.project.pages import blocks, text_of
-from tests.testing.test_plugin import ALONE, NO_AUTOLOAD, PYTEST, run
+from tests.testing.subprocesses import ALONE, NO_AUTOLOAD, PYTEST, run
 from tests.tools.processes import ROOT
 
 if TYPE_CHECKING:

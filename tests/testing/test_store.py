@@ -16,8 +16,8 @@ from hraftd import Client
 from hraftd.client import Unavailable, aio
 from hraftd.testing import clearing
 from hraftd.testing.store import TemporaryStore
-from tests.client.test_started_mirrors import forks, in_child
-from tests.testing.test_plugin import is_listening
+from tests.client.concurrency import forks, in_child
+from tests.testing.subprocesses import is_listening
 from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:

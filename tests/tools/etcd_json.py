@@ -6,7 +6,7 @@ from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 if TYPE_CHECKING:
-    from tests.tools.nodes import Node
+    from tests.tools.nodes import NodeProcess
 
 #: A request, a response or a part of either.
 Message: TypeAlias = dict[str, Any]
@@ -43,7 +43,7 @@ def decoded(content: Any, field: str = "") -> Any:
     return int(content) if is_number else content
 
 
-def call(node: Node, method: str, request: Message) -> Message:
+def call(node: NodeProcess, method: str, request: Message) -> Message:
     """Make a request that has to succeed, and return the response."""
     answer = node.ask("POST", f"/v3/{method}", encoded(request))
     assert answer.status == 200, answer

@@ -85,7 +85,7 @@ class Connection:
 
 
 @define(eq=False)
-class Node(Program):
+class NodeProcess(Program):
     """One node: its directory, its ports, and its process while it runs."""
 
     id: str
@@ -126,7 +126,7 @@ class Node(Program):
 
     # Starting and stopping.
 
-    def start(self) -> Node:
+    def start(self) -> NodeProcess:
         """Start a process, and wait until it answers."""
         until(self._has_started, f"{self.id} finds its ports free")
         return self
@@ -222,7 +222,7 @@ class Node(Program):
         until(lambda: self.get(key) == value, f"{self.id} learns {key}")
 
 
-def ended_with_one_line(node: Node, log_before: str = "") -> str:
+def ended_with_one_line(node: NodeProcess, log_before: str = "") -> str:
     """Wait for a node that cannot start to exit with status 1; return its error."""
     assert node.ended() == 1, node.log
     log = node.log[len(log_before) :]
@@ -231,22 +231,22 @@ def ended_with_one_line(node: Node, log_before: str = "") -> str:
     return line.partition("hraftd: ")[2]
 
 
-class Processes:
+class ProcessCluster:
     """All nodes of a test, which are stopped whatever happens."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self.nodes: list[Node] = []
+        self.nodes: list[NodeProcess] = []
 
-    def prepare(self, name: str, folder: str | None = None, **more: Any) -> Node:
-        node = Node(self._directory / (folder or name), name, **more)
+    def prepare(self, name: str, folder: str | None = None, **more: Any) -> NodeProcess:
+        node = NodeProcess(self._directory / (folder or name), name, **more)
         self.nodes.append(node)
         return node
 
-    def start(self, name: str, **more: Any) -> Node:
+    def start(self, name: str, **more: Any) -> NodeProcess:
         return self.prepare(name, **more).start()
 
-    def cluster(self, size: int, **more: Any) -> list[Node]:
+    def cluster(self, size: int, **more: Any) -> list[NodeProcess]:
         first = self.start("node0", **more)
         others = [
             self.prepare(f"node{number}", join=[first.http], **more)
@@ -287,10 +287,10 @@ class Processes:
                 yield f"{file.name} of {node.id}", text[-20_000:]
 
 
-def leader_among(nodes: Sequence[Node]) -> Node:
+def leader_among(nodes: Sequence[NodeProcess]) -> NodeProcess:
     """Wait for one of these nodes to lead, and for the others to follow it."""
 
-    def found() -> Node | None:
+    def found() -> NodeProcess | None:
         statuses = [node.status() for node in nodes]
         named = {(status.get("leader") or {}).get("id") for status in statuses}
         for node, status in zip(nodes, statuses, strict=True):
@@ -298,11 +298,11 @@ def leader_among(nodes: Sequence[Node]) -> Node:
                 return node
         return None
 
-    leader: Node = until(found, "one of them leads")
+    leader: NodeProcess = until(found, "one of them leads")
     return leader
 
 
-def until_caught_up(nodes: Sequence[Node], seconds: float = DEADLINE) -> int:
+def until_caught_up(nodes: Sequence[NodeProcess], seconds: float = DEADLINE) -> int:
     """Wait until these nodes have applied their entire logs, and return that index."""
 
     def level() -> int | None:
@@ -320,13 +320,13 @@ def until_caught_up(nodes: Sequence[Node], seconds: float = DEADLINE) -> int:
     return index
 
 
-def until_compared(nodes: Sequence[Node]) -> None:
+def until_compared(nodes: Sequence[NodeProcess]) -> None:
     """Wait until each of these nodes has completed a comparison since it started."""
     until(lambda: all(node.comparisons() for node in nodes), "they compare their data")
 
 
 def ask_leader(
-    nodes: Sequence[Node],
+    nodes: Sequence[NodeProcess],
     method: str,
     path: str,
     content: object = None,
@@ -348,7 +348,7 @@ def ask_leader(
     return answer
 
 
-def write(nodes: Sequence[Node], **pairs: str) -> Answer:
+def write(nodes: Sequence[NodeProcess], **pairs: str) -> Answer:
     """Set keys through the current leader, retrying until it succeeds."""
 
     def written() -> Answer | None:

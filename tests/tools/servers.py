@@ -2,8 +2,8 @@
 The simulator's cluster, under the direct control of a test.
 
 Nothing is random here, and neither messages nor disks take time. A test can hold back
-messages or disk operations (:attr:`Group.holds`, :meth:`HeldDisk.hold`) and release
-them later. The simulator's monitor checks all servers after each event.
+messages or disk operations (:attr:`ServerGroup.holds`, :meth:`HeldDisk.hold`) and
+release them later. The simulator's monitor checks all servers after each event.
 """
 
 from __future__ import annotations
@@ -297,7 +297,7 @@ class _Machines(SimulatedCluster):
         return _Machine(self, server_id, disk, rate)
 
 
-class Group:
+class ServerGroup:
     """Servers by id, and the messages between them."""
 
     def __init__(

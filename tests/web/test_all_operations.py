@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.web.test_any_node import Cluster
+from tests.tools.site_cluster import SiteCluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,28 +23,28 @@ if TYPE_CHECKING:
 TOKEN = {"Idempotency-Key": "token"}
 
 
-def nothing(_: Cluster) -> None:
+def nothing(_: SiteCluster) -> None:
     pass
 
 
-def failover(cluster: Cluster) -> None:
+def failover(cluster: SiteCluster) -> None:
     cluster.group.kill("a")
     assert cluster.elect().server_id != "a"
 
 
-def restart(cluster: Cluster) -> None:
+def restart(cluster: SiteCluster) -> None:
     for name in "abc":
         cluster.restart(name)
     cluster.elect()
 
 
-def restart_from_snapshots(cluster: Cluster) -> None:
+def restart_from_snapshots(cluster: SiteCluster) -> None:
     for name in "abc":
         cluster.snapshot(name)
     restart(cluster)
 
 
-def installed_snapshot(cluster: Cluster) -> None:
+def installed_snapshot(cluster: SiteCluster) -> None:
     """Make a node that was cut off install a snapshot and become the leader."""
     cluster.group.cut("c")
     assert cluster.ask("a", "PUT", "/key/meanwhile", b"1").code == 200
@@ -56,8 +56,8 @@ def installed_snapshot(cluster: Cluster) -> None:
     assert cluster.ask("a", "POST", "/leader", b'{"id": "c"}').code == 200
 
 
-class Node:
-    def __init__(self, cluster: Cluster, name: str) -> None:
+class NodeClient:
+    def __init__(self, cluster: SiteCluster, name: str) -> None:
         self.cluster = cluster
         self.name = name
         self.leader = cluster.group.leader().server_id
@@ -78,7 +78,7 @@ class Node:
         return self.cluster.ask(self.name, method, path, body, headers)
 
 
-def check_earlier_write(node: Node, first: Answer) -> None:
+def check_earlier_write(node: NodeClient, first: Answer) -> None:
     """Check that an earlier write kept its version, and that a retry has no effect."""
     index = first.json["index"]
     answer = node.get("/key/kept")
@@ -89,7 +89,7 @@ def check_earlier_write(node: Node, first: Answer) -> None:
     assert node.write("PUT", "/key/kept", b"2", TOKEN).code == 422
 
 
-def check_reads_and_writes(node: Node) -> None:
+def check_reads_and_writes(node: NodeClient) -> None:
     answer = node.write("POST", "/key", b'{"r/1": "x", "r/2": "y"}')
     assert answer.code == 200
     for level in ("none", "weak", "lease", "linearizable", "strong", "auto"):
@@ -110,7 +110,7 @@ def check_reads_and_writes(node: Node) -> None:
         )
 
 
-def check_conditions(node: Node) -> None:
+def check_conditions(node: NodeClient) -> None:
     absent = {"If-None-Match": "*"}
     tag = node.write("PUT", "/key/c", b"1", absent).headers["ETag"]
     refused = node.write("PUT", "/key/c", b"2", absent)
@@ -134,14 +134,14 @@ def check_conditions(node: Node) -> None:
     assert (deleted.code, deleted.json["deleted"]) == (200, True)
 
 
-def check_expiry(node: Node) -> None:
+def check_expiry(node: NodeClient) -> None:
     began = node.cluster.group.clock.seconds()
     assert node.write("PUT", "/key/t?ttl=2", b"1").code == 200
     assert node.cluster.found("t") == {200}
     assert node.cluster.ends("t", began) >= 2 - 1e-6
 
 
-def check_cluster_routes(node: Node) -> None:
+def check_cluster_routes(node: NodeClient) -> None:
     assert node.get("/leader").json["leader"]["id"] == node.leader
     assert node.get("/status").json["leader"]["id"] == node.leader
     members = node.get("/nodes").json
@@ -163,9 +163,9 @@ def check_cluster_routes(node: Node) -> None:
     "happens", [nothing, failover, restart, restart_from_snapshots, installed_snapshot]
 )
 def test_all_operations_work_on_every_node_after_any_disruption(
-    happens: Callable[[Cluster], None], fast_path: bool
+    happens: Callable[[SiteCluster], None], fast_path: bool
 ) -> None:
-    cluster = Cluster(fast_path=fast_path)
+    cluster = SiteCluster(fast_path=fast_path)
     first = cluster.ask("b", "PUT", "/key/kept?forward", b"1", TOKEN)
     assert first.code == 200
     began = cluster.group.clock.seconds()
@@ -176,7 +176,7 @@ def test_all_operations_work_on_every_node_after_any_disruption(
     # counts towards the TTL.
     assert 30 - 1e-6 <= cluster.ends("brief", began) < 35
     for name in list(cluster.group.servers):
-        node = Node(cluster, name)
+        node = NodeClient(cluster, name)
         check_earlier_write(node, first)
         check_reads_and_writes(node)
         check_conditions(node)

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
-from twisted.python.failure import Failure
 
-from tests.web import Answer, OneNode, connect, received
+from tests.web import OneNode
+from tests.web.exchanges import ask, exchange
 
 pytestmark = pytest.mark.medium
 
@@ -40,23 +39,6 @@ REQUESTS = [
     (412, b"GET /key/foo", b'If-Match: "1"'),
     (413, b"POST /key", b"Content-Length: 99999999"),
 ]
-
-
-def exchange(node: OneNode, data: bytes) -> bytes:
-    channel, transport = connect(node.site)
-    channel.dataReceived(data)
-    node.clock.pump([0.025] * 5)
-    channel.connectionLost(Failure(ConnectionLost()))
-    return transport.value()
-
-
-def ask(node: OneNode, data: bytes) -> Answer:
-    written = exchange(node, data)
-    if data.startswith(b"HEAD"):
-        # The response has the Content-Length of a GET response, but no body.
-        assert written.endswith(b"\r\n\r\n")
-    [answer] = received(written)
-    return answer
 
 
 def test_head_has_the_same_headers_as_get() -> None:

@@ -9,120 +9,15 @@ import json
 from typing import TYPE_CHECKING
 
 import pytest
-from attrs import define, field
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.expiry import POLL_SECONDS
 from hraftd.interfaces import Applied
-from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
-from hraftd.web.site import HttpSite
-from tests.tools.network import Network
-from tests.tools.servers import Group, member
-from tests.web import Answer, send
+from tests.tools.site_cluster import SiteCluster
 
 if TYPE_CHECKING:
-    from twisted.internet.defer import Deferred
-
-    from hraftd.server.raft_server import RaftServer
-
-#: Take snapshots only on request, and then discard the whole log.
-POLICY = SnapshotPolicy(1 << 30, 1 << 40, 0, 0)
-
-
-@define(eq=False)
-class Cluster:
-    """Three nodes with their HTTP sites; ``a`` is the leader."""
-
-    group: Group = field(factory=lambda: Group(policy=POLICY))
-    fast_path: bool = True
-    #: The time of day at which the cluster was created.
-    created_at: float = 1_800_000_000.0
-    network: Network = field(init=False)
-
-    def __attrs_post_init__(self) -> None:
-        self.network = Network(self.group.clock)
-        self.group.first("a")
-        for name in "bc":
-            self.group.join(name)
-        for name in "abc":
-            self.serve(name)
-        self.group.ticks(8)
-
-    def serve(self, name: str) -> None:
-        server = self.group.servers[name]
-        store, clock = self.group.stores[name], self.group.clock
-        gateway = Gateway(server, store, clock, time_of_day=self.time_of_day)
-        site = HttpSite(gateway, server, clock, load_etcd_api, fast_path=self.fast_path)
-        self.network.sites[member(name).http] = site
-
-    def time_of_day(self) -> float:
-        return self.created_at + self.group.clock.seconds()
-
-    def start(self, name: str, *request: object) -> Deferred[Answer]:
-        return send(self.network, member(name).http, *request)
-
-    def wait(self, answer: Deferred[Answer]) -> Answer:
-        def answered() -> bool:
-            self.network.settle()
-            return bool(answer.called)
-
-        self.group.until(answered, 800)
-        # The followers find out with the next heartbeat.
-        self.group.ticks(8)
-        assert isinstance(answer.result, Answer), answer.result
-        return answer.result
-
-    def ask(self, *request: object) -> Answer:
-        return self.wait(self.start(*request))
-
-    def found(self, key: str) -> set[int]:
-        """Return the status codes with which the running nodes respond for a key."""
-        self.group.ticks(2)
-        names = [*self.group.servers]
-        return {self.ask(name, "GET", f"/key/{key}").code for name in names}
-
-    def ends(self, key: str, began: float) -> float:
-        """Wait until a key is gone from every node; return how long it lived."""
-        stores, servers = self.group.stores, self.group.servers
-        self.group.until(
-            lambda: all(stores[name].get(key) is None for name in servers), 4000
-        )
-        return self.group.clock.seconds() - began
-
-    def elect(self) -> RaftServer:
-        self.group.until(self.group.has_leader)
-        leader = self.group.leader()
-        self.group.until(lambda: leader.status().commit_index > 0)
-        self.group.ticks(40)
-        return self.group.leader()
-
-    def catch_up(self) -> None:
-        """Wait until all nodes have applied the same entries."""
-
-        def places() -> set[tuple[int, int]]:
-            every = [server.status() for server in self.group.servers.values()]
-            return {(status.last_applied, status.last_log_index) for status in every}
-
-        self.group.until(lambda: len(places()) == 1)
-        states = {
-            b"".join(self.group.stores[name].snapshot()) for name in self.group.servers
-        }
-        assert len(states) == 1
-
-    def snapshot(self, name: str) -> None:
-        assert self.ask(name, "POST", "/snapshot").code == 200
-        status = self.group.servers[name].status()
-        assert status.first_log_index > status.snapshot_index - 1
-
-    def restart(self, name: str) -> None:
-        stopping = self.group.servers[name].stopService()
-        self.group.turn()
-        assert stopping.called
-        self.group.start(name)
-        self.serve(name)
+    from tests.web import Answer
 
 
 #: Every kind of write, in an order that sets up the keys each one needs.
@@ -171,7 +66,7 @@ BRIEF: list[tuple[object, ...]] = [
 class AnyNodeTests(SynchronousTestCase):
     @pytest.mark.medium
     def test_key_with_a_ttl_exists_on_all_nodes_until_it_expires(self) -> None:
-        cluster = Cluster()
+        cluster = SiteCluster()
         for number, request in enumerate(BRIEF):
             began = cluster.group.clock.seconds()
             assert cluster.ask("ac"[number % 2], *request).code == 200
@@ -184,7 +79,7 @@ class AnyNodeTests(SynchronousTestCase):
 
     @pytest.mark.medium
     def test_forwarded_writes_get_the_same_responses_as_on_the_leader(self) -> None:
-        leader, follower = Cluster(), Cluster()
+        leader, follower = SiteCluster(), SiteCluster()
         codes = []
         for method, path, *rest in WRITES:
             direct = leader.ask("a", method, path, *rest)
@@ -199,7 +94,7 @@ class AnyNodeTests(SynchronousTestCase):
     def test_follower_waits_briefly_to_apply_a_forwarded_write_before_responding(
         self,
     ) -> None:
-        cluster = Cluster()
+        cluster = SiteCluster()
         seen: list[str | None] = []
 
         def poll(answer: Answer) -> Answer:
@@ -224,7 +119,7 @@ class AnyNodeTests(SynchronousTestCase):
 
     @pytest.mark.medium
     def test_follower_relays_a_large_transaction_result_intact(self) -> None:
-        cluster = Cluster()
+        cluster = SiteCluster()
         for key in "abcdefg":
             answer = cluster.ask("a", "PUT", f"/key/{key}", b"\x00" * (1 << 20))
             assert answer.code == 200
@@ -238,7 +133,7 @@ class AnyNodeTests(SynchronousTestCase):
     def test_listing_and_etag_are_the_same_on_every_node_and_at_every_read_level(
         self,
     ) -> None:
-        cluster = Cluster()
+        cluster = SiteCluster()
         first = cluster.ask("a", "POST", "/key", b'{"a/2": "x", "a/1": "y", "b": ""}')
         cluster.ask("a", "PUT", "/key/a/2", b"z")
         index = first.json["index"]
@@ -263,7 +158,7 @@ class AnyNodeTests(SynchronousTestCase):
 
     @pytest.mark.medium
     def test_listing_is_refused_if_its_read_level_cannot_be_met(self) -> None:
-        cluster = Cluster()
+        cluster = SiteCluster()
         cluster.ask("a", "PUT", "/key/a", b"1")
         cluster.group.cut(*"bc")
         for level in ("weak", "linearizable", "strong"):
@@ -276,7 +171,7 @@ class ExactlyOnceTests(SynchronousTestCase):
     """Idempotent writes are applied once; see also :mod:`test_all_operations`."""
 
     def setUp(self) -> None:
-        self.cluster = Cluster()
+        self.cluster = SiteCluster()
         self.group = self.cluster.group
 
     def counted(self) -> set[int]:

@@ -3,49 +3,16 @@
 from __future__ import annotations
 
 import json
-from typing import Any
 
 import pytest
-from twisted.internet.task import Clock
 
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.node.logs.log_writer import MAX_LENGTH
-from hraftd.web.access.audit import KEYS_LENGTH, AuditLog
+from hraftd.web.access.audit import KEYS_LENGTH
 from hraftd.web.connections.proxies import parse_proxy
-from hraftd.web.site import HttpSite
-from tests.web import SLOW_HEADER, OneNode
-from tests.web.secure import SECRET, Connection, Directory, request
-
-
-class Audited:
-    """A single-node cluster whose audit log is kept in memory."""
-
-    def __init__(self, *, is_secure: bool = False) -> None:
-        self.text: list[str] = []
-        self.directory = Directory(app="write:app/") if is_secure else None
-        self.node = OneNode(Clock())
-        self.node.site = HttpSite(
-            self.node.gateway,
-            self.node.server,
-            self.node.clock,
-            load_etcd_api,
-            security=self.directory,
-            audit=AuditLog(self.text.append, lambda: 3),
-        )
-
-    def send(self, data: bytes) -> list[dict[str, Any]]:
-        """Send bytes, close the connection, and return the new audit lines."""
-        self.text.clear()
-        connection = Connection(self.node)
-        connection.send(data)
-        connection.lose()
-        return [json.loads(text) for text in self.text]
-
-    def ask(self, line: str, *more: Any) -> dict[str, Any]:
-        """Send a request built by :func:`request`; return its only audit line."""
-        [found] = self.send(request(line, *more))
-        return found
+from tests.web import SLOW_HEADER
+from tests.web.monitoring import Audited
+from tests.web.secure import SECRET, Connection, request
 
 
 @pytest.fixture(scope="module")

@@ -16,8 +16,8 @@ from hraftd.gateway.backups.streaming import RestoreUpload
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.web.routes.backups import STALLED_SECONDS
+from tests.tools.site_cluster import SiteCluster
 from tests.web import OneNode, connect, received
-from tests.web.test_any_node import Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,16 +28,16 @@ pytestmark = pytest.mark.medium
 VALUE = Random(1).randbytes(150_000).hex()
 
 
-def filled() -> Cluster:
+def filled() -> SiteCluster:
     """Return a cluster whose backup has more than one chunk."""
-    cluster = Cluster()
+    cluster = SiteCluster()
     for key in "abc":
         assert cluster.ask("a", "PUT", f"/key/{key}", VALUE.encode()).code == 200
     cluster.ask("a", "PUT", "/key/brief?ttl=30", b"x")
     return cluster
 
 
-def values(cluster: Cluster, name: str) -> dict[str, str]:
+def values(cluster: SiteCluster, name: str) -> dict[str, str]:
     return {
         key: found.value
         for key, found in cluster.group.stores[name].page("", None, 99).items
@@ -147,7 +147,7 @@ class SlowClientTests(SynchronousTestCase):
 class RestoreTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.backup = filled().ask("a", "GET", "/backup").body
-        self.cluster = Cluster()
+        self.cluster = SiteCluster()
         self.cluster.ask("a", "PUT", "/key/other", b"1")
 
     def restored(self, name: str) -> bool:

@@ -13,14 +13,14 @@ from hraftd.client.transport.connections import Connections
 from hraftd.gateway.timeline import KEPT, Timeline
 from hraftd.raft.configuration import Server
 from hraftd.web.watching.leader_report import LeaderReport
+from tests.tools.site_cluster import SiteCluster
 from tests.web.streams import Stream
-from tests.web.test_any_node import Cluster
 
 
 @pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
+def cluster(monkeypatch: pytest.MonkeyPatch) -> SiteCluster:
     """Start three nodes that can reach each other over HTTP; ``a`` is the leader."""
-    cluster = Cluster()
+    cluster = SiteCluster()
     monkeypatch.setattr(
         "hraftd.client.transport.connections.Connections",
         partial(Connections, agent=cluster.network.agent),
@@ -28,7 +28,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return cluster
 
 
-def pass_time(cluster: Cluster, seconds: float) -> None:
+def pass_time(cluster: SiteCluster, seconds: float) -> None:
     for _ in range(round(seconds / 0.1)):
         cluster.group.ticks(4)
         cluster.network.settle()
@@ -53,7 +53,7 @@ def story(page: Stream) -> list[str]:
 
 @pytest.mark.medium
 def test_web_page_on_a_follower_gets_each_members_last_index_from_the_leader(
-    cluster: Cluster,
+    cluster: SiteCluster,
 ) -> None:
     """Its page shows every member's log, or unknown if the leader is unreachable."""
     page = Stream(cluster.network.sites["b:11000"], "/events")
@@ -69,7 +69,7 @@ def test_web_page_on_a_follower_gets_each_members_last_index_from_the_leader(
     assert last_of(page)["b"]["last"] == index
 
 
-def test_web_page_works_on_an_outvoted_node(cluster: Cluster) -> None:
+def test_web_page_works_on_an_outvoted_node(cluster: SiteCluster) -> None:
     cluster.group.servers["b"].replica_checks.is_outvoted = True
     page = Stream(cluster.network.sites["b:11000"], "/events")
     pass_time(cluster, 1.0)
@@ -103,7 +103,7 @@ def test_leader_report_uses_a_new_connection_after_an_auth_failure() -> None:
 
 
 def test_existing_and_new_event_streams_show_the_same_failover_history(
-    cluster: Cluster,
+    cluster: SiteCluster,
 ) -> None:
     page = Stream(cluster.network.sites["b:11000"], "/events")
     before = len(story(page))
@@ -119,7 +119,9 @@ def test_existing_and_new_event_streams_show_the_same_failover_history(
 
 
 @pytest.mark.medium
-def test_member_outage_is_recorded_even_without_subscribers(cluster: Cluster) -> None:
+def test_member_outage_is_recorded_even_without_subscribers(
+    cluster: SiteCluster,
+) -> None:
     """A removed node does not go on recording such events."""
     pass_time(cluster, 2.0)
     cluster.group.kill("c")
@@ -138,7 +140,7 @@ def test_member_outage_is_recorded_even_without_subscribers(cluster: Cluster) ->
 
 
 def test_subscribing_to_cluster_events_does_not_register_a_watch_prefix(
-    cluster: Cluster,
+    cluster: SiteCluster,
 ) -> None:
     """A write's keys are matched against prefixes only if a client watches keys."""
     site = cluster.network.sites["a:11000"]
@@ -152,7 +154,7 @@ def test_subscribing_to_cluster_events_does_not_register_a_watch_prefix(
 
 
 @pytest.mark.medium
-def test_event_history_is_bounded(cluster: Cluster) -> None:
+def test_event_history_is_bounded(cluster: SiteCluster) -> None:
     server = cluster.group.servers["b"]
     timeline = Timeline(server, cluster.group.clock)
     silences = ({"c": 5.0}, {})
@@ -167,7 +169,7 @@ def test_event_history_is_bounded(cluster: Cluster) -> None:
 
 @pytest.mark.medium
 def test_slow_subscriber_skips_status_updates_but_gets_cluster_events(
-    cluster: Cluster,
+    cluster: SiteCluster,
 ) -> None:
     """A page that keeps failing to read is eventually disconnected."""
     page = Stream(cluster.network.sites["b:11000"], "/events")

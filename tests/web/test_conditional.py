@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.kv.records import Versioned
-from tests.web.test_keys import OneNodeTestCase
+from tests.web.exchanges import OneNodeTestCase
 
 if TYPE_CHECKING:
     from tests.web import Answer

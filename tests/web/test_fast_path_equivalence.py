@@ -35,9 +35,10 @@ from hraftd.raft.errors import NotLeader, TransferInProgress
 from hraftd.web.access.audit import AuditLog
 from hraftd.web.connections.proxies import parse_proxy
 from hraftd.web.site import HttpSite
-from tests.tools.servers import Group, set_command
+from tests.tools.servers import ServerGroup, set_command
 from tests.web import LEADER, OTHER, ScriptedServer, connect, http_figures
 from tests.web.secure import Directory
+from tests.web.wires import BODIES, FROM_AFAR, HEADERS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -119,53 +120,12 @@ QUERIES = [
     *(b"?level=strong", b"?level=auto", b"?level=", b"?level=x", b"?freshness=1s"),
     *(b"?level=none&level=none", b"?x=y", b"?", b"?forward", b"?redirect", b"?ttl=1"),
 ]
-HEADERS = [
-    *(b"Idempotency-Key: k", b"Idempotency-Key: l", b"Idempotency-Key: \xff"),
-    *(b"Host: x", b"host:x", b"HOST: \t x \t", b"Host: [::1]:11000", b"Host:"),
-    *(b"User-Agent: curl/8", b"Accept: */*", b"Accept-Encoding: gzip, br"),
-    *(b"Origin: http://x", b"Origin: http://y.z", b"Sec-Fetch-Site: cross-site"),
-    *(b"Content-Type: multipart/form-data; boundary=x", b"Content-Range: bytes 1-2/3"),
-    *(b"Host: a.b", b"Host: a b", b"Content-Encoding: gzip", b"Sec-Fetch-Mode: cors"),
-    *(b"Accept-Language: de", b"Connection: keep-alive", b"connection: Keep-Alive"),
-    *(b"Connection: close", b"Connection: Close", b"Connection: keep-alive, close"),
-    *(b"Connection: upgrade", b"Content-Type: application/json", b"Cookie: a=b"),
-    *(b"Expect: 100-continue", b"Transfer-Encoding: chunked", b"If-None-Match: *"),
-    *(b"If-Match: *", b"Idempotency-Key: k", b"X", b"X: ", b": x", b"X : y", b" x: y"),
-    *(b"Transfer-Encoding: identity", b"Host: \xff", b"Host: a\x00b", b"Host: a\nb"),
-    *(b"Accept: " + b"a" * 1100, b"Content-Length: 0", b"Content-Length: 14"),
-    *(b"Content-Length: +14", b"Content-Length: 014", b"Content-Length: -1"),
-    *(b"Content-Length: 14, 14", b"Content-Length: 1_4", b"Accept: \x0b", b"\rX: y"),
-    *(b"Authorization: Bearer app_password", b"authorization:Bearer  admin_password "),
-    *(b"Authorization: Bearer wrong", b"Authorization: Basic !", b"Authorization:"),
-    *(b"X-Forwarded-For: 192.0.2.1, ::1", b"x-forwarded-for:", b"X-Request-Id: 1"),
-    *(b"X: a\rb", b"X: a\nContent-Length: 1", b"X: \x00", b"X_y.z: \xff", b"X:\t"),
-    *(b"Transfer_Encoding: chunked", b"Content-Length : 1", b"X: y\r\n\tExpect: z"),
-    *(b"Hostile: x", b"Origin:", b"Origin", b"Cookie: =; ;\xff", b"X: " + b"y" * 16000),
-    *(b"X:\r\n" * 90 + b"X:", b"X:\r\n" * 501 + b"X:", b"Connection: close, TE"),
-    *(b"Connection:", b"Connection: Upgrade, HTTP2-Settings", b"Connection: closed"),
-]
-#: Headers of browsers and proxies, whose effects depend on each other.
-FROM_AFAR = [
-    *(b"Origin: http://allowed.example", b"Origin: http://other.example"),
-    *(b"Sec-Fetch-Site: same-origin", b"Sec-Fetch-Site: cross-site"),
-    *(b"Sec-Fetch-Mode: cors", b"Accept-Language: en", b"X-Forwarded-Proto: https"),
-    *(b"X-Forwarded-For: 192.0.2.1, 10.0.0.1", b"X-Forwarded-For: nonsense"),
-    *(b"Connection: close", b"Authorization: Bearer app_password"),
-]
-HEADERS += FROM_AFAR
 #: Valid and invalid idempotency keys; some are spellings of the same key.
 TOKENS = [
     *(b"Idempotency-Key: k", b"idempotency-key:k \t", b'Idempotency-Key: "k"'),
     *(b"Idempotency-Key: " + b"k" * 128, b"Idempotency-Key: " + b"k" * 129),
     *(b"Idempotency-Key:", b"Idempotency-Key: a b", b'Idempotency-Key: a"b'),
     *(b"Idempotency-Key: k\r\n more", b"X: \nIdempotency-Key: k"),
-]
-BODIES = [
-    *(b'{"foo": "bar"}', b'{"a": "1", "b": "2"}', b'{"foo": "bar"} ', b"{}", b"[]"),
-    *(b'{"a": "1", "a": "2"}', b'{"a": 1}', b"", b" ", b"x", b'{"": "x"}', b"\xff"),
-    *(b'{"\\ud800": ""}', b"[" * 200, b'{"k": "%b"}' % (b"v" * 41), b" " * 301),
-    *(b'{"%b": ""}' % (b"k" * 21), b'{"a":"","b":"","c":"","d":""}', b'{"a": NaN}'),
-    *(b'{"\xc3\xa9": "\\u00e9\\n"}', b"\xef\xbb\xbf{}", b"\r\n\r\n", b'{"a": "1"}{'),
 ]
 OTHERS = [
     b"HEAD /key/foo HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -299,11 +259,11 @@ def new_site(*arguments: object, audit: list[str], **options: object) -> HttpSit
     )
 
 
-class Cluster:
+class LeaderAndFollower:
     """A deterministic in-memory cluster of a leader and a follower."""
 
     def __init__(self, asked: str, *, fast_path: bool, **options: object) -> None:
-        self.group = Group()
+        self.group = ServerGroup()
         leader = self.group.first("node0")
         self.group.join("node1")
         for key, value in KNOWN.items():
@@ -352,7 +312,7 @@ class Stage:
         return [decode_command(command) for command, _ in self.server.proposed]
 
 
-Node: TypeAlias = Cluster | Stage
+Node: TypeAlias = LeaderAndFollower | Stage
 
 
 def compare(fast: Node, slow: Node, steps: Sequence[Step]) -> None:
@@ -449,10 +409,10 @@ def test_fast_path_matches_twisted_web_on_real_leaders_and_followers(
 ) -> None:
     """The options that the nodes were started with make no difference."""
 
-    def pair() -> tuple[Cluster, Cluster]:
+    def pair() -> tuple[LeaderAndFollower, LeaderAndFollower]:
         return (
-            Cluster(asked, fast_path=True, **options),
-            Cluster(asked, fast_path=False, **options),
+            LeaderAndFollower(asked, fast_path=True, **options),
+            LeaderAndFollower(asked, fast_path=False, **options),
         )
 
     compare_for_any_bytes(pair, 60)

@@ -5,9 +5,8 @@ from __future__ import annotations
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.web.watching.heartbeats import HEARTBEAT_SECONDS
-from tests.web.test_watch import Watched
-
-ASK = "Hraftd-Heartbeat: true"
+from tests.web.watched import Watched
+from tests.web.wires import ASK
 
 
 class HeartbeatTests(Watched):

@@ -21,34 +21,8 @@ from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.errors import NotLeader
 from hraftd.web.site import HttpSite
 from tests.tools.timers import assert_quiet
-from tests.web import LEADER, ME, Answer, Browser, OneNode, ScriptedServer, ask
-
-
-class OneNodeTestCase(SynchronousTestCase):
-    """An HTTP client and a real single-node cluster."""
-
-    limits = Limits()
-
-    def setUp(self) -> None:
-        self.clock = Clock()
-        self.node = OneNode(self.clock, limits=self.limits)
-        self.browser = Browser(self.node.site, self.clock)
-
-    def ask(self, *request: object, **more: object) -> Answer:
-        """Make one request, and give the node the time it needs."""
-        pending = self.browser.start(*request, **more)
-        self.browser.finish_steps()
-        self.browser.network.settle(0.0, 0.025, 0.025)
-        answer = self.successResultOf(pending)
-        assert answer.headers["Content-Type"] == "application/json"
-        if answer.code >= 400 and answer.body:
-            assert isinstance(answer.json["error"], str)
-        return answer
-
-    def set(self, **pairs: str) -> Answer:
-        answer = self.ask("POST", "/key", json.dumps(pairs).encode())
-        assert answer.code == 200
-        return answer
+from tests.web import LEADER, ME, Answer, Browser, ScriptedServer, ask
+from tests.web.exchanges import OneNodeTestCase
 
 
 class KeyTests(OneNodeTestCase):

@@ -3,71 +3,21 @@
 from __future__ import annotations
 
 import re
-from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
-from prometheus_client.parser import text_string_to_metric_families
-from twisted.internet.task import Clock
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
-from hraftd.kv.store import KeyValueStore
-from hraftd.server.monitoring.slowness import Problem, SlowPart
 from hraftd.server.monitoring.stats import Durations
 from hraftd.web.monitoring.metrics import ROLES, histogram
-from hraftd.web.site import HttpSite
 from tests.project.pages import literals, text_of
-from tests.web import ME, Browser, ScriptedServer
-from tests.web.secure import SecureNodes
+from tests.web.monitoring import families, our_families, served
 
 ROOT = Path(__file__).parents[2]
 
 #: The labels that Prometheus adds to every metric.
 ADDED = {"job", "instance"}
-
-
-@cache
-def families() -> dict[str, Any]:
-    """Return, by name, the metrics of a three-node leader and of a secure node."""
-    clock = Clock()
-    server = ScriptedServer(leader=ME, role="leader")
-    server.slow = (SlowPart(Problem.SLOW_LINK, "node1", 7.0, "it is slow"),)
-    gateway = Gateway(server, KeyValueStore(), clock)
-    waiting = {"node1": 1024, "node2": 0}
-    site = HttpSite(
-        gateway, server, clock, load_etcd_api, unanswered_bytes=lambda: waiting
-    )
-    browser = Browser(site, clock)
-    # The first request is only counted in the response to the second.
-    browser.start("GET", "/metrics")
-    answer = browser.start("GET", "/metrics").result
-    _, secure = SecureNodes(insecure_too=True).nodes[0].site.metrics.exposition("")
-    return {
-        family.name: family
-        for text in (secure, answer.body)
-        for family in text_string_to_metric_families(text.decode())
-    }
-
-
-def served() -> dict[str, str]:
-    """Return the type of each hraftd metric, keyed by its name and labels."""
-    return {written(family): family.type for family in our_families()}
-
-
-def written(family: Any) -> str:
-    name = family.name
-    if family.type == "counter":
-        name += "_total"
-    labels = [*dict.fromkeys(label for one in family.samples for label in one.labels)]
-    labels = [label for label in labels if label != "le"]
-    return name + ("{" + ", ".join(labels) + "}" if labels else "")
-
-
-def our_families() -> list[Any]:
-    return [one for name, one in families().items() if name.startswith("hraftd_")]
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from hraftd.raft.configuration import Configuration, Server
 from hraftd.web.access.origin_checks import parse_origin
 from hraftd.web.site import HttpSite
 from tests.web import Answer, OneNode, ScriptedServer
-from tests.web.test_all_responses import ask, exchange
+from tests.web.exchanges import ask, exchange
 
 OWN_PAGE = "http://localhost:3000"
 

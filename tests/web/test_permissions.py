@@ -26,7 +26,7 @@ from hraftd.security.users import Users
 from hraftd.web.access.login_throttle import FIRST, PAUSE_SECONDS
 from hraftd.web.root import APIS
 from hraftd.web.site import HttpSite
-from tests.tools.servers import Group
+from tests.tools.servers import ServerGroup
 from tests.web import LEADER, Answer, ScriptedServer, received
 from tests.web.secure import Connection, SecureNodes, request
 
@@ -412,7 +412,7 @@ def test_browser_may_use_any_host_name_over_tls() -> None:
 
 def test_follower_checks_rights_before_forwarding_a_request(nodes: SecureNodes) -> None:
     """The leader trusts its peers, and does not check again."""
-    group = Group()
+    group = ServerGroup()
     group.first("node0")
     group.join("node1")
     group.ticks(20)

@@ -12,19 +12,16 @@ import json
 
 import pytest
 from attrs import evolve
-from twisted.internet.error import ConnectionLost, TimeoutError
+from twisted.internet.error import ConnectionLost
 from twisted.logger import globalLogPublisher
 
 from hraftd.common.causes import Cause
 from hraftd.errors import (
     LeadershipLost,
     LeaderUnreachable,
-    NoSuchServer,
     Overloaded,
     SnapshotImpossible,
     Stopped,
-    TransferFailed,
-    UnreachableServer,
 )
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.interfaces import (
@@ -36,16 +33,13 @@ from hraftd.interfaces import (
 )
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
-from hraftd.peers.client_commands import decode_refusal
-from hraftd.raft.configuration import Configuration, MembershipConflict
+from hraftd.raft.configuration import Configuration
 from hraftd.raft.errors import (
-    CannotTransfer,
-    ChangeInProgress,
     NotLeader,
-    TransferInProgress,
 )
 from hraftd.server.requests.refusals import ERROR_MAPPINGS
-from tests.web import LEADER, ME, OTHER, Answer, ScriptedServer, ask
+from tests.web import LEADER, OTHER, Answer, ScriptedServer, ask
+from tests.web.refusals import NO_LEADER, NOT_REACHED, REFUSED, UNANSWERED
 
 PAIR = Set((("foo", "bar"),))
 JOIN = {"id": OTHER.id, "addr": OTHER.raft, "http": OTHER.http}
@@ -88,90 +82,9 @@ REQUESTS = [
     ),
 ]
 
-_NO_LEADER = "there is no leader at the moment; try again"
-_NOT_REACHED = "this node cannot reach a leader at the moment; try again"
-
-#: What the leaders of earlier releases send as ``Overloaded``, and the code for each.
-OVERLOADS = {
-    # 0.1.0 and 0.2.0
-    "too many writes wait to be committed; try again later": "overloaded",
-    "too many reads wait already; try again later": "overloaded",
-    # 0.3.0
-    "too many requests wait already; try again": "overloaded",
-    "the disk of a, which leads, is full; until it has room, keys can only be "
-    "deleted": "disk_full",
-    # 0.4.0
-    "too many requests are already waiting; try again": "overloaded",
-    "the disk of the leader, a, is full; until space is freed, keys can only be "
-    "deleted": "disk_full",
-    "the disk of the leader, a, is full, and there is not enough space to log this "
-    "many deletes; enlarge the disk, or delete keys with large values one at a "
-    "time, and then take a snapshot": "disk_full",
-    "this request requires every member to support wire protocol version 4; upgrade "
-    "or start b": "member_outdated",
-}
-
-#: Each error that a server can raise, with the client's status, code and message.
-REFUSED = [
-    (NotLeader(None), 503, "no_leader", _NO_LEADER),
-    # A client that followed a redirect to this node would loop forever.
-    (NotLeader(ME), 503, "no_leader", _NO_LEADER),
-    (NotLeader(LEADER), 421, "not_leader", "not the leader"),
-    (
-        LeadershipLost("x"),
-        504,
-        "leadership_lost",
-        "the leader lost its leadership before the request was committed; the"
-        " request may or may not take effect",
-    ),
-    (Overloaded("x"), 503, "not_ready", "x"),
-    (Overloaded("x", Cause.DISK_FULL), 503, "disk_full", "x"),
-    *(
-        (decode_refusal(Overloaded(text)), 503, code, text)
-        for text, code in OVERLOADS.items()
-    ),
-    (Stopped("x"), 503, "stopping", "this node or the leader is stopping; try again"),
-    (LeaderUnreachable("x"), 503, "no_leader", _NOT_REACHED),
-    (
-        MembershipConflict("node2 is the only voter"),
-        409,
-        "membership_conflict",
-        "node2 is the only voter",
-    ),
-    (ChangeInProgress("another change"), 503, "not_ready", "another change"),
-    (
-        UnreachableServer("nobody is there"),
-        503,
-        "member_unavailable",
-        "nobody is there",
-    ),
-    (NoSuchServer("no such member"), 404, "member_not_found", "no such member"),
-    (
-        CannotTransfer("node2 has no vote"),
-        409,
-        "membership_conflict",
-        "node2 has no vote",
-    ),
-    (
-        TransferFailed("node1 did not take over"),
-        503,
-        "member_unavailable",
-        "node1 did not take over",
-    ),
-    (
-        TransferInProgress(),
-        503,
-        "not_ready",
-        "a leadership transfer is in progress; try again",
-    ),
-]
 
 #: A follower retries after these errors: nothing happened, and a leader will emerge.
 _ASKED_AGAIN = (NotLeader, LeaderUnreachable, Stopped)
-
-#: Errors that mean the leader did not respond to a follower. Possibly only the response
-#: was lost, so the request is never retried (fluree 1839).
-UNANSWERED = [ConnectionLost(), TimeoutError(), RuntimeError("of any kind")]
 
 
 def check(answer: Answer, status: int, code: str, sentence: str) -> None:
@@ -217,7 +130,7 @@ def test_error_response_is_the_same_whether_or_not_the_request_was_forwarded(
     method, path, body = sent
     if status == 421:
         # The client asked the follower to find the leader.
-        status, code, sentence = 503, "no_leader", _NO_LEADER
+        status, code, sentence = 503, "no_leader", NO_LEADER
     check(ask(follower, (method, f"{path}?forward", body)), status, code, sentence)
     asked = [request for _, (request, *_), _ in follower.asked if request == wanted]
     assert (len(asked) > 1) == isinstance(error, _ASKED_AGAIN)
@@ -364,9 +277,9 @@ def test_state_machine_rejection_or_unknown_result_becomes_an_http_error(
 @pytest.mark.parametrize(
     ("error", "code", "sentence"),
     [
-        (NotLeader(None), "no_leader", _NOT_REACHED),
-        (NotLeader(LEADER), "no_leader", _NOT_REACHED),
-        (LeaderUnreachable("no link"), "no_leader", _NOT_REACHED),
+        (NotLeader(None), "no_leader", NOT_REACHED),
+        (NotLeader(LEADER), "no_leader", NOT_REACHED),
+        (LeaderUnreachable("no link"), "no_leader", NOT_REACHED),
         (LeadershipLost("x"), "no_leader", "the leader lost its leadership; try again"),
         (
             Overloaded("too many reads", Cause.OVERLOADED),

@@ -16,7 +16,7 @@ import pytest
 from hraftd.node.joining.leaderless import QUERY_SECONDS, LeaderlessDiagnosis
 from hraftd.web.root import APIS
 from tests.tools.servers import member
-from tests.web.test_any_node import Cluster
+from tests.tools.site_cluster import SiteCluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -58,7 +58,7 @@ SAMPLES: dict[str, tuple[str, object]] = {
 }
 
 
-def routes(cluster: Cluster) -> Iterator[str]:
+def routes(cluster: SiteCluster) -> Iterator[str]:
     for api in APIS:
         for rule in api.app.url_map.iter_rules():
             for method in sorted(rule.methods - {"HEAD"}):
@@ -68,16 +68,16 @@ def routes(cluster: Cluster) -> Iterator[str]:
     yield from (f"POST /v3/{name}" for name in etcd.methods)
 
 
-def removed_while_running(cluster: Cluster) -> None:
+def removed_while_running(cluster: SiteCluster) -> None:
     assert cluster.ask("a", "DELETE", "/nodes/c").code == 200
 
 
-def removed_while_cut_off(cluster: Cluster) -> None:
+def removed_while_cut_off(cluster: SiteCluster) -> None:
     cluster.group.cut("c")
     removed_while_running(cluster)
 
 
-def left_out_of_a_recovery(cluster: Cluster) -> None:
+def left_out_of_a_recovery(cluster: SiteCluster) -> None:
     cluster.group.cut(*"abc")
     cluster.group.servers["a"]._identity.cluster_id += ".1.5.1000.aa"
 
@@ -85,31 +85,31 @@ def left_out_of_a_recovery(cluster: Cluster) -> None:
 WAYS = removed_while_running, removed_while_cut_off, left_out_of_a_recovery
 
 
-def new_cluster(*, fast_path: bool = True) -> Cluster:
-    cluster = Cluster(fast_path=fast_path)
+def new_cluster(*, fast_path: bool = True) -> SiteCluster:
+    cluster = SiteCluster(fast_path=fast_path)
     server, clock = cluster.group.servers["c"], cluster.group.clock
     LeaderlessDiagnosis(server, clock, lambda: cluster.network.agent).startService()
     assert cluster.ask("a", "PUT", "/key/k", b"old").code == 200
     return cluster
 
 
-def remove_c(cluster: Cluster, way: Callable[[Cluster], None]) -> Cluster:
+def remove_c(cluster: SiteCluster, way: Callable[[SiteCluster], None]) -> SiteCluster:
     way(cluster)
     seconds(cluster, QUERY_SECONDS + 2)
     return cluster
 
 
-def seconds(cluster: Cluster, count: float) -> None:
+def seconds(cluster: SiteCluster, count: float) -> None:
     cluster.network.settle(*[0.025] * round(40 * count))
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
 @pytest.mark.parametrize("way", WAYS)
 def test_every_route_refuses_unless_it_may_be_stale(
-    way: Callable[[Cluster], None], fast_path: bool
+    way: Callable[[SiteCluster], None], fast_path: bool
 ) -> None:
     """All requests are sent at once, before the node counts as cut off anyway."""
-    backup = Cluster().ask("a", "GET", "/backup").body
+    backup = SiteCluster().ask("a", "GET", "/backup").body
     cluster = remove_c(new_cluster(fast_path=fast_path), way)
     every = set(routes(cluster))
     assert every >= {*MAY_RESPOND, *NEED_A_CLASS, *SAMPLES}
@@ -134,7 +134,7 @@ def test_every_route_refuses_unless_it_may_be_stale(
 
 @pytest.mark.parametrize("way", WAYS)
 def test_reads_that_ask_for_stale_data_keep_working(
-    way: Callable[[Cluster], None],
+    way: Callable[[SiteCluster], None],
 ) -> None:
     cluster = remove_c(new_cluster(), way)
     for path in ("/key/k", "/key", "/backup"):
@@ -152,7 +152,7 @@ def test_reads_that_ask_for_stale_data_keep_working(
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_error_codes_stay_as_they_were(way: Callable[[Cluster], None]) -> None:
+def test_error_codes_stay_as_they_were(way: Callable[[SiteCluster], None]) -> None:
     cluster = remove_c(new_cluster(), way)
     code = "not_member" if way is removed_while_running else "no_leader"
     for path in ("/readyz", "/key/k?level=weak", "/backup?level=linearizable"):
@@ -161,7 +161,7 @@ def test_error_codes_stay_as_they_were(way: Callable[[Cluster], None]) -> None:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_open_watches_end(way: Callable[[Cluster], None]) -> None:
+def test_open_watches_end(way: Callable[[SiteCluster], None]) -> None:
     cluster = new_cluster()
     body = b'{"create_request": {"key": "aw=="}}'
     watches = [
@@ -176,7 +176,7 @@ def test_open_watches_end(way: Callable[[Cluster], None]) -> None:
 
 @pytest.mark.parametrize("way", WAYS)
 def test_node_still_knows_when_the_others_stop_responding(
-    way: Callable[[Cluster], None],
+    way: Callable[[SiteCluster], None],
 ) -> None:
     cluster = remove_c(new_cluster(), way)
     for name in "ab":

@@ -22,8 +22,8 @@ from hraftd.kv.store import KeyValueStore
 from hraftd.raft.messages import AppendEntries
 from hraftd.server.raft_server import RaftServer
 from tests.tools.seeds import SEED
-from tests.tools.servers import Group
-from tests.web.test_any_node import POLICY, Cluster
+from tests.tools.servers import ServerGroup
+from tests.tools.site_cluster import POLICY, SiteCluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,35 +34,35 @@ if TYPE_CHECKING:
     from tests.web import Answer
 
 
-def put(cluster: Cluster, key: str = "key", node: str = "a") -> int:
+def put(cluster: SiteCluster, key: str = "key", node: str = "a") -> int:
     answer = cluster.ask(node, "PUT", f"/key/{key}?forward", b"value")
     assert answer.code == 200, answer
     return answer.json["index"]
 
 
-def restore(cluster: Cluster, backup: bytes, node: str = "a") -> Answer:
+def restore(cluster: SiteCluster, backup: bytes, node: str = "a") -> Answer:
     return cluster.ask(node, "POST", "/restore?forward", backup)
 
 
-def index_of(cluster: Cluster, key: str = "key") -> int:
+def index_of(cluster: SiteCluster, key: str = "key") -> int:
     return cluster.group.stores["a"].get(key).index
 
 
-def replacement_for(lost: Cluster) -> Cluster:
-    return Cluster(created_at=lost.time_of_day())
+def replacement_for(lost: SiteCluster) -> SiteCluster:
+    return SiteCluster(created_at=lost.time_of_day())
 
 
 @pytest.fixture(scope="module")
 def backup() -> bytes:
     """Return a backup with several chunks."""
-    cluster = Cluster()
+    cluster = SiteCluster()
     put(cluster)
     cluster.ask("a", "PUT", "/key/large", b"x" * 300_000)
     return cluster.ask("a", "GET", "/backup").body
 
 
 def during_upload(
-    monkeypatch: pytest.MonkeyPatch, cluster: Cluster, work: Callable[[], object]
+    monkeypatch: pytest.MonkeyPatch, cluster: SiteCluster, work: Callable[[], object]
 ) -> None:
     """Have other clients do some work between the first two chunks of a restore."""
     put_chunk = RestoreUpload.put
@@ -80,7 +80,7 @@ def during_upload(
 def test_replacing_a_cluster_twice_from_one_backup_repeats_no_index(
     backup: bytes,
 ) -> None:
-    first = Cluster()
+    first = SiteCluster()
     restore(first, backup)
     seen = put(first)
     second = replacement_for(first)
@@ -93,7 +93,7 @@ def test_replacing_a_cluster_twice_from_one_backup_repeats_no_index(
 def test_restore_into_a_cluster_that_has_passed_the_backup_still_jumps(
     backup: bytes,
 ) -> None:
-    lost = Cluster()
+    lost = SiteCluster()
     restore(lost, backup)
     seen = put(lost)
     used = replacement_for(lost)
@@ -108,7 +108,7 @@ def test_restore_into_a_cluster_that_has_passed_the_backup_still_jumps(
 def test_restore_with_a_slow_clock_warns_and_still_raises_the_index(
     backup: bytes,
 ) -> None:
-    cluster = Cluster()
+    cluster = SiteCluster()
     first = restore(cluster, backup).json
     assert first["warnings"] == []
     cluster.created_at -= 3600
@@ -122,7 +122,7 @@ def test_restore_with_a_slow_clock_warns_and_still_raises_the_index(
 @pytest.mark.medium
 @pytest.mark.parametrize("node", "ab")
 def test_bump_raises_the_index_beyond_the_clock(backup: bytes, node: str) -> None:
-    cluster, bump = Cluster(), 9 * 10**13
+    cluster, bump = SiteCluster(), 9 * 10**13
     answer = cluster.ask(node, "POST", f"/restore?forward&bump_index={bump}", backup)
     # The bump is added to the cluster's index plus MIN_JUMP, which is 200,000.
     assert bump < index_of(cluster) < put(cluster) < bump + 10**6
@@ -132,7 +132,7 @@ def test_bump_raises_the_index_beyond_the_clock(backup: bytes, node: str) -> Non
 
 @pytest.mark.medium
 def test_following_the_warning_about_a_bump_repeats_no_index(backup: bytes) -> None:
-    lost = Cluster()
+    lost = SiteCluster()
     answer = lost.ask("a", "POST", f"/restore?bump_index={9 * 10**13}", backup)
     [warning] = answer.json["warnings"]
     advice = re.search(r"take a new backup.* --bump-index N, where N is (\d+)", warning)
@@ -146,7 +146,7 @@ def test_following_the_warning_about_a_bump_repeats_no_index(backup: bytes) -> N
 
     from_old = replacement_for(lost)
     # The backup has the first two writes of a new cluster.
-    bump = int(advice[1]) - (put(Cluster()) + 1)
+    bump = int(advice[1]) - (put(SiteCluster()) + 1)
     assert from_old.ask("a", "POST", f"/restore?bump_index={bump}", backup).code == 200
     assert seen < index_of(from_old) < put(from_old)
 
@@ -154,7 +154,7 @@ def test_following_the_warning_about_a_bump_repeats_no_index(backup: bytes) -> N
 @pytest.mark.medium
 @pytest.mark.parametrize("bump", ["", "-1", "1.5", "x", str(2**52), "9" * 40])
 def test_invalid_bump_changes_nothing(backup: bytes, bump: str) -> None:
-    cluster = Cluster()
+    cluster = SiteCluster()
     answer = cluster.ask("a", "POST", f"/restore?bump_index={bump}", backup)
     assert (answer.code, answer.json["code"]) == (400, "invalid_request")
     assert cluster.found("key") == {404}
@@ -164,7 +164,7 @@ def test_invalid_bump_changes_nothing(backup: bytes, bump: str) -> None:
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
 def test_indexes_only_rise_through_restores_and_replacements(seed: int) -> None:
     """The key gets a higher index each time, and every write returns that index."""
-    rng, cluster = Random(seed), Cluster()
+    rng, cluster = Random(seed), SiteCluster()
     seen, kept = [put(cluster)], [cluster.ask("a", "GET", "/backup").body]
     for _ in range(25):
         node = rng.choice("abc")
@@ -185,7 +185,7 @@ def test_indexes_only_rise_through_restores_and_replacements(seed: int) -> None:
 def test_key_that_is_written_during_the_upload_gets_a_higher_index_from_the_restore(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    cluster = Cluster()
+    cluster = SiteCluster()
     put(cluster)
     own_backup = cluster.ask("a", "GET", "/backup").body
     writes: list[Deferred[Answer]] = []
@@ -204,7 +204,9 @@ def test_restore_is_refused_if_other_writes_may_overtake_its_index(
 ) -> None:
     """The limits are scaled down, so that a few writes are enough."""
     tuning = Tuning(shared=SharedTuning(stale_upload_entries=30))
-    cluster = Cluster(Group(policy=POLICY, make_store=lambda: KeyValueStore(tuning)))
+    cluster = SiteCluster(
+        ServerGroup(policy=POLICY, make_store=lambda: KeyValueStore(tuning))
+    )
     monkeypatch.setattr(backups, "continue_index", lambda known, *_: known + 1)
     # The jump must cover 30 entries after the latest chunk, which leaves room for only
     # about ten of the 20 writes below.
@@ -221,7 +223,7 @@ def test_restore_is_refused_if_other_writes_may_overtake_its_index(
     assert cluster.found("key") == {404}
 
 
-def hold_entries_for_b(cluster: Cluster) -> None:
+def hold_entries_for_b(cluster: SiteCluster) -> None:
     """Let node b hear from the leader, but receive no entries."""
     cluster.group.holds = lambda message: (
         message.receiver == "b"
@@ -230,7 +232,7 @@ def hold_entries_for_b(cluster: Cluster) -> None:
     )
 
 
-def release(cluster: Cluster) -> None:
+def release(cluster: SiteCluster) -> None:
     cluster.group.holds = lambda _: False
     cluster.group.deliver()
 
@@ -238,7 +240,7 @@ def release(cluster: Cluster) -> None:
 def test_follower_that_has_not_applied_a_restore_returns_the_index_of_the_key(
     backup: bytes,
 ) -> None:
-    cluster = Cluster()
+    cluster = SiteCluster()
     hold_entries_for_b(cluster)
     restore(cluster, backup)
     assert put(cluster, node="b") == index_of(cluster)
@@ -246,7 +248,7 @@ def test_follower_that_has_not_applied_a_restore_returns_the_index_of_the_key(
 
 
 def test_follower_does_not_add_the_offset_of_a_later_restore(backup: bytes) -> None:
-    cluster = Cluster()
+    cluster = SiteCluster()
     cluster.group.holds = lambda message: hasattr(message.response, "result")
     write = cluster.start("b", "PUT", "/key/key?forward", b"value")
     cluster.group.ticks(2)
@@ -274,7 +276,7 @@ def test_committed_write_has_not_failed_even_if_the_follower_cannot_apply_it(
 ) -> None:
     if is_leader_older:
         omit_offsets(monkeypatch)
-    cluster = Cluster()
+    cluster = SiteCluster()
     follower = cluster.group.servers["b"]
     monkeypatch.setattr(follower, "until_applied", lambda _: fail(error("cannot wait")))
     answer = cluster.ask("b", "PUT", "/key/key?forward", b"value")
@@ -287,7 +289,7 @@ def test_write_through_an_older_leader_is_unknown_rather_than_given_a_wrong_inde
 ) -> None:
     """A restore through the follower still succeeds, and so does a later write."""
     omit_offsets(monkeypatch)
-    cluster = Cluster()
+    cluster = SiteCluster()
     hold_entries_for_b(cluster)
     restore(cluster, backup)
     write = cluster.start("b", "PUT", "/key/key?forward", b"value")
@@ -301,7 +303,7 @@ def test_write_through_an_older_leader_is_unknown_rather_than_given_a_wrong_inde
 def test_backup_that_overlaps_a_restore_has_the_index_of_its_contents(
     backup: bytes,
 ) -> None:
-    cluster = Cluster()
+    cluster = SiteCluster()
     put(cluster, "before")
     cluster.group.disk("b").hold("snapshot")
     download = cluster.start("b", "GET", "/backup")

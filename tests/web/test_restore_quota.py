@@ -14,8 +14,8 @@ from twisted.python.failure import Failure
 from hraftd.common.tuning import Tuning
 from hraftd.gateway.backups.stale_uploads import StaleUploads
 from tests.etcd_api import b64
+from tests.tools.site_cluster import SiteCluster
 from tests.web import Answer, Browser, OneNode, connect
-from tests.web.test_any_node import Cluster
 
 QUOTA = 200_000
 TUNING = Tuning(
@@ -24,7 +24,7 @@ TUNING = Tuning(
 UPLOADED = b"uploaded"
 
 
-class Node(OneNode):
+class NodeWithQuota(OneNode):
     def __init__(self, quota: float = QUOTA) -> None:
         self.quota = quota
         super().__init__(Clock(), TUNING, quota_bytes=lambda: self.quota)
@@ -65,7 +65,7 @@ class Node(OneNode):
 
 
 def backup_of(size: int, quota: float = QUOTA, lease: int = 0) -> bytes:
-    node = Node(quota)
+    node = NodeWithQuota(quota)
     node.fill(size, lease)
     return node.backup()
 
@@ -80,7 +80,7 @@ def as_in_0_8(backup: bytes) -> bytes:
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", range(6))
 def test_cluster_and_its_twin_restore_its_backup(seed: int) -> None:
-    rng, node = Random(seed), Node()
+    rng, node = Random(seed), NodeWithQuota()
     node.etcd("lease/grant", ID=1, TTL=3600)
     for number in range(120):
         key, value = f"k{rng.randrange(40)}", "v" * rng.choice((10, 3000, 20_000))
@@ -100,12 +100,12 @@ def test_cluster_and_its_twin_restore_its_backup(seed: int) -> None:
     assert node.restore(backup).code == 200
     node.ask("DELETE", "/key?prefix=k")
     assert node.restore(backup).code == 200
-    assert Node(node.quota).restore(backup).code == 200
-    assert Node(QUOTA).restore(as_in_0_8(backup)).code == 200
+    assert NodeWithQuota(node.quota).restore(backup).code == 200
+    assert NodeWithQuota(QUOTA).restore(as_in_0_8(backup)).code == 200
 
 
 def test_header_gives_the_size_of_the_snapshot_despite_later_writes() -> None:
-    cluster = Cluster()
+    cluster = SiteCluster()
     cluster.ask("a", "PUT", "/key/early", b"v" * 5000)
     size = cluster.ask("a", "GET", "/status").json["data_bytes"]
     disk = cluster.group.disk("a")
@@ -123,7 +123,7 @@ def test_header_gives_the_size_of_the_snapshot_despite_later_writes() -> None:
 @pytest.mark.parametrize("quota", [inf, 4 * QUOTA])
 @pytest.mark.parametrize("is_old", [False, True])
 def test_backup_of_a_larger_cluster_is_refused(quota: float, is_old: bool) -> None:
-    backup, node = backup_of(2 * QUOTA, quota), Node()
+    backup, node = backup_of(2 * QUOTA, quota), NodeWithQuota()
     index = node.server.last_applied
     refused = node.restore(as_in_0_8(backup) if is_old else backup)
     assert (refused.code, refused.json["code"]) == (409, "quota_exceeded")
@@ -133,7 +133,7 @@ def test_backup_of_a_larger_cluster_is_refused(quota: float, is_old: bool) -> No
 
 @pytest.mark.medium
 def test_leased_keys_that_stay_count_towards_the_quota() -> None:
-    backup, node = backup_of(180_000), Node()
+    backup, node = backup_of(180_000), NodeWithQuota()
     node.fill(150_000, lease=1, prefix="other")
     refused = node.restore(backup)
     assert (refused.code, refused.json["code"]) == (409, "quota_exceeded")
@@ -145,7 +145,7 @@ def test_leased_keys_that_stay_count_towards_the_quota() -> None:
 @pytest.mark.medium
 @pytest.mark.parametrize(("lease", "prefix"), [(0, "k"), (2, "other")])
 def test_keys_that_a_restore_leaves_out_do_not_count(lease: int, prefix: str) -> None:
-    backup, node = backup_of(180_000, lease=lease), Node()
+    backup, node = backup_of(180_000, lease=lease), NodeWithQuota()
     node.fill(150_000, lease=1, prefix=prefix)
     assert node.restore(backup).code == 200
     assert node.store.data_bytes <= QUOTA
@@ -156,7 +156,7 @@ def test_keys_that_a_restore_leaves_out_do_not_count(lease: int, prefix: str) ->
 def test_upload_is_dropped_if_its_client_leaves_while_a_chunk_is_in_flight(
     chunks: int,
 ) -> None:
-    node, commands = Node(), []
+    node, commands = NodeWithQuota(), []
 
     def leave(command: bytes) -> None:
         commands.append(UPLOADED in command)
@@ -170,7 +170,7 @@ def test_upload_is_dropped_if_its_client_leaves_while_a_chunk_is_in_flight(
 
 
 def test_replaced_data_is_freed_without_further_writes() -> None:
-    node = Node()
+    node = NodeWithQuota()
     node.fill(180_000)
     assert node.restore(backup_of(0)).code == 200
     node.wait(1)
@@ -178,7 +178,7 @@ def test_replaced_data_is_freed_without_further_writes() -> None:
 
 
 def test_upload_is_dropped_on_a_full_disk() -> None:
-    node = Node()
+    node = NodeWithQuota()
     channel = node.begin_upload(backup_of(100_000))
     node.wait(1)
     node.server.health.record_disk_space(10_000)
@@ -188,7 +188,7 @@ def test_upload_is_dropped_on_a_full_disk() -> None:
 
 
 def test_leader_drops_an_upload_that_stands_still() -> None:
-    node = Node()
+    node = NodeWithQuota()
     StaleUploads(node.gateway, node.clock).startService()
     node.begin_upload(backup_of(100_000))
     node.wait(11)
@@ -199,7 +199,7 @@ def test_leader_drops_an_upload_that_stands_still() -> None:
 
 @pytest.mark.medium
 def test_leader_keeps_a_slow_upload() -> None:
-    node, backup = Node(), backup_of(180_000)
+    node, backup = NodeWithQuota(), backup_of(180_000)
     StaleUploads(node.gateway, node.clock).startService()
     channel = node.begin_upload(backup)
     for start in range(len(backup) * 2 // 3, len(backup), 20_000):
@@ -210,7 +210,7 @@ def test_leader_keeps_a_slow_upload() -> None:
 
 
 def test_failed_restore_does_not_cancel_the_one_that_displaced_it() -> None:
-    node, backup = Node(), backup_of(100_000)
+    node, backup = NodeWithQuota(), backup_of(100_000)
     first = node.begin_upload(backup)
     node.wait(1)
     second = node.begin_upload(backup)
@@ -223,7 +223,7 @@ def test_failed_restore_does_not_cancel_the_one_that_displaced_it() -> None:
 
 
 def test_restore_borrows_from_the_budget_for_responses() -> None:
-    node = Node()
+    node = NodeWithQuota()
     budget = node.site.output_budget
     budget.limit = QUOTA
     channel = node.begin_upload(backup_of(100_000))
@@ -238,7 +238,7 @@ def test_restore_borrows_from_the_budget_for_responses() -> None:
 @pytest.mark.medium
 @pytest.mark.parametrize("release", ["0.8.0", "0.9.0", "current"])
 def test_backup_with_non_ascii_keys_is_measured_as_by_its_release(release) -> None:
-    source, node = Node(inf), Node()
+    source, node = NodeWithQuota(inf), NodeWithQuota()
     pairs = {f"\U0001f600{number:0500}": "" for number in range(200)}
     assert source.ask("POST", "/key", json.dumps(pairs).encode()).code == 200
     size, backup = source.store.data_bytes, source.backup()

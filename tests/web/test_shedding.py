@@ -9,8 +9,8 @@ from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.overload.load_shedder import FLOOD_THRESHOLD
 from hraftd.web.admission import MAX_CHEAP_BYTES
 from hraftd.web.connections.channel import BUFFER_BYTES, Flow
-from tests.node.test_churn import Node
-from tests.overload.test_flood import StalledNode
+from tests.node.small_node import SmallNode
+from tests.overload.stalled import StalledNode
 from tests.web import received
 
 
@@ -52,7 +52,7 @@ def padded(content, length):
     ],
 )
 def test_write_of_any_kind_and_size_waits_for_room(line, content, length):
-    node = Node()
+    node = SmallNode()
     command, (_, transport) = fill_window(node), node.connection
     node.send(line, padded(content, length) if content else "")
     assert (codes(transport), node.site.write_queue.waiting) == ([], 1)
@@ -62,7 +62,7 @@ def test_write_of_any_kind_and_size_waits_for_room(line, content, length):
 
 
 def test_write_is_not_served_before_the_last_byte_of_its_body():
-    node, data = Node(), request("PUT /key/k", 10)
+    node, data = SmallNode(), request("PUT /key/k", 10)
     channel, transport = node.connection
     for part, expected in (data[:-1], []), (data[-1:], [200]):
         channel.dataReceived(part)
@@ -71,7 +71,7 @@ def test_write_is_not_served_before_the_last_byte_of_its_body():
 
 
 def test_long_write_is_not_queued_again_after_it_has_been_parsed():
-    node = Node()
+    node = SmallNode()
     channel, transport = node.connection
     body = json.dumps({f"{it:04}": "v" * 100 for it in range(1000)})
     assert len(body) > DEFAULT_TUNING.large_body_bytes

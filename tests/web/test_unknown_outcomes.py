@@ -8,22 +8,24 @@ import pytest
 
 from hraftd.interfaces import ClientRequest
 from tests.project.pages import PAGES, text_of
-from tests.web.test_any_node import Cluster
+from tests.tools.site_cluster import SiteCluster
 
 pytestmark = pytest.mark.medium
 
 IDEMPOTENT = {"Idempotency-Key": "first"}
 
 
-def write(cluster: Cluster, node: str, value: bytes, headers: dict[str, str]) -> int:
+def write(
+    cluster: SiteCluster, node: str, value: bytes, headers: dict[str, str]
+) -> int:
     return cluster.ask(node, "PUT", "/key/k?forward", value, headers).code
 
 
-def read(cluster: Cluster) -> str:
+def read(cluster: SiteCluster) -> str:
     return cluster.ask("a", "GET", "/key/k?level=linearizable").json["k"]
 
 
-def delay_write(cluster: Cluster, headers: dict[str, str]) -> None:
+def delay_write(cluster: SiteCluster, headers: dict[str, str]) -> None:
     """Get a 504 for a forwarded write, which stays in transit to the leader."""
     group = cluster.group
     group.holds = lambda message: isinstance(message.request, ClientRequest)
@@ -32,7 +34,7 @@ def delay_write(cluster: Cluster, headers: dict[str, str]) -> None:
     assert len(group.waiting) == 1
 
 
-def deliver_delayed_write(cluster: Cluster) -> None:
+def deliver_delayed_write(cluster: SiteCluster) -> None:
     """Let the leader receive the write, and wait until it has the outcome."""
     leader, outcomes = cluster.group.leader(), []
     serve = leader.serve
@@ -47,17 +49,17 @@ def deliver_delayed_write(cluster: Cluster) -> None:
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    cluster = Cluster()
+def cluster() -> SiteCluster:
+    cluster = SiteCluster()
     assert write(cluster, "a", b"old", {}) == 200
     return cluster
 
 
-def if_unchanged(cluster: Cluster) -> dict[str, str]:
+def if_unchanged(cluster: SiteCluster) -> dict[str, str]:
     return {"If-Match": f'"{cluster.group.stores["a"].get("k").index}"'}
 
 
-def test_write_can_take_effect_after_a_linearizable_read(cluster: Cluster) -> None:
+def test_write_can_take_effect_after_a_linearizable_read(cluster: SiteCluster) -> None:
     """So no page of the manual may recommend a read."""
     delay_write(cluster, {})
     assert read(cluster) == "old"
@@ -70,14 +72,14 @@ def test_write_can_take_effect_after_a_linearizable_read(cluster: Cluster) -> No
     assert "A read does not settle it" in text_of("docs/reference/errors.rst")
 
 
-def test_plain_write_can_overwrite_a_later_write(cluster: Cluster) -> None:
+def test_plain_write_can_overwrite_a_later_write(cluster: SiteCluster) -> None:
     delay_write(cluster, {})
     assert write(cluster, "a", b"later", {}) == 200
     deliver_delayed_write(cluster)
     assert read(cluster) == "new"
 
 
-def test_retry_with_the_idempotency_key_settles_the_write(cluster: Cluster) -> None:
+def test_retry_with_the_idempotency_key_settles_the_write(cluster: SiteCluster) -> None:
     delay_write(cluster, IDEMPOTENT)
     assert write(cluster, "c", b"new", IDEMPOTENT) == 200
     assert write(cluster, "a", b"later", {}) == 200
@@ -86,7 +88,7 @@ def test_retry_with_the_idempotency_key_settles_the_write(cluster: Cluster) -> N
 
 
 def test_412_for_a_retry_is_final_even_if_the_condition_holds_later(
-    cluster: Cluster,
+    cluster: SiteCluster,
 ) -> None:
     headers = IDEMPOTENT | {"If-None-Match": "*"}
     delay_write(cluster, headers)
@@ -96,14 +98,16 @@ def test_412_for_a_retry_is_final_even_if_the_condition_holds_later(
     assert cluster.found("k") == {404}
 
 
-def test_other_error_for_a_retry_does_not_settle_the_write(cluster: Cluster) -> None:
+def test_other_error_for_a_retry_does_not_settle_the_write(
+    cluster: SiteCluster,
+) -> None:
     delay_write(cluster, IDEMPOTENT)
     assert cluster.ask("c", "PUT", "/key/k", b"new", IDEMPOTENT).code == 421
     deliver_delayed_write(cluster)
     assert read(cluster) == "new"
 
 
-def test_repeating_a_write_with_if_match_settles_it(cluster: Cluster) -> None:
+def test_repeating_a_write_with_if_match_settles_it(cluster: SiteCluster) -> None:
     """The first attempt fails even if the key gets its former value back."""
     headers = if_unchanged(cluster)
     delay_write(cluster, headers)
@@ -114,7 +118,7 @@ def test_repeating_a_write_with_if_match_settles_it(cluster: Cluster) -> None:
 
 
 def test_if_none_match_blocks_the_write_only_while_the_key_exists(
-    cluster: Cluster,
+    cluster: SiteCluster,
 ) -> None:
     headers = {"If-None-Match": "*"}
     delay_write(cluster, headers)

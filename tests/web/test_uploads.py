@@ -12,7 +12,7 @@ from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration
 from hraftd.web.site import HttpSite
 from tests.web import LEADER, ME, OTHER, Answer, OneNode, ScriptedServer, received
-from tests.web.test_all_responses import ask, exchange
+from tests.web.exchanges import ask, exchange
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import gc
-import json
 from typing import TYPE_CHECKING
 from weakref import ref
 
 import pytest
-from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -20,55 +18,14 @@ from hraftd.kv.commands import Set, Timestamped
 from hraftd.raft.configuration import Configuration
 from hraftd.web.site import HttpSite
 from hraftd.web.watching.watcher import ALIVE_SECONDS, STALLED_TIMES
+from tests.tools.site_cluster import SiteCluster
 from tests.tools.timers import assert_quiet
 from tests.web import LEADER, OTHER, OneNode, ScriptedServer
 from tests.web.streams import Event, Stream
-from tests.web.test_any_node import Cluster
-from tests.web.test_keys import OneNodeTestCase
+from tests.web.watched import Watched
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-
-class Watched(OneNodeTestCase):
-    def setUp(self) -> None:
-        super().setUp()
-        self.history = self.node.store.history
-        self.watchers = self.node.site._watchers
-
-    def watch(self, path: str = "/watch", *headers: str, method: str = "GET") -> Stream:
-        stream = Stream(self.node.site, path, *headers, method=method)
-        self.settle()
-        return stream
-
-    def settle(self, seconds: float = 0.0) -> None:
-        self.clock.advance(seconds)
-        for _ in range(20):
-            self.clock.advance(0)
-
-    def put(self, **pairs: str) -> int:
-        index = self.set(**pairs).json["index"]
-        self.settle()
-        return index
-
-    def transact(self, *operations: dict[str, str]) -> int:
-        """Apply operations in a single entry, and return its index."""
-        body = json.dumps({"then": operations}).encode()
-        answer = self.ask("POST", "/txn", body)
-        assert answer.code == 200
-        self.settle()
-        return answer.json["index"]
-
-    def dropped(self) -> dict[str, float]:
-        """Return the number of dropped watchers by reason, from the metrics."""
-        pending = self.browser.start("GET", "/metrics")
-        text = self.successResultOf(pending).body.decode()
-        return {
-            sample.labels["reason"]: sample.value
-            for family in text_string_to_metric_families(text)
-            for sample in family.samples
-            if sample.name == "hraftd_watchers_dropped_total"
-        }
 
 
 class EventTests(Watched):
@@ -582,7 +539,7 @@ class NoMemberTests(SynchronousTestCase):
 
 class CutOffTests(SynchronousTestCase):
     def setUp(self) -> None:
-        cluster = Cluster()
+        cluster = SiteCluster()
         self.group, self.clock = cluster.group, cluster.group.clock
         self.site = cluster.network.sites["c:11000"]
 
@@ -629,7 +586,7 @@ class CutOffTests(SynchronousTestCase):
 
     @pytest.mark.medium
     def test_etcd_watch_is_refused_on_an_isolated_node(self) -> None:
-        cluster = Cluster()
+        cluster = SiteCluster()
         cluster.group.cut("c")
         cluster.group.clock.advance(CUT_OFF_SECONDS + 2)
         body = b'{"create_request": {"key": "YQ=="}}'
@@ -640,7 +597,7 @@ class CutOffTests(SynchronousTestCase):
 
 class ClusterTests(SynchronousTestCase):
     def setUp(self) -> None:
-        self.cluster = Cluster()
+        self.cluster = SiteCluster()
         self.group = self.cluster.group
 
     def watch(self, name: str, path: str = "/watch", *headers: str) -> Stream:

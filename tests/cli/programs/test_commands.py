@@ -12,26 +12,21 @@ import pytest
 from hraftd.client import NotAcquired
 from hraftd.client.blocking import Client
 from tests.cli import real
+from tests.cli.programs.waiting import waiters
 from tests.tools.ports import free_port
 from tests.tools.processes import Program, until
 
 from . import Job, linux_only, posix_only, python
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
     from pathlib import Path
 
-    from tests.tools.nodes import Processes
+    from tests.cli.programs.waiting import Hraftd
+    from tests.tools.nodes import ProcessCluster
 
-    Hraftd = Callable[..., real.Process]
 
 slow = pytest.mark.slow
-
-
-def waiters(client: Client, key: str) -> list[str]:
-    """Return the keys of the programs that wait for a lock."""
-    keys = [item.key for item in client.list().items]
-    return [other for other in keys if key in other and other != key]
 
 
 @pytest.mark.medium
@@ -269,7 +264,7 @@ def test_run_restarts_the_command_only_if_the_variables_change_and_are_valid(
 @slow
 @posix_only
 def test_run_forwards_sighup_and_survives_a_cluster_outage(
-    hraftd: Hraftd, processes: Processes, job: Job
+    hraftd: Hraftd, processes: ProcessCluster, job: Job
 ) -> None:
     node = processes.start("node0")
     with Client(node.http) as client:

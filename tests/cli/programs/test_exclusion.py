@@ -17,19 +17,18 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.client.blocking import Client
+from tests.cli.programs.waiting import waiters
 from tests.tools.nodes import leader_among
 from tests.tools.processes import until
 
 from . import Job, linux_only
-from .test_commands import waiters
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from tests.cli.programs.waiting import Hraftd
     from tests.cli.real import Process
-    from tests.tools.nodes import Processes
-
-    from .test_commands import Hraftd
+    from tests.tools.nodes import ProcessCluster
 
 pytestmark = [pytest.mark.slow, linux_only]
 
@@ -163,7 +162,7 @@ def test_jobs_do_not_overlap_if_lock_holder_is_partitioned_and_its_guard_is_paus
 
 
 def test_holder_keeps_the_lock_when_the_leader_is_killed(
-    contest: Contest, processes: Processes, job: Job, key: str
+    contest: Contest, processes: ProcessCluster, job: Job, key: str
 ) -> None:
     """The holder keeps the lock through the election, beyond its first deadline."""
     nodes = processes.cluster(3)

@@ -11,7 +11,7 @@ from hraftd.cli.arguments.parsing import read_options
 from hraftd.cli.exit_codes import NOT_ACQUIRED, USAGE, CommandError
 from hraftd.cli.output import Screen
 from hraftd.cli.programs.lock import run_locked
-from tests.client.test_locks import RealWorld, take
+from tests.client.real_world import RealWorld, take
 
 
 @pytest.fixture

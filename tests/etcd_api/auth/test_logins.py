@@ -24,7 +24,7 @@ from hraftd.web.access.etcd_users import UserDirectory
 from hraftd.web.access.login_throttle import FIRST, PAUSE_SECONDS, USERS_PER_ADDRESS
 from tests.etcd_api import b64
 from tests.etcd_api.auth import SUFFIX, EtcdNode
-from tests.etcd_api.auth.test_staying_closed import backup_of
+from tests.etcd_api.auth.backups import backup_of
 from tests.etcd_api.grpc import Client, framed, message
 from tests.tools.grpc_codes import Code
 from tests.web import received

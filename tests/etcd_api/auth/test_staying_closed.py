@@ -8,26 +8,15 @@ from hraftd.kv.accounts import Accounts
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import SetAccounts
 from hraftd.kv.store import KeyValueStore
-from tests.etcd_api import b64, kv
-from tests.etcd_api.auth import SUFFIX, EtcdNode
+from tests.etcd_api import b64
+from tests.etcd_api.auth import EtcdNode
+from tests.etcd_api.auth.backups import ROOT, backup_of
 from tests.web import received
 from tests.web.secure import Connection, request
-
-ROOT = "root:root" + SUFFIX
 
 
 def is_closed(node: EtcdNode) -> bool:
     return node.call(None, "kv/range", key=b64("k")).code != 200
-
-
-def backup_of(node: EtcdNode) -> bytes:
-    node.call(node.root, "kv/put", **kv("k", "in the backup"))
-    body, data = b"", node.open("GET /backup", user=ROOT).transport.value()
-    data = data.partition(b"\r\n\r\n")[2]
-    while size := int(data[: data.index(b"\r\n")], 16):
-        data = data.partition(b"\r\n")[2]
-        body, data = body + data[:size], data[size + 2 :]
-    return body
 
 
 def restore(node: EtcdNode, backup: bytes, user: str | None = ROOT):

@@ -206,3 +206,10 @@ class WithClient(SynchronousTestCase):
         """Check that no call holds any of the node's memory."""
         assert (self.site.arriving_bytes, self.site.output_budget.used) == (0, 0)
         assert len(self.site._watchers) == 0
+
+
+LOCK, ELECTION = "/v3lockpb.Lock", "/v3electionpb.Election"
+
+
+def create(key, *more):
+    return framed(message((1, message((1, key), *more))))

@@ -6,12 +6,19 @@ from random import Random
 
 import pytest
 
-from tests.etcd_api.grpc import Client, WithClient, framed, message, parse
+from tests.etcd_api.grpc import (
+    ELECTION,
+    LOCK,
+    Client,
+    WithClient,
+    framed,
+    message,
+    parse,
+)
 from tests.tools.grpc_codes import Code
 from tests.tools.seeds import SEED
 from tests.web.secure import SECRET, SecureNodes
 
-LOCK, ELECTION = "/v3lockpb.Lock", "/v3electionpb.Election"
 HEALTH = "/grpc.health.v1.Health/Check"
 
 #: The field that follows the header in these responses, and the value of a pair.

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from hraftd.server.monitoring.replica_checks import OUTVOTED
-from tests.etcd_api.grpc import WithClient, message, parse
-from tests.etcd_api.grpc.test_locks import LOCK
-from tests.etcd_api.grpc.test_watching import create
+from tests.etcd_api.grpc import LOCK, WithClient, create, message, parse
 from tests.tools.grpc_codes import Code
 
 REFUSED = Code.UNAVAILABLE, OUTVOTED

@@ -18,20 +18,13 @@ from twisted.logger import capturedLogs, formatEvent
 from hraftd.node.etcd.etcd_ports import EtcdPorts
 from hraftd.security.diagnosis import try_handshake
 from hraftd.security.own_certificates import OwnCertificates
-from tests.cli.test_etcd_flags import (
-    ECDSA_SUITE,
-    PEER_TLS,
-    RSA_SUITE,
-    TLS,
-    settings_for,
-)
+from tests.cli.etcd_options import ECDSA_SUITE, RSA_SUITE, TLS, settings_for
+from tests.node.etcd.certificates import CA, PEERS, warnings_at_start, write
 from tests.security.authority import SERVER, Authority, pem_of
 
 pytestmark = pytest.mark.medium
 
-PEERS = f"{PEER_TLS} --peer-trusted-ca-file ca"
 CLIENTS = f"{TLS} --trusted-ca-file ca"
-CA = Authority("ca")
 ENCIPHERMENT = x509.KeyUsage(*(bit in (2, 3) for bit in range(9)))
 
 
@@ -46,19 +39,6 @@ def issue(name: str, *extensions: x509.ExtensionType) -> bytes:
     for extension in extensions:
         draft = draft.add_extension(extension, critical=False)
     return CA._sign(draft) + pem_of(key)
-
-
-def write(pem: bytes, trusted: bytes = CA.pem) -> None:
-    certificate, end, key = pem.rpartition(b"-----END CERTIFICATE-----\n")
-    for name, content in (("c", certificate + end), ("k", key), ("ca", trusted)):
-        Path(name).write_bytes(content)
-
-
-def warnings_at_start(line: str) -> str:
-    settings = settings_for(line).etcd
-    with capturedLogs() as events:
-        EtcdPorts(settings, Clock())
-    return "\n".join(map(formatEvent, events))
 
 
 @pytest.mark.parametrize(

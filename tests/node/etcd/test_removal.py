@@ -6,7 +6,7 @@ import pytest
 
 from hraftd.gateway.etcd.roster import numeric_id
 from hraftd.raft.configuration import MembershipConflict, Server
-from tests.node.joining.test_founders import PATIENCE, Cluster, cluster, host_of
+from tests.tools.virtual_cluster import PATIENCE, VirtualCluster, cluster, host_of
 
 __all__ = ["cluster"]
 
@@ -14,18 +14,18 @@ pytestmark = pytest.mark.medium
 
 
 @pytest.fixture(autouse=True)
-def _led_by_a(cluster: Cluster) -> None:
+def _led_by_a(cluster: VirtualCluster) -> None:
     cluster.start("abc")
     cluster.until_published()
     cluster.ask("a", lambda client: client.transfer("a"))
     cluster.write("a", "k")
 
 
-def remove(cluster: Cluster, name: str, at: str = "a") -> None:
+def remove(cluster: VirtualCluster, name: str, at: str = "a") -> None:
     cluster.change_members(at, "remove", ID=numeric_id(name))
 
 
-def add_c(cluster: Cluster, **more: object) -> None:
+def add_c(cluster: VirtualCluster, **more: object) -> None:
     cluster.change_members("a", "add", peerURLs=[f"http://{host_of('c')}:2380"], **more)
 
 
@@ -34,27 +34,29 @@ def links_of(name: str) -> list[tuple[str, str]]:
     return links + [(to, source) for source, to in links]
 
 
-def cut_off(cluster: Cluster, name: str) -> None:
+def cut_off(cluster: VirtualCluster, name: str) -> None:
     for link in links_of(name):
         cluster.network.block(link)
 
 
-def reconnect(cluster: Cluster, name: str) -> None:
+def reconnect(cluster: VirtualCluster, name: str) -> None:
     for link in links_of(name):
         cluster.network.unblock(link)
 
 
-def until_removal_is_appended(cluster: Cluster, name: str, at: str) -> None:
+def until_removal_is_appended(cluster: VirtualCluster, name: str, at: str) -> None:
     server = cluster.nodes[at].server
     cluster.until(lambda: server.configuration.get(name) is None, 1e-5)
 
 
-def begin_removal(cluster: Cluster, name: str) -> None:
+def begin_removal(cluster: VirtualCluster, name: str) -> None:
     cluster.send_change("a", "remove", ID=numeric_id(name))
 
 
 @pytest.mark.parametrize(("name", "at"), ["ca", "cb", "cc", "aa", "ab"])
-def test_running_member_exits_at_once(cluster: Cluster, name: str, at: str) -> None:
+def test_running_member_exits_at_once(
+    cluster: VirtualCluster, name: str, at: str
+) -> None:
     remove(cluster, name, at)
     cluster.wait(1)
     assert cluster.exited == [name]
@@ -63,7 +65,9 @@ def test_running_member_exits_at_once(cluster: Cluster, name: str, at: str) -> N
 
 
 @pytest.mark.parametrize("name", "ac")
-def test_removed_member_takes_no_more_clients(cluster: Cluster, name: str) -> None:
+def test_removed_member_takes_no_more_clients(
+    cluster: VirtualCluster, name: str
+) -> None:
     begin_removal(cluster, name)
     cluster.until(lambda: cluster.exited)
     replies = cluster.send_change(name, "list")
@@ -71,7 +75,7 @@ def test_removed_member_takes_no_more_clients(cluster: Cluster, name: str) -> No
     assert "refused" in replies[0].getErrorMessage()
 
 
-def test_member_that_was_down_exits_at_each_start(cluster: Cluster) -> None:
+def test_member_that_was_down_exits_at_each_start(cluster: VirtualCluster) -> None:
     cluster.kill("c")
     remove(cluster, "c")
     cluster.wait(PATIENCE)
@@ -83,7 +87,7 @@ def test_member_that_was_down_exits_at_each_start(cluster: Cluster) -> None:
     cluster.until(lambda: cluster.exited == ["c", "c"])
 
 
-def test_member_that_has_exited_exits_again(cluster: Cluster) -> None:
+def test_member_that_has_exited_exits_again(cluster: VirtualCluster) -> None:
     remove(cluster, "c")
     cluster.until(lambda: cluster.exited)
     cluster.kill("c")
@@ -92,7 +96,9 @@ def test_member_that_has_exited_exits_again(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("has_entry", [False, True])
-def test_member_that_was_cut_off_exits(cluster: Cluster, has_entry: bool) -> None:
+def test_member_that_was_cut_off_exits(
+    cluster: VirtualCluster, has_entry: bool
+) -> None:
     begin_removal(cluster, "c")
     if has_entry:
         until_removal_is_appended(cluster, "c", at="c")
@@ -103,7 +109,7 @@ def test_member_that_was_cut_off_exits(cluster: Cluster, has_entry: bool) -> Non
     cluster.until(lambda: cluster.exited == ["c"])
 
 
-def test_removal_that_is_never_committed(cluster: Cluster) -> None:
+def test_removal_that_is_never_committed(cluster: VirtualCluster) -> None:
     # A leader that finds no successor appends its own removal.
     cluster.nodes["a"].server._driver.changes.before_leaving = None
     begin_removal(cluster, "a")
@@ -117,7 +123,9 @@ def test_removal_that_is_never_committed(cluster: Cluster) -> None:
     assert not cluster.exited
 
 
-def test_leader_does_not_confirm_an_uncommitted_removal(cluster: Cluster) -> None:
+def test_leader_does_not_confirm_an_uncommitted_removal(
+    cluster: VirtualCluster,
+) -> None:
     begin_removal(cluster, "c")
     until_removal_is_appended(cluster, "c", at="a")
     cut_off(cluster, "b")
@@ -128,7 +136,7 @@ def test_leader_does_not_confirm_an_uncommitted_removal(cluster: Cluster) -> Non
 
 @pytest.mark.parametrize("absence", ["wiped", "stopped", "cut off"])
 def test_member_that_is_added_again_replays_its_removal(
-    cluster: Cluster, absence: str
+    cluster: VirtualCluster, absence: str
 ) -> None:
     cut_off(cluster, "c")
     remove(cluster, "c")
@@ -155,7 +163,7 @@ def test_member_that_is_added_again_replays_its_removal(
     assert not cluster.exited
 
 
-def test_new_node_waits_until_it_is_added(cluster: Cluster) -> None:
+def test_new_node_waits_until_it_is_added(cluster: VirtualCluster) -> None:
     cluster.wipe("c")
     remove(cluster, "c")
     cluster.start("c", initial_cluster_state="existing")
@@ -165,7 +173,9 @@ def test_new_node_waits_until_it_is_added(cluster: Cluster) -> None:
     assert not cluster.exited
 
 
-def test_member_that_a_restart_would_add_again_keeps_running(cluster: Cluster) -> None:
+def test_member_that_a_restart_would_add_again_keeps_running(
+    cluster: VirtualCluster,
+) -> None:
     cluster.ask("a", lambda client: client.remove("c"))
     cluster.wait(PATIENCE)
     assert not cluster.nodes["c"].server.health.is_member

@@ -17,9 +17,9 @@ from hraftd.node.listening import CannotStart
 from hraftd.node.secure_setup import weaknesses
 from hraftd.security.diagnosis import try_handshake
 from hraftd.security.own_certificates import OwnCertificates
-from tests.cli.test_etcd_flags import PEER_TLS, TLS, settings_for, warnings_for
-from tests.node.etcd.test_etcd_certificates import CA, PEERS, warnings_at_start, write
-from tests.node.test_history_start import Nodes
+from tests.cli.etcd_options import PEER_TLS, TLS, settings_for, warnings_for
+from tests.node.etcd.certificates import CA, PEERS, warnings_at_start, write
+from tests.tools.virtual_cluster import VirtualCluster
 
 pytestmark = pytest.mark.medium
 
@@ -133,7 +133,7 @@ def test_peer_that_has_moved_needs_no_new_certificate() -> None:
 def test_status_has_the_warnings_about_certificates(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes = Nodes(tmp_path, "a")
+    nodes = VirtualCluster(tmp_path, "a")
     nodes.boot()
     monkeypatch.setattr(EtcdPorts, "weaknesses", lambda _: ["it expires"])
     assert "it expires" in nodes.succeed("GET /status").content["weaknesses"]

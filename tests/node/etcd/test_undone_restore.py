@@ -11,7 +11,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.kv.store import KeyValueStore
 from tests.etcd_api.etcd_files import database, key_value, log, position, restore
-from tests.node.joining.test_founders import Cluster, host_of
+from tests.tools.virtual_cluster import VirtualCluster, host_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.medium
 MEMBERS = {name: f"http://{host_of(name)}:2380" for name in "abc"}
 
 
-def start_restored(cluster: Cluster, names: str, **flags: str) -> None:
+def start_restored(cluster: VirtualCluster, names: str, **flags: str) -> None:
     for name in names:
         shutil.rmtree(cluster.directory / name, ignore_errors=True)
         data = database(key={position(5): key_value(b"k", 5)})
@@ -33,7 +33,7 @@ def start_restored(cluster: Cluster, names: str, **flags: str) -> None:
 def test_only_a_restore_that_is_undone_is_reported(
     tmp_path: Path, snapshot_count: str
 ) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = VirtualCluster(tmp_path)
     cluster.flags["snapshot-count"] = snapshot_count
     with capturedLogs() as events:
 
@@ -69,7 +69,7 @@ def test_only_a_restore_that_is_undone_is_reported(
 def test_member_that_merely_missed_the_first_writes_reports_nothing(
     tmp_path: Path,
 ) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = VirtualCluster(tmp_path)
     start_restored(cluster, "c")
     cluster.kill("c")
     start_restored(cluster, "ab")
@@ -85,7 +85,7 @@ def test_member_that_merely_missed_the_first_writes_reports_nothing(
 def test_leftover_minority_blocks_a_restore_until_that_is_repeated(
     tmp_path: Path,
 ) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = VirtualCluster(tmp_path)
     start_restored(cluster, "abc")
     cluster.until_published()
     cluster.write("c", "etcd/key/later")

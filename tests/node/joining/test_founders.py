@@ -6,195 +6,37 @@ Real nodes with etcd's flags run on the simulator's network, in virtual time.
 
 from __future__ import annotations
 
-import json
-import shutil
-from random import Random
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from attrs import evolve
-from twisted.internet.defer import Deferred
-from twisted.internet.protocol import Factory, Protocol
 from twisted.logger import capturedLogs, formatEvent
-from twisted.python.failure import Failure
 
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.client import Client, HraftdError
-from hraftd.client.messages.request import Request, RequestKind
-from hraftd.client.transport.connections import new_agent
 from hraftd.common.releases import PeerVersion
 from hraftd.gateway.etcd.roster import numeric_id
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.node.joining.survey import Survey
-from hraftd.node.node import Node
-from hraftd.node.system import System
 from hraftd.raft.configuration import Suffrage
 from hraftd.server.requests.refusals import Refusal
-from hraftd.simulator.whole.system.disk import SimulatedStorage
-from hraftd.simulator.whole.system.network import Network
-from hraftd.simulator.whole.system.reactor import SimulatedReactor
-from hraftd.testbed.clock import World
+from tests.tools.virtual_cluster import PATIENCE, VirtualCluster, cluster, host_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
     from pathlib import Path
 
-    from hraftd.node.settings import Settings
+
+__all__ = ["cluster"]
 
 pytestmark = pytest.mark.medium
-
-#: Enough seconds for two grace periods and an election.
-PATIENCE = 40
-
-
-def host_of(name: str) -> str:
-    return f"10.0.0.{ord(name)}"
-
-
-class Cluster:
-    """Starts, kills and wipes nodes, and uses them through a client."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory, self.names = directory, "abc"
-        self.flags: dict[str, str] = {}
-        self.rng, self.world = Random(0), World()
-        self.network = Network(self.world, self.rng)
-        self.nodes: dict[str, Node] = {}
-        #: The nodes that have concluded that they were removed, and would exit.
-        self.exited: list[str] = []
-        self._parts: dict[str, tuple[SimulatedReactor, SimulatedStorage]] = {}
-        self._user: Any = SimulatedReactor(self.network, "user", "10.0.1.1")
-
-    def start(self, names: str, **more: str) -> None:
-        for name in names:
-            self._start(name, {key.replace("_", "-"): it for key, it in more.items()})
-
-    def _start(self, name: str, more: dict[str, str]) -> None:
-        peers = (f"{it}=http://{host_of(it)}:2380" for it in self.names)
-        flags = {
-            "name": name,
-            "data-dir": str(self.directory / name),
-            "listen-client-urls": f"http://{host_of(name)}:2379",
-            "listen-peer-urls": f"http://{host_of(name)}:2380",
-            "initial-cluster": ",".join(peers),
-        }
-        options = EtcdOptions(flags | self.flags | more)
-        options.parseOptions([])
-        assert options.settings is not None
-        reactor = SimulatedReactor(self.network, name, host_of(name))
-
-        def new_storage(path: Path, node_id: str, *_: object, **__: object) -> Any:
-            self._parts[name] = reactor, SimulatedStorage(path, node_id, reactor)
-            return self._parts[name][1]
-
-        system = System(rng=self.rng, new_storage=new_storage)
-        self._run(options.settings, reactor, system)
-
-    def _run(self, settings: Settings, reactor: Any, system: System) -> None:
-        # A node's name in the cluster may differ from that of its machine.
-        name = reactor.program.process.name
-        node = self.nodes[name] = Node(settings, reactor, pytest.fail, system)
-        node.on_removed = lambda: self.exited.append(name)
-        with reactor.program.running():
-            node.startService()
-
-    def kill(self, names: str) -> None:
-        for name in names:
-            reactor, storage = self._parts.pop(name)
-            reactor.program.kill()
-            storage.crash()
-            # If it were collected, its coroutines would run once more.
-            _KILLED.append(self.nodes.pop(name))
-
-    def freeze(self, name: str) -> None:
-        """Replace a node with a process that accepts connections and never responds."""
-        self.kill(name)
-        reactor = SimulatedReactor(self.network, name, host_of(name))
-        self.frozen = reactor.program
-        with self.frozen.running():
-            reactor.listenTCP(2380, Factory.forProtocol(Protocol))
-
-    def wipe(self, name: str) -> None:
-        self.kill(name)
-        shutil.rmtree(self.directory / name)
-
-    def wait(self, seconds: float) -> None:
-        self.world.run_until(self.world.now + seconds)
-
-    def until(self, condition: Callable[[], object], step: float = 0.05) -> None:
-        deadline = self.world.now + 2 * PATIENCE
-        while not condition():
-            assert self.world.now < deadline
-            self.wait(step)
-
-    def send(
-        self, name: str, request: Callable[[Client], Any], timeout: float = PATIENCE
-    ) -> list[Any]:
-        """Send a request to a node; return a list that will receive the outcome."""
-        outcomes: list[Any] = []
-        with self._user.program.running():
-            address = f"{host_of(name)}:2379"
-            client = Client(address, reactor=self._user, timeout=timeout, rng=self.rng)
-            Deferred.fromCoroutine(_awaited(request(client))).addBoth(outcomes.append)
-        return outcomes
-
-    def ask(self, name: str, request: Callable[[Client], Any], *timeout: float) -> Any:
-        outcomes = self.send(name, request, *timeout)
-        self.until(lambda: outcomes)
-        if isinstance(outcomes[0], Failure):
-            outcomes[0].raiseException()
-        return outcomes[0]
-
-    def write(self, name: str, key: str, timeout: float = PATIENCE) -> None:
-        self.ask(name, lambda client: client.set(key, "v"), timeout)
-
-    def send_change(self, name: str, method: str, **fields: object) -> list[Any]:
-        path, body = f"/v3/cluster/member/{method}", json.dumps(fields).encode()
-        request = Request(RequestKind.CHANGE, "POST", path, body=body)
-        survey = Survey(self._user, new_agent(self._user))
-        address = f"{host_of(name)}:2379"
-        return self.send(name, lambda _: survey.send(address, request, 20))
-
-    def change_members(self, name: str, method: str, **fields: object) -> None:
-        replies = self.send_change(name, method, **fields)
-        self.until(lambda: replies)
-        assert replies[0].status == 200
-
-    def has(self, name: str, key: str) -> bool:
-        return bool(self.ask(name, lambda it: it.get(key, level="linearizable")))
-
-    def client_urls(self, name: str) -> dict[str, str]:
-        members = self.nodes[name].server.configuration.voters
-        return {member.id: member.http for member in members}
-
-    def until_published(self) -> None:
-        """Wait until all running nodes list each other as voters that have started."""
-        nodes = self.nodes
-        self.until(
-            lambda: all(self.client_urls(x).get(y) for x in nodes for y in nodes)
-        )
-
-
-_KILLED: list[Node] = []
-
-
-async def _awaited(call: Any) -> Any:
-    return await call
-
-
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path)
-    yield cluster
-    cluster.kill("".join(cluster.nodes))
 
 
 @pytest.mark.parametrize(
     ("first", "stopped", "later"), [("ab", 1, "c"), ("bc", 0, "a")]
 )
 def test_late_member_completes_a_majority(
-    cluster: Cluster, first: str, later: str, stopped: int
+    cluster: VirtualCluster, first: str, later: str, stopped: int
 ) -> None:
     cluster.start(first)
     cluster.write(first[0], "k")
@@ -207,14 +49,14 @@ def test_late_member_completes_a_majority(
     cluster.write(later, "more")
 
 
-def test_first_start_refuses_no_peer(cluster: Cluster) -> None:
+def test_first_start_refuses_no_peer(cluster: VirtualCluster) -> None:
     with capturedLogs() as events:
         cluster.start("abc")
         cluster.until_published()
     assert not [it for it in map(formatEvent, events) if "asked to join" in it]
 
 
-def test_promotion_beside_a_dead_voter_is_refused(cluster: Cluster) -> None:
+def test_promotion_beside_a_dead_voter_is_refused(cluster: VirtualCluster) -> None:
     cluster.start("abc")
     cluster.until_published()
     cluster.ask("a", lambda client: client.transfer("a"))
@@ -239,7 +81,9 @@ def test_promotion_beside_a_dead_voter_is_refused(cluster: Cluster) -> None:
     assert list(cluster.client_urls("a")) == ["a", "b", "d"]
 
 
-def test_removed_member_does_not_pass_for_its_replacement(cluster: Cluster) -> None:
+def test_removed_member_does_not_pass_for_its_replacement(
+    cluster: VirtualCluster,
+) -> None:
     cluster.start("abc")
     cluster.until_published()
     cluster.kill("c")
@@ -264,7 +108,7 @@ def test_removed_member_does_not_pass_for_its_replacement(cluster: Cluster) -> N
     "flags", [{"initial_cluster_state": "existing"}, {"initial_cluster_token": "odd"}]
 )
 def test_place_is_kept_for_a_new_node_with_the_same_token(
-    cluster: Cluster, flags: dict[str, str]
+    cluster: VirtualCluster, flags: dict[str, str]
 ) -> None:
     cluster.start("ab")
     cluster.write("a", "k")
@@ -277,7 +121,7 @@ def test_place_is_kept_for_a_new_node_with_the_same_token(
     cluster.write("a", "more")
 
 
-def test_wiped_member_waits_for_those_that_may_know_it(cluster: Cluster) -> None:
+def test_wiped_member_waits_for_those_that_may_know_it(cluster: VirtualCluster) -> None:
     cluster.start("ab")
     cluster.until_published()
     cluster.kill("b")
@@ -296,7 +140,7 @@ def test_wiped_member_waits_for_those_that_may_know_it(cluster: Cluster) -> None
 
 @pytest.mark.parametrize("is_backlog_full", [False, True])
 def test_wiped_member_waits_for_a_frozen_member_without_a_limit(
-    cluster: Cluster, is_backlog_full: bool
+    cluster: VirtualCluster, is_backlog_full: bool
 ) -> None:
     cluster.start("ab")
     cluster.until_published()
@@ -319,7 +163,9 @@ def test_wiped_member_waits_for_a_frozen_member_without_a_limit(
     assert cluster.has("b", "k")
 
 
-def test_no_cluster_forms_until_a_node_that_hangs_is_stopped(cluster: Cluster) -> None:
+def test_no_cluster_forms_until_a_node_that_hangs_is_stopped(
+    cluster: VirtualCluster,
+) -> None:
     cluster.start("a", initial_cluster=f"a=http://{host_of('a')}:2380")
     cluster.write("a", "k")
     cluster.freeze("a")
@@ -335,7 +181,9 @@ def test_no_cluster_forms_until_a_node_that_hangs_is_stopped(cluster: Cluster) -
     cluster.write("b", "more")
 
 
-def test_no_write_depends_on_a_member_that_seems_unstarted(cluster: Cluster) -> None:
+def test_no_write_depends_on_a_member_that_seems_unstarted(
+    cluster: VirtualCluster,
+) -> None:
     cluster.start("ab")
     cluster.until_published()
     cluster.kill("b")
@@ -352,7 +200,7 @@ def test_no_write_depends_on_a_member_that_seems_unstarted(cluster: Cluster) -> 
 
 
 def test_node_with_another_name_than_in_the_founders_list_joins(
-    cluster: Cluster,
+    cluster: VirtualCluster,
 ) -> None:
     cluster.names = "ab"
     cluster.start("a")
@@ -363,7 +211,7 @@ def test_node_with_another_name_than_in_the_founders_list_joins(
 
 
 def test_members_join_one_by_one_if_one_cannot_take_a_place(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: VirtualCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("hraftd.web.site.CURRENT", PeerVersion(5, "0.8.0"))
     cluster.start("ab")
@@ -379,7 +227,7 @@ def test_impossible_list_is_refused(tmp_path: Path, entry: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["default", "b"])
-def test_stored_name_overrides_the_flag(cluster: Cluster, name: str) -> None:
+def test_stored_name_overrides_the_flag(cluster: VirtualCluster, name: str) -> None:
     cluster.start("abc")
     cluster.until_published()
     cluster.kill("ac")
@@ -389,7 +237,7 @@ def test_stored_name_overrides_the_flag(cluster: Cluster, name: str) -> None:
     cluster.write("a", "k")
 
 
-def test_members_may_share_a_client_url(cluster: Cluster) -> None:
+def test_members_may_share_a_client_url(cluster: VirtualCluster) -> None:
     shared = f"{host_of('c')}:2379"
     cluster.flags["advertise-client-urls"] = f"http://{shared}"
     cluster.start("abc")
@@ -405,7 +253,7 @@ def test_members_may_share_a_client_url(cluster: Cluster) -> None:
     assert refused.value.status == 421
 
 
-def test_members_may_advertise_a_loopback_client_url(cluster: Cluster) -> None:
+def test_members_may_advertise_a_loopback_client_url(cluster: VirtualCluster) -> None:
     cluster.flags["advertise-client-urls"] = "http://127.0.0.1:2379"
     cluster.start("abc")
     cluster.until_published()
@@ -413,7 +261,9 @@ def test_members_may_advertise_a_loopback_client_url(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_any_order_of_starts_kills_and_wipes(cluster: Cluster, seed: int) -> None:
+def test_any_order_of_starts_kills_and_wipes(
+    cluster: VirtualCluster, seed: int
+) -> None:
     """
     No write is lost, one cluster forms, and any majority with its data serves.
 

@@ -9,7 +9,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
-from attrs import define, evolve, field
+from attrs import define, evolve
 from twisted.internet._resolver import GAIResolver
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred
@@ -17,10 +17,8 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
-from twisted.web.iweb import IAgent
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Site
-from zope.interface import implementer
 
 from hraftd.errors import LeadershipLost, Stopped, UnreachableServer
 from hraftd.etcd_api.loading import load_etcd_api
@@ -40,9 +38,10 @@ from hraftd.raft.configuration import (
 from hraftd.raft.errors import ChangeInProgress, NotLeader, TransferInProgress
 from hraftd.server.identity.bootstrap import GRACE_SECONDS, LISTEN_SECONDS, node_of
 from hraftd.web.site import HttpSite
-from tests.security.test_directory import Reactor
+from tests.node.joining.strangers import Fixed, SilentAgent
 from tests.tools.network import Network
-from tests.tools.servers import Group
+from tests.tools.reactors import SynchronousReactor
+from tests.tools.servers import ServerGroup
 from tests.tools.servers import member as member_of_group
 from tests.web import LEADER, ME, OTHER, ScriptedServer
 
@@ -67,20 +66,6 @@ class Member:
     site: HttpSite
 
 
-class Fixed(Resource):
-    """A web server other than hraftd, which gives every request the same response."""
-
-    isLeaf = True
-
-    def __init__(self, code: int, body: bytes | None) -> None:
-        super().__init__()
-        self._code, self._body = code, body
-
-    def render(self, request: Request) -> bytes | int:
-        request.setResponseCode(self._code)
-        return NOT_DONE_YET if self._body is None else self._body
-
-
 class TruncatedResponse(Resource):
     """Starts a response, and then goes silent or disconnects."""
 
@@ -96,23 +81,6 @@ class TruncatedResponse(Resource):
         if self._breaks_off:
             request.loseConnection()
         return NOT_DONE_YET
-
-
-@implementer(IAgent)
-@define
-class SilentAgent:
-    """An agent that never gets a response, and counts the requests in flight."""
-
-    under_way: int = 0
-    asked: list[bytes] = field(factory=list)
-
-    def request(self, method: bytes, uri: bytes, *_: object, **__: object) -> Deferred:
-        def cancelled(_: object) -> None:
-            self.under_way -= 1
-
-        self.asked.append(uri)
-        self.under_way += 1
-        return Deferred(cancelled)
 
 
 async def as_typed(targets: Sequence[str]) -> Sequence[str]:
@@ -192,7 +160,7 @@ class BootstrapTests(SynchronousTestCase):
     """Nodes without data that are all started with the same options."""
 
     def setUp(self) -> None:
-        self.group = Group()
+        self.group = ServerGroup()
         self.network = Network(self.group.clock)
         self.joiners: dict[str, Joiner] = {}
 
@@ -1120,7 +1088,7 @@ def test_each_ip_address_of_a_host_name_becomes_a_join_target() -> None:
         kind = socket.AF_INET, socket.SOCK_STREAM, 0, ""
         return [(*kind, (address, port)) for address in ADDRESSES[host]]
 
-    reactor = Reactor()
+    reactor = SynchronousReactor()
     reactor.nameResolver = GAIResolver(reactor, getaddrinfo=look_up)
     targets = ["one:1", "gone:1", "localhost:1", "hraftd:1"]
     assert Deferred.fromCoroutine(resolve_targets(reactor, targets)).result == (

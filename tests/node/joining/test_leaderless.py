@@ -18,12 +18,11 @@ from hraftd.node.joining.leaderless import (
 )
 from hraftd.node.joining.survey import NodeStatus
 from hraftd.web.site import HttpSite
+from tests.node.joining.strangers import SilentAgent
 from tests.tools.network import Network
-from tests.tools.servers import Group
+from tests.tools.servers import ServerGroup
 from tests.tools.servers import member as member_of_group
 from tests.web import LEADER, ME, OTHER
-
-from .test_joining import SilentAgent
 
 MEMBERS = (ME, LEADER, OTHER)
 
@@ -88,7 +87,7 @@ class DiagnosisTests(SynchronousTestCase):
     """A three-node cluster in memory, with one node partitioned."""
 
     def setUp(self) -> None:
-        self.group = Group()
+        self.group = ServerGroup()
         self.network = Network(self.group.clock)
         a = self.group.first("a")
         self.a, self.b, self.c = a, self.group.join("b"), self.group.join("c")

@@ -14,8 +14,8 @@ from hraftd.node.joining.other_clusters import CHECK_SECONDS, OtherClusterCheck
 from hraftd.server.identity.bootstrap import LISTEN_SECONDS
 from hraftd.server.identity.other_clusters import find_other_clusters
 from hraftd.server.timers import TICK
-from tests.node.joining.test_joining import Fixed, SilentAgent
-from tests.web.test_any_node import Cluster
+from tests.node.joining.strangers import Fixed, SilentAgent
+from tests.tools.site_cluster import SiteCluster
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,7 +29,9 @@ def _no_dns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hraftd.node.joining.survey.resolve", resolve)
 
 
-def start_check(cluster: Cluster, *join: str, agent: Any = None) -> OtherClusterCheck:
+def start_check(
+    cluster: SiteCluster, *join: str, agent: Any = None
+) -> OtherClusterCheck:
     server, clock = cluster.group.servers["a"], cluster.group.clock
     agent = agent or cluster.network.agent
     check = OtherClusterCheck(server, join, clock, lambda: agent)
@@ -37,11 +39,11 @@ def start_check(cluster: Cluster, *join: str, agent: Any = None) -> OtherCluster
     return check
 
 
-def respond(cluster: Cluster, address: str, body: bytes) -> None:
+def respond(cluster: SiteCluster, address: str, body: bytes) -> None:
     cluster.network.sites[address] = Site(Fixed(200, body), timeout=None)
 
 
-def next_check(cluster: Cluster) -> None:
+def next_check(cluster: SiteCluster) -> None:
     cluster.network.settle(*[0.1] * round(10 * (CHECK_SECONDS + 1)))
 
 
@@ -79,7 +81,7 @@ def test_second_cluster_is_reported_until_it_is_gone(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(other_clusters, "REPEAT_SECONDS", 1.5 * CHECK_SECONDS)
-    cluster = Cluster()
+    cluster = SiteCluster()
     respond(cluster, "10.0.0.2:1", SECOND)
     respond(cluster, "proxy:1", b"<html>")
     start_check(cluster, "b:11000", "all:1", "proxy:1", "down:1")
@@ -107,7 +109,7 @@ def test_second_cluster_is_reported_until_it_is_gone(
 
 
 def test_second_cluster_at_the_address_of_a_member_is_found_without_join() -> None:
-    cluster = Cluster()
+    cluster = SiteCluster()
     cluster.group.kill("c")
     respond(cluster, "c:11000", SECOND)
     start_check(cluster)
@@ -120,7 +122,7 @@ def test_second_cluster_at_the_address_of_a_member_is_found_without_join() -> No
 
 def test_only_member_of_a_cluster_looks_for_a_second_cluster_too() -> None:
     """A node that was recovered alone is the most likely one to have a rival."""
-    cluster = Cluster()
+    cluster = SiteCluster()
     for name in "bc":
         assert cluster.ask("a", "DELETE", f"/nodes/{name}").code == 200
     respond(cluster, "x:1", SECOND)
@@ -142,7 +144,7 @@ def test_only_member_of_a_cluster_looks_for_a_second_cluster_too() -> None:
 def test_recovered_node_announces_itself_often_until_it_has_company(
     recovery: str, join: list[str], is_urgent: bool
 ) -> None:
-    cluster, heard = Cluster(), []
+    cluster, heard = SiteCluster(), []
     cluster.group.kill("c")
     cluster.group.servers["a"]._identity.cluster_id += recovery
 
@@ -167,7 +169,7 @@ def test_recovered_node_announces_itself_often_until_it_has_company(
 
 @pytest.mark.medium
 def test_node_that_was_removed_from_a_recovered_cluster_still_finds_another() -> None:
-    cluster = Cluster()
+    cluster = SiteCluster()
     assert cluster.ask("a", "DELETE", "/nodes/a").code == 200
     server = cluster.group.servers["a"]
     server._identity.cluster_id += RECOVERY
@@ -179,7 +181,7 @@ def test_node_that_was_removed_from_a_recovered_cluster_still_finds_another() ->
 
 @pytest.mark.medium
 def test_connected_members_are_not_asked_and_a_stop_cancels_the_check() -> None:
-    cluster, agent = Cluster(), SilentAgent()
+    cluster, agent = SiteCluster(), SilentAgent()
     check = start_check(cluster, "a:11000", "b:11000", "c:11000", "x:1", agent=agent)
     cluster.group.until(lambda: agent.asked)
     assert agent.asked == [b"http://x:1/status"]

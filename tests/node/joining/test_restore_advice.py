@@ -19,9 +19,9 @@ from hraftd.node.recovery_source import RunningMember, check_newest
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Position
 from hraftd.server.identity.comparison import Comparison
-from tests.node.joining.test_founders import Cluster
-from tests.server.test_comparison import FIRST
+from tests.server.replicas import FIRST
 from tests.tools.servers import member
+from tests.tools.virtual_cluster import VirtualCluster
 
 BACKUP = FIRST.write(Random(0))
 #: A log that went on after the backup, a copy that has led since, and one that has not.
@@ -117,7 +117,7 @@ def test_recovery_is_refused_if_it_could_lose_writes(own, other, refusal):
 
 @pytest.mark.medium
 def test_running_node_can_prove_what_it_was_recovered_from(tmp_path):
-    cluster = Cluster(tmp_path)
+    cluster = VirtualCluster(tmp_path)
     cluster.names = "a"
     cluster.start("a")
     cluster.write("a", "key")

@@ -18,7 +18,7 @@ from hraftd.node.logs.log_files import UnseekableFile
 from hraftd.node.logs.log_lines import StreamOutput
 from hraftd.node.logs.log_writer import LogLine, LogWriter
 from tests.faults.disks import SmallDisk, why_no_small_disk
-from tests.tools.nodes import Node
+from tests.tools.nodes import NodeProcess
 from tests.tools.processes import until
 
 if TYPE_CHECKING:
@@ -114,7 +114,9 @@ def test_lines_are_buffered_while_a_named_pipe_has_no_reader(tmp_path: Path) -> 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="needs /dev/stdout")
 def test_audit_log_can_share_stdout_with_the_main_log(tmp_path: Path) -> None:
-    node = Node(tmp_path, "node0", options=["--inmem", "--audit-log", "/dev/stdout"])
+    node = NodeProcess(
+        tmp_path, "node0", options=["--inmem", "--audit-log", "/dev/stdout"]
+    )
     try:
         until(node.start().leads, "it leads")
         node.set(a="1")

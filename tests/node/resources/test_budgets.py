@@ -12,7 +12,7 @@ from hraftd.node.resources.budgets import fit_to_memory
 from hraftd.node.resources.memory import MemoryLimit
 from hraftd.node.resources.quota_monitor import default_quota
 from hraftd.node.system import System
-from tests.node.test_node import SETTINGS, Reactor
+from tests.node.startup import SETTINGS, QueueingReactor
 
 MIB = 1 << 20
 
@@ -43,7 +43,7 @@ def test_large_node_keeps_the_documented_budgets() -> None:
 
 def test_node_applies_the_budgets_for_its_memory() -> None:
     system = System(memory_limit=lambda: MemoryLimit(512 * MIB, "the test"))
-    node = Node(SETTINGS, Reactor(), pytest.fail, system)
+    node = Node(SETTINGS, QueueingReactor(), pytest.fail, system)
     node.startService()
     try:
         assert node.gateway.tuning == fit_to_memory(DEFAULT_TUNING, 512 * MIB)

@@ -11,7 +11,9 @@ from twisted.internet.task import Clock
 
 from hraftd.node.resources.memory import MemoryLimit, memory_limit
 from hraftd.node.resources.quota_monitor import QuotaMonitor, default_quota
-from tests.node.test_node import SETTINGS, events  # noqa: F401
+from tests.node.startup import SETTINGS, events
+
+__all__ = ["events"]
 
 GIB = 1 << 30
 DEFAULT = 206 << 20
@@ -63,7 +65,7 @@ def test_default_follows_from_the_memory() -> None:
     assert default_quota(128 << 20) == 16 << 20
 
 
-def test_node_with_too_little_memory_warns_at_its_start(tmp_path, events) -> None:  # noqa: F811
+def test_node_with_too_little_memory_warns_at_its_start(tmp_path, events) -> None:
     start(tmp_path, 0, memory=384 << 20)
     assert not [event for event in events if "run out of memory" in event]
     start(tmp_path, 0, memory=383 << 20)
@@ -75,7 +77,7 @@ def test_default_holds_across_restarts_once_the_data_was_within_it(tmp_path) -> 
     assert start(tmp_path, 2 * DEFAULT)[0].limit() == DEFAULT
 
 
-def test_data_from_before_the_default_only_causes_a_warning(tmp_path, events) -> None:  # noqa: F811
+def test_data_from_before_the_default_only_causes_a_warning(tmp_path, events) -> None:
     for _ in range(2):
         monitor, store, _ = start(tmp_path, DEFAULT + 1)
         assert monitor.limit() == inf
@@ -111,7 +113,7 @@ def test_quota_that_the_user_sets_always_holds(tmp_path) -> None:
     assert (monitor.limit(), monitor.warnings()) == (inf, [])
 
 
-def test_quota_beyond_the_memory_holds_but_causes_warnings(events) -> None:  # noqa: F811
+def test_quota_beyond_the_memory_holds_but_causes_warnings(events) -> None:
     monitor, store, clock = start(None, DEFAULT, quota=8 * GIB)
     assert (monitor.limit(), monitor.warnings()) == (8 * GIB, [])
     assert events[-1].endswith(f"set --quota to {DEFAULT}")
@@ -123,7 +125,7 @@ def test_quota_beyond_the_memory_holds_but_causes_warnings(events) -> None:  # n
     assert not any("run out" in event for event in events)
 
 
-def test_log_warns_at_80_percent_and_when_full_without_flooding(events) -> None:  # noqa: F811
+def test_log_warns_at_80_percent_and_when_full_without_flooding(events) -> None:
     _, store, clock = start(None, 799, quota=1000)
     started = "the memory limit is 1.1 GB, from /memory.max; the quota is 1.0 kB"
     assert events == [started]

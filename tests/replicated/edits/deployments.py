@@ -10,7 +10,7 @@ from hraftd.replicated.classes import Application
 from tests.replicated.edits.editing import edit
 from tests.replicated.edits.judge import Judge, application, arguments, changes
 from tests.replicated.edits.programs import Program
-from tests.replicated.virtual import VirtualCluster
+from tests.replicated.virtual import VirtualMembers
 
 COMMANDS = "put", "fill", "pay"
 
@@ -34,7 +34,7 @@ class Deployment:
         self.old = load(self.program.source)
         self.edit, self.new = self.valid_edit(self.program)
         self.judge = Judge(self.old, self.new, self.program.types)
-        self.cluster = VirtualCluster(application(self.old), members, trailing=0)
+        self.cluster = VirtualMembers(application(self.old), members, trailing=0)
 
     def valid_edit(self, program):
         """Return an edit that leaves a class that can be replicated, and its module."""

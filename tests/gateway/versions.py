@@ -1,0 +1,27 @@
+"""A cluster whose members speak different versions."""
+
+from __future__ import annotations
+
+from hraftd.common.releases import PeerVersion
+from hraftd.gateway.client_requests import Gateway
+from hraftd.gateway.writes.version_gate import VersionGate
+from hraftd.kv.commands import BATCH_VERSION
+from tests.gateway.batching import BatchingTestCase
+
+
+class GatedCluster(BatchingTestCase):
+    """A cluster in which the test decides which versions the members speak."""
+
+    def setUp(self) -> None:
+        #: What each node knows of the others' wire versions.
+        self.seen = {name: dict.fromkeys("abc", BATCH_VERSION) for name in "abc"}
+        self.gates: dict[str, VersionGate] = {}
+        super().setUp()
+
+    def serve(self, name: str) -> Gateway:
+        running = self.group.machines[name].running
+        server, store = running.server, running.store
+        gate = self.gates[name] = VersionGate(
+            server, store, lambda peer: PeerVersion(self.seen[name].get(peer) or 0)
+        )
+        return Gateway(server, store, running.clock, gate=gate)

@@ -1,0 +1,55 @@
+"""Groups of three servers, and ways to wait for their results."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.tools.servers import ServerGroup, set_command
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
+    from hraftd.raft.configuration import Server
+    from hraftd.server.raft_server import RaftServer
+
+
+def cluster(names, **options):
+    group = ServerGroup(**options)
+    group.first(names[0])
+    for name in names[1:]:
+        group.join(name)
+    group.ticks(5)
+    return group
+
+
+def outcome(group, answer, ticks=400):
+    outcomes = []
+    answer.addBoth(outcomes.append)
+    group.until(lambda: bool(outcomes), ticks)
+    return outcomes[0]
+
+
+class ChangesTestCase(SynchronousTestCase):
+    """Three voters; a leads."""
+
+    def setUp(self) -> None:
+        self.group = ServerGroup()
+        self.a = self.group.first("a")
+        self.b, self.c = self.group.join("b"), self.group.join("c")
+        self.group.ticks(5)
+
+    def done(self, change: Deferred[int], ticks: int = 10) -> int:
+        self.group.ticks(ticks)
+        return self.successResultOf(change)
+
+    def write(self, server: RaftServer) -> None:
+        answer = server.propose(set_command("k", "v"))
+        self.group.ticks(2)
+        self.successResultOf(answer)
+
+    def member(self, server_id: str) -> Server:
+        found = self.a.status().configuration.get(server_id)
+        assert found is not None
+        return found

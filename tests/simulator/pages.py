@@ -1,0 +1,11 @@
+"""Reads the page of a recording."""
+
+from __future__ import annotations
+
+import json
+import re
+
+
+def content_of(page: str) -> dict[str, object]:
+    [content] = re.findall(r'<script type="application/json".*?>(.*?)</script>', page)
+    return json.loads(content)
