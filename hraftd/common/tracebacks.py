@@ -8,6 +8,7 @@ passed, and of their callers, until the cycle collector finds it.
 
 from __future__ import annotations
 
+from inspect import currentframe
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -21,11 +22,27 @@ _T = TypeVar("_T")
 
 
 def clear_traceback(error: BaseException) -> None:
-    """Drop the traceback of an error, and of the errors that led to it."""
-    each: BaseException | None = error
-    while each is not None:
-        each.__traceback__ = None
-        each = each.__context__
+    """
+    Drop the traceback of an error, and of the errors that led to it.
+
+    A program may call us from an ``except`` or ``finally`` block. Its exception is then
+    the context of ours, and is left alone.
+    """
+    error.__traceback__ = None
+    context = error.__context__
+    while context is not None and not _was_caught_by_caller(context):
+        context.__traceback__ = None
+        context = context.__context__
+
+
+def _was_caught_by_caller(error: BaseException) -> bool:
+    """Return whether the last frame that an error has reached is still running."""
+    if error.__traceback__ is None:
+        return False
+    frame = currentframe()
+    while frame is not None and frame is not error.__traceback__.tb_frame:
+        frame = frame.f_back
+    return frame is not None
 
 
 def without_traceback(failure: Failure, *expected: type[BaseException]) -> Failure:

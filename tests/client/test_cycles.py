@@ -14,8 +14,9 @@ from contextlib import suppress
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraftd import AsyncClient, Client, LockLost, NotAcquired, Refused
+from hraftd import AsyncClient, Client, LockLost, NotAcquired, Refused, Unavailable
 from tests.client.real_world import RealWorld
+from tests.tools.ports import free_port
 from tests.tools.processes import until
 
 pytestmark = pytest.mark.medium
@@ -194,3 +195,20 @@ def test_error_of_a_callback_keeps_the_frames_of_the_program(address):
     with Client(address) as client, pytest.raises(LookupError) as raised:
         client.update("stock", decline)
     assert raised.traceback[-1].name == "decline"
+
+
+def test_failed_call_keeps_the_traceback_of_an_exception_being_handled():
+    def work():
+        raise LookupError
+
+    def work_and_report(client):
+        try:
+            work()
+        finally:
+            with suppress(Unavailable):
+                client.set("status", "ended")
+
+    client = Client(f"localhost:{free_port()}", timeout=0.1)
+    with client, pytest.raises(LookupError) as raised:
+        work_and_report(client)
+    assert raised.traceback[-1].name == "work"
