@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, fail
 from twisted.python.failure import Failure
 
-from hraftd.client.errors import LockLost
-from hraftd.client.transport.tracebacks import drop_traceback
+from hraftd.client.errors import HraftdError, LockLost
+from hraftd.common.tracebacks import without_traceback
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -47,7 +47,8 @@ def guard(held: HeldKey, sharing: Sharing, work: Awaitable[_T]) -> Deferred[_T]:
         lost.cancel()
         if not losses:
             return result
-        drop_traceback(result)
+        if isinstance(result, Failure):
+            without_traceback(result, CancelledError, HraftdError)
         return Failure(losses.pop())
 
     lost = _on_loss(held, losses, running.cancel)

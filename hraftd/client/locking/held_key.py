@@ -37,9 +37,9 @@ from hraftd.client.log import log_loss
 from hraftd.client.responses import VersionedValue
 from hraftd.client.transactions import HasValue, Set
 from hraftd.client.transport.shielding import await_at_shutdown, shield
-from hraftd.client.transport.tracebacks import drop_traceback
 from hraftd.client.transport.waiters import sleep
 from hraftd.clock import sleep_until
+from hraftd.common.tracebacks import without_traceback
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -187,7 +187,7 @@ class HeldKey:
         # closed.
         later: Deferred[Any] = sleep(self._reactor, 0)
         later.addCallback(lambda _: request.pending)
-        later.addErrback(drop_traceback)
+        later.addErrback(without_traceback, CancelledError, HraftdError)
         later.addBoth(lambda _: Deferred.fromCoroutine(remove()))
         self._removing = await_at_shutdown(self._reactor, later)
 
@@ -199,7 +199,8 @@ class HeldKey:
             self._was_lost = False
             _log.info("the lock %r was reacquired", self.name)
         self._renewing = Deferred.fromCoroutine(self._renew_periodically(sent))
-        self._renewing.addErrback(drop_traceback).addErrback(self._renewal_ended)
+        self._renewing.addErrback(without_traceback, CancelledError, HraftdError)
+        self._renewing.addErrback(self._renewal_ended)
         self._poll()
 
     # Renewing it.

@@ -52,8 +52,8 @@ from hraftd.client.threaded.threadless import (
     install_resolver,
     is_too_late_for_threads,
 )
-from hraftd.client.transport.tracebacks import drop_traceback
 from hraftd.clock import use_monotonic_time
+from hraftd.common.tracebacks import without_traceback
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -126,7 +126,9 @@ class _Job:
     def _ended(self, result: object) -> None:
         self.is_done, self._running = True, None
         self._has_succeeded = not isinstance(result, Failure)
-        self._notify_caller(drop_traceback(result))
+        if isinstance(result, Failure):
+            without_traceback(result, CancelledError, HraftdError)
+        self._notify_caller(result)
 
     def cancel(self) -> None:
         """Cancel the work if it is running, or undo it if it has succeeded."""
