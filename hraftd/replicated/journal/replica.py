@@ -250,6 +250,8 @@ class Replica(Generic[_State]):
                 outcomes.append((data, None))
             elif is_own:
                 outcomes.append((yield from copy_outcome(name, outcome)))
+            # An exception's traceback leads to this frame, which must not lead back.
+            del outcome
             yield
         self.position += 1
         if batch.calls:
@@ -259,6 +261,7 @@ class Replica(Generic[_State]):
             self._confirm()
         if listener is not None and is_own:
             listener.applied(batch, outcomes)
+        del outcomes
 
     def _run(self, command: Command, arguments: dict[str, object]) -> Outcome:
         """Run one command. The simulator overrides this method to add checks."""

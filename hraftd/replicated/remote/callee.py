@@ -206,10 +206,12 @@ class MemberCallee:
 
     def _run(self, method: RemoteMethod, invocation: Invocation) -> bytes:
         command, state = method.command, self._service.current_state()
+        application = self._service.replica.application
         # Encoding the outcome runs the query's iterator, if it has returned one.
         with read_only(state):
-            outcome = command.run(state, command.decode(invocation.arguments))
-            return encode_outcome(self._service.replica.application, command, outcome)
+            arguments = command.decode(invocation.arguments)
+            # In a variable, an exception would form a cycle with this frame.
+            return encode_outcome(application, command, command.run(state, arguments))
 
     async def _in_turn(self, work: Callable[[], _T]) -> _T:
         """
