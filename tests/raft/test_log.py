@@ -33,6 +33,17 @@ def compacted(*terms: int) -> Log:
     )
 
 
+def test_older_entries_keep_their_terms_and_configuration_but_not_their_memory() -> (
+    None
+):
+    stored = entries((1, 1, 2, 2, 3, 3), "abc")
+    loaded = Log(stored[4:], older=[stored[:2], stored[2:4]])
+    assert (loaded.memory_index, loaded.last_index) == (4, 6)
+    assert all(loaded.matches(entry.index, entry.term) for entry in stored)
+    assert list(loaded.between(5, 6)) == list(stored[4:])
+    assert loaded.configuration == ABC
+
+
 def test_last_index_of_an_empty_log_is_zero() -> None:
     """The first index is 1. All logs agree on index 0, which has term 0."""
     empty = Log()
