@@ -218,20 +218,26 @@ class _HttpConnection:
         if self._is_shaking_hands:
             self._write()
             return
+        # TLS returns one record at a time.
+        while self._read_once() and self._node.tls is not None:
+            pass
+
+    def _read_once(self) -> bool:
+        """Read what has arrived of a response; return whether more may follow."""
         try:
             data = self._socket.recv(1 << 18)
         except (ssl.SSLWantReadError, BlockingIOError):
-            return
+            return False
         except OSError:
             data = b""
         if not data:
             self.close()
             self._end(has_succeeded=False)
-            return
+            return False
         if self._left is None:
             self._head, found, data = (self._head + data).partition(b"\r\n\r\n")
             if not found or (length := _LENGTH.search(self._head)) is None:
-                return
+                return True
             self._left = int(length[1])
         self._left -= len(data)
         if not self._left:
@@ -240,6 +246,8 @@ class _HttpConnection:
                 # It was refused before all of it had been sent.
                 self.close()
             self._end(has_succeeded=self._head.startswith(b"HTTP/1.1 200"))
+            return False
+        return True
 
     def _end(self, *, has_succeeded: bool) -> None:
         attempt, self._attempt = self._attempt, None

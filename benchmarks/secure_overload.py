@@ -2,9 +2,10 @@
 Overload on the cluster that the guide describes.
 
 The nodes have TLS and users, and each handshake is costly: they show clients a
-certificate with a 4,096-bit RSA key, and proxies ask them for the curve P-384. The
-flood and the bystanders reach them directly, or through one of the manual's proxies.
-Probes go straight to the nodes, from an address of their own.
+certificate with a 4,096-bit RSA key, and proxies ask them for the curve P-384 unless
+their configuration says otherwise. The flood and the bystanders reach them directly, or
+through one of the manual's proxies. Probes go straight to the nodes, from an address of
+their own.
 """
 
 from __future__ import annotations
