@@ -127,7 +127,7 @@ class CallQueue:
             self._newest_due = 0
         seconds = max(seconds, TARGET_SECONDS)
         per_call = max(self._command_seconds(), seconds / self._max_calls)
-        size = min(max(round(seconds / per_call), 1), self._max_calls)
+        size = max(round(seconds / per_call), 1)
         if self._newest_due:
             oldest, self._oldest_due = divmod(
                 self._oldest_due + _OLDEST_SHARE * size, 1
