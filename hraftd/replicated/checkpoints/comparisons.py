@@ -64,7 +64,6 @@ class Comparisons:
         self.own = self._latest = None
         self._reports.clear()
         self._differing.clear()
-        self._agreeing.clear()
 
     def record_own(self, report: Report) -> None:
         self.own = self._latest = report
