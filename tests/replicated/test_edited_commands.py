@@ -4,9 +4,13 @@ from dataclasses import dataclass
 
 import pytest
 
+from hraftd.gateway.backups.backup_file import BackupHeader, frame
+from hraftd.raft.messages import Piece
 from hraftd.replicated import OutcomeUnknown, Unavailable, command
 from hraftd.replicated.journal.remote_calls import tag_of
+from hraftd.replicated.testing import check_upgrade
 from tests.replicated.virtual import VirtualMembers
+from tests.tools.disks import snapshot_of
 
 
 @dataclass
@@ -90,3 +94,20 @@ def test_call_that_was_sent_before_the_member_knew_has_no_result():
     cluster.services["a"]._sender._upgrade_needed = lambda call: None
     with pytest.raises(OutcomeUnknown, match="has run, but the code of Hotel"):
         cluster.call("a", "fits", 3)
+
+
+@pytest.mark.medium
+def test_check_of_a_backup_only_warns_of_edited_calls_that_it_must_replay(tmp_path):
+    cluster = VirtualMembers(Old, "a")
+    cluster.services["a"]._is_checkpoint_due = lambda: False
+    cluster.call("a", "fits", 1)
+    chunks = list(cluster.machines["a"].running.store.snapshot())
+    snapshot = snapshot_of([Piece(0, b"".join(chunks))], 1, 1)
+    header = BackupHeader("cluster", 1, 1, snapshot.size, snapshot.digest)
+    backup = tmp_path / "backup"
+    backup.write_bytes(header.encode() + b"".join(map(frame, chunks)))
+    with pytest.warns(UserWarning, match=r"Hotel\.fits was changed"):
+        check_upgrade(New, backup)
+    # The member itself has nobody to confirm the result.
+    cluster.restart("a", New)
+    assert "have to be replayed" in cluster.stopped["a"]
