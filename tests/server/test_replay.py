@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import tracemalloc
 from contextlib import closing, contextmanager
+from itertools import chain
 from math import inf
 from random import Random
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -17,12 +19,15 @@ from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.kv.store import KeyValueStore
 from hraftd.peers.links import PeerLinks
+from hraftd.raft.log import size_of
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece
 from hraftd.server.raft_server import RaftServer
+from hraftd.server.replay import Replay
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.storage import SqliteStorage
 from hraftd.storage.database import Database
 from tests.tools.disks import ALL, CLUSTER, MEMBERS, NODE, Turns, snapshot_of
+from tests.tools.servers import ServerGroup
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -117,6 +122,78 @@ def test_start_needs_a_fraction_of_the_log_in_memory(
     finally:
         tracemalloc.stop()
     assert peak < 400 * 20 * KIB / 8
+
+
+@pytest.mark.parametrize(("covered", "committed"), [(0, 0), (0, 9), (9, 0), (5, 12)])
+def test_older_entries_are_the_committed_ones_that_were_not_loaded(
+    tmp_path: Path, covered: int, committed: int
+) -> None:
+    log = log_of([setting("key", "x" * 200)] * 11)
+    write(tmp_path, log, covered, committed)
+    for loaded_bytes, older in (0, max(covered, committed)), (inf, 0):
+        with closing(Database(tmp_path, NODE)) as database:
+            stored = database.open(loaded_bytes=loaded_bytes)
+            assert [*chain.from_iterable(stored.older_entries)] == log[:older]
+            assert [*stored.entries] == log[older:]
+            assert bool(stored.older_entries) == bool(older)
+
+
+class Recorder:
+    """A state machine without any of the optional methods."""
+
+    def __init__(self) -> None:
+        self.applied: list[int] = []
+
+    def apply(self, index: int, command: bytes) -> None:
+        self.applied.append(index)
+
+
+class NoOpRecorder(Recorder):
+    """It asks for a snapshot after the no-op at index 5."""
+
+    def apply_no_op(self, index: int, term: int) -> bool:
+        self.applied.append(index)
+        return index == 5
+
+
+@pytest.mark.parametrize("covered", range(8))
+def test_replay_applies_each_entry_after_the_snapshot_once(covered: int) -> None:
+    log = log_of([b"a", NoOp(), b"b", NoOp(), b"c", NoOp()])
+    batches = [log[:3], log[3:]]
+    snapshot = snapshot_of([], covered, 1) if covered else None
+    stored = SimpleNamespace(snapshot=snapshot, older_entries=batches)
+    for machine, known in (Recorder(), [2, 4, 6]), (NoOpRecorder(), range(2, 8)):
+        replay = Replay(machine)
+        assert [*replay.apply(stored)] == batches
+        assert machine.applied == [index for index in known if index > covered]
+        assert replay.must_cover == (5 if 5 in machine.applied else 0)
+        assert replay.size == sum(map(size_of, log[covered:]))
+
+
+@pytest.mark.parametrize("asks", [False, True])
+def test_replayed_no_op_can_make_a_snapshot_necessary(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, asks: bool
+) -> None:
+    monkeypatch.setattr(KeyValueStore, "apply_no_op", lambda *_: asks)
+    log = log_of([NoOp(), setting("key", "x")])
+    write(tmp_path, log, covered=0, committed=len(log))
+    with recovered(tmp_path, loaded_bytes=0) as (server, _):
+        assert server._driver.snapshots.is_needed == asks
+
+
+def test_commit_index_is_recorded_whenever_enough_has_been_applied() -> None:
+    """A start has to load all later entries, however quickly they were written."""
+    command = setting("key", "x" * KIB)
+    period = 3
+    limit = period * size_of(Entry(1, 1, command))
+    group = ServerGroup(tuning=Tuning(unrecorded_bytes=limit))
+    server = group.first("a")
+    group.clock.advance(2)
+    began, recorded = server.last_applied, []
+    group.monitor.noted_commit = lambda _, index: recorded.append(index - began)
+    for _ in range(3 * period):
+        group.settled(server.propose(command))
+    assert recorded == [period, 2 * period, 3 * period]
 
 
 def test_replayed_entries_count_towards_the_next_snapshot(tmp_path: Path) -> None:

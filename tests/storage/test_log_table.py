@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from contextlib import closing
+from itertools import accumulate, pairwise, product
 
 import pytest
 from hypothesis import given, settings
@@ -55,6 +56,31 @@ def test_compaction_keeps_the_latest_entries_within_the_count_and_byte_limits(
     while sum(len(encode_payload(entry.payload)) for entry in kept) > trailing_bytes:
         del kept[0]
     assert first == (kept[0].index if kept else last_index + 1)
+
+
+@pytest.mark.parametrize("row_sizes", [[], [1], [3, 1, 2], [1, 1, 4, 1]])
+def test_start_loads_the_latest_rows_that_fit_and_all_uncommitted_entries(
+    row_sizes: list[int],
+) -> None:
+    payload, first_index = bytes(50), 1000
+    entry_bytes = len(encode_payload(payload)) + log_table._LOADED_ENTRY_BYTES
+    starts = [*accumulate(row_sizes, initial=first_index)]
+    indexes = range(first_index, starts[-1])
+    with closing(sqlite3.connect(":memory:")) as connection:
+        for statement in create_tables(Meta("node0")):
+            connection.execute(*statement)
+        for start, stop in pairwise(starts):
+            row = [Entry(index, 1, payload) for index in range(start, stop)]
+            for statement in log_table.insert_entries(row):
+                connection.execute(*statement)
+        for committed, room, spare in product(
+            range(first_index - 1, indexes.stop), range(len(indexes) + 2), [0, -1]
+        ):
+            limit = max(room * entry_bytes + spare, 0)
+            fitting = [it for it in starts if (starts[-1] - it) * entry_bytes <= limit]
+            needed = max(start for start in starts if start <= committed + 1)
+            first = log_table.first_to_load(connection, indexes, committed, limit)
+            assert first == min(needed, *fitting), (committed, limit)
 
 
 @pytest.mark.parametrize("stops_at_zero", [False, True])

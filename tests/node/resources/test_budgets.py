@@ -30,6 +30,12 @@ def test_calls_and_watches_fit_beside_a_full_quota() -> None:
     assert 200 * MIB + default_quota(memory) + calls + watches < memory
 
 
+@pytest.mark.parametrize("memory", [512 * MIB, 1024 * MIB, 2048 * MIB])
+def test_loaded_log_is_a_fraction_of_the_quota(memory: int) -> None:
+    loaded = fit_to_memory(DEFAULT_TUNING, memory).loaded_bytes
+    assert loaded <= default_quota(memory) / 8
+
+
 def test_largest_request_fits_however_little_memory_there_is() -> None:
     tuning = fit_to_memory(DEFAULT_TUNING, 100 * MIB)
     least = min(tuning.arriving_bytes, tuning.unparsed_bytes, tuning.pending_bytes)
