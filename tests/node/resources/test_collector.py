@@ -6,12 +6,18 @@ import gc
 import sys
 from collections import deque
 from typing import TYPE_CHECKING
+from unittest.mock import Mock
 from weakref import ref
 
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.node.resources.collector import FEW_CONNECTIONS, Collector
+from hraftd.node.resources import collector
+from hraftd.node.resources.collector import (
+    FEW_CONNECTIONS,
+    WITHOUT_FULL_COLLECTIONS,
+    Collector,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -89,3 +95,39 @@ def test_old_garbage_is_freed_however_many_connections_there_are(
     assert first() is not None
     process.clock.advance(1)
     assert first() is None
+
+
+def test_full_collection_needs_growth_that_new_connections_do_not_explain(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    many, million = 2 * FEW_CONNECTIONS, 1_000_000
+    # The connections and memory blocks at each poll, and whether it collects.
+    story = [
+        (many, 8 * million, False),
+        (many, 10 * million, False),
+        (many, 10 * million + 1, True),
+        # What has survived that collection is not garbage.
+        (many, 12 * million, False),
+        (many + 10_000, 15 * million, False),
+        (many + 10_000, 16 * million, True),
+        # Connections that have closed do not lower the limit.
+        (many, 20 * million, False),
+        (FEW_CONNECTIONS, 40 * million, False),
+        # Growth is measured anew, since Python has been collecting meanwhile.
+        (many, 40 * million, False),
+        (many, 51 * million, True),
+    ]
+    clock, fake_gc, fake_sys, connections = Clock(), Mock(), Mock(), Mock()
+    monkeypatch.setattr(collector, "gc", fake_gc)
+    monkeypatch.setattr(collector, "sys", fake_sys)
+    service = Collector(clock, connections)
+    for count, blocks, collects in story:
+        connections.return_value = count
+        fake_sys.getallocatedblocks.return_value = blocks
+        fake_gc.collect.reset_mock()
+        if not service.running:
+            service.startService()
+        clock.pump([1, 1])
+        assert fake_gc.collect.call_count == collects, (count, blocks)
+        is_manual = fake_gc.set_threshold.call_args.args == WITHOUT_FULL_COLLECTIONS
+        assert is_manual == (count > FEW_CONNECTIONS)
