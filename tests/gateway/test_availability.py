@@ -8,13 +8,16 @@ The routes, the methods and the obstacles come from the product, and the answers
 from __future__ import annotations
 
 import re
+import weakref
 from unittest.mock import patch
 
 import pytest
 
+from hraftd.errors import Stopped
 from hraftd.etcd_api.grpc.shortcuts import Shortcuts
 from hraftd.etcd_api.protocol import HEALTH_CHECK, HEALTH_WATCH
 from hraftd.gateway import availability
+from hraftd.server.requests.refusals import Refusal, refusal_of
 from hraftd.web.root import _ETCD_PATHS, APIS, Root
 from tests.gateway.conditions import GRPC_NAMES, NodeInCondition, Outcome
 from tests.gateway.request_table import CONDITIONS, ask, rows
@@ -142,3 +145,13 @@ def test_fast_paths_are_taken_if_and_only_if_enabled(has_fast_paths: bool) -> No
     shortcuts = {call.args[1].method.name for call in add.call_args_list}
     assert shortcuts == ({"kv/range", "kv/put", "kv/txn"} if has_fast_paths else set())
     assert render.called is not has_fast_paths
+
+
+def test_refusal_is_freed_without_the_cycle_collector() -> None:
+    """Its traceback holds the frames of the request."""
+    with patch.object(availability, "refusal", lambda *_: refusal_of(Stopped())):
+        try:
+            availability.require(None, availability.Need.CONSENSUS)
+        except Refusal as error:
+            reference = weakref.ref(error)
+    assert reference() is None

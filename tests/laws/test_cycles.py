@@ -1,8 +1,10 @@
 """No dead cycle holds data or a connection, in cases that the simulator leaves out."""
 
+import asyncio
 import gc
 import ssl
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from types import FrameType
@@ -11,7 +13,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ClientFactory, Protocol
 
-from hraftd.replicated import Member, command, query
+from hraftd.replicated import AsyncMember, Member, command, query
 from hraftd.security.tls import TlsLayer
 from hraftd.simulator.whole.users.member import HostedMember
 from tests.laws.crowd import TLS_FLAGS, TLS_PORT, HttpCallers
@@ -172,3 +174,18 @@ def test_blocking_member_frees_the_exception_of_a_command():
         except Declined as error:
             reference = weakref.ref(error)
         until(lambda: reference() is None, "the exception is freed", 10)
+
+
+def test_asyncio_member_frees_the_exception_of_a_command():
+    async def main():
+        async with AsyncMember(Counter, id="a", data=None, **ANY_PORT) as member:
+            try:
+                await member.call(Counter.decline)
+            except Declined as error:
+                reference = weakref.ref(error)
+            await asyncio.to_thread(
+                until, lambda: reference() is None, "it is freed", 10
+            )
+
+    with ThreadPoolExecutor() as pool:
+        pool.submit(asyncio.run, main()).result()
