@@ -12,10 +12,10 @@ import pytest
 from attrs import define, evolve
 from twisted.internet._resolver import GAIResolver
 from twisted.internet.address import IPv4Address
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock, StringTransport
-from twisted.logger import LogLevel, formatEvent, globalLogPublisher
+from twisted.logger import LogLevel, capturedLogs, formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Site
@@ -26,6 +26,7 @@ from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
 from hraftd.node.joining import joiner as joiner_module
+from hraftd.node.joining import survey as survey_module
 from hraftd.node.joining.attempts import JOIN_TIMEOUT, is_on_another_machine
 from hraftd.node.joining.joiner import FOUNDER_TIMEOUT, LONGEST_PAUSE, Joiner
 from hraftd.node.joining.survey import STATUS_TIMEOUT, Survey, resolve_targets
@@ -204,6 +205,18 @@ class BootstrapTests(SynchronousTestCase):
         self.start("d")
         self.seconds(10)
         assert leader.status().configuration.voter_ids == set("abcd"), "d joined later"
+
+    @pytest.mark.medium
+    def test_node_suspects_a_twin_only_at_an_address_that_is_not_its_own(self) -> None:
+        hosts = {"a": "10.0.0.1", "b": "10.0.0.1", "c": "10.0.0.2"}
+        self.patch(survey_module, "resolve", lambda _, it, port: succeed([hosts[it]]))
+        events = self.enterContext(capturedLogs())
+        self.start("a", join="abc")
+        for alias in "bc":
+            self.network.sites[f"{alias}:11000"] = self.network.sites["a:11000"]
+        self.seconds(2)
+        [warning] = (it for it in map(formatEvent, events) if "also has the id" in it)
+        assert "c:11000" in warning
 
     @pytest.mark.medium
     def test_nodes_do_not_wait_if_every_address_responds(self) -> None:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
+from twisted.web.server import Site
 
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.client_requests import Gateway
+from hraftd.node.joining import leaderless
 from hraftd.node.joining.leaderless import (
     LONG,
     QUERY_SECONDS,
@@ -18,7 +22,7 @@ from hraftd.node.joining.leaderless import (
 )
 from hraftd.node.joining.survey import NodeStatus
 from hraftd.web.site import HttpSite
-from tests.node.joining.strangers import SilentAgent
+from tests.node.joining.strangers import Fixed, SilentAgent
 from tests.tools.network import Network
 from tests.tools.servers import ServerGroup
 from tests.tools.servers import member as member_of_group
@@ -146,6 +150,34 @@ class DiagnosisTests(SynchronousTestCase):
         self.c._identity.cluster_id += ".1.5.1000.aa"
         self.seconds(QUERY_SECONDS + 2)
         assert "a may have writes that c lacks" in self.c.status().leaderless
+
+    def compared_logs(self) -> set[str]:
+        """Return the nodes whose logs decide on the advice about a recovery."""
+        advice = Mock(wraps=leaderless.rejoin_advice)
+        self.patch(leaderless, "rejoin_advice", advice)
+        self.group.cut(*"abc")
+        self.seconds(QUERY_SECONDS + 2)
+        return set(advice.call_args.args[1])
+
+    @pytest.mark.medium
+    def test_former_member_is_compared_with_recovered_nodes_that_it_never_knew(
+        self,
+    ) -> None:
+        members = [{"id": it, "http": member_of_group(it).http} for it in "ax"]
+        for member in members:
+            cluster = f"{self.c.cluster_id}.1.5.1000.aa"
+            status = {"me": member, "cluster": cluster, "members": members}
+            response = Fixed(200, json.dumps(status).encode())
+            self.network.sites[member["http"]] = Site(response, timeout=None)
+        assert self.compared_logs() == {"a", "c", "x"}
+
+    @pytest.mark.medium
+    def test_recovered_node_compares_a_former_member_with_all_current_ones(
+        self,
+    ) -> None:
+        for server in self.b, self.c:
+            server._identity.cluster_id += ".1.5.1000.aa"
+        assert self.compared_logs() == {"a", "b", "c"}
 
     @pytest.mark.medium
     def test_recovery_is_suggested_once_after_a_minute_without_a_majority(self) -> None:
