@@ -441,6 +441,8 @@ def test_unknown_setting_in_a_file_only_causes_a_warning() -> None:
         ("client-transport-securty: {trusted-ca-file: x}", "securty"),
         ("ca-file: x", "ca-file"),
         ("discovery-config: {token: x}", "--discovery-endpoints"),
+        ("discovery-config: {endpoints: [x]}", "--discovery-endpoints"),
+        ("discovery-config: x", "--discovery-endpoints"),
     ],
 )
 def test_setting_that_is_unsafe_to_ignore_is_refused(text: str, named: str) -> None:

@@ -70,13 +70,52 @@ def test_previous_limit_requires_a_limit(world):
     assert stop.value.status == USAGE
 
 
-@pytest.mark.parametrize(("line", "slot"), [("job", None), ("job --limit 1", "0")])
-def test_only_a_semaphore_tells_the_command_its_slot(world, line, slot, monkeypatch):
+@pytest.fixture
+def supervisor(world, monkeypatch):
+    """Replace the supervisor with one whose command ends at once."""
     supervisor = Mock(start=AsyncMock(return_value=Mock(expired=False)))
     monkeypatch.setattr(
         "hraftd.cli.programs.lock.Supervisor", lambda *_, **__: supervisor
     )
+    monkeypatch.setattr("hraftd.cli.programs.lock.now", world.clock.seconds)
+    return supervisor
+
+
+@pytest.mark.parametrize(("line", "slot"), [("job", None), ("job --limit 1", "0")])
+def test_only_a_semaphore_tells_the_command_its_slot(
+    world, supervisor, line, slot, monkeypatch
+):
     monkeypatch.setenv("HRAFTD_SLOT", "7")
     world.result_of(begin(world, line)[0])
     _, variables = supervisor.start.call_args.args
     assert variables.get("HRAFTD_SLOT") == slot
+    assert variables["HRAFTD_LOCK"] == "job"
+
+
+def test_renewals_keep_the_deadline_of_the_command_ahead(world, supervisor):
+    ttl = 6
+    command = Deferred()
+    supervisor.start = lambda *_: command
+    outcome, _ = begin(world, f"job --ttl {ttl}")
+    for _ in range(2 * ttl):
+        world.pass_time(1)
+        warn_at, kill_at = supervisor.set_deadline.call_args.args
+        assert world.clock.seconds() < warn_at < kill_at < world.clock.seconds() + ttl
+    command.callback(Mock(expired=False))
+    world.result_of(outcome)
+
+
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_command_waits_while_a_slowly_acquired_lock_is_about_to_expire(
+    world, supervisor, is_renewed, monkeypatch
+):
+    lock = AsyncMock(is_held=True, _held=Mock(seconds_left=lambda: 0.1), lost=Deferred)
+    lock.name = "job"
+    monkeypatch.setattr("hraftd.cli.programs.lock._new_lock", lambda *_: lock)
+    outcome, _ = begin(world, "job --ttl 6")
+    assert not supervisor.start.called
+    if is_renewed:
+        lock._held.seconds_left = lambda: 5
+    else:
+        lock.is_held = False
+    world.result_of(outcome)
