@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime
 
 import pytest
@@ -106,6 +107,13 @@ def test_bump_leaves_room_for_indexes_that_javascript_can_read(known: int) -> No
 def test_warnings(known: int, bump: int, expected: list[str]) -> None:
     warnings = index_warnings(known, NOW, bump)
     assert all(part in text for part, text in zip(expected, warnings, strict=True))
+
+
+def test_advised_bump_puts_an_older_backup_above_the_bumped_cluster() -> None:
+    bumped, older = continue_index(500, NOW, 10**13), 100
+    [warning] = index_warnings(500, NOW, 10**13)
+    [minuend] = re.findall(r"N is (\d+) minus its index", warning)
+    assert continue_index(older, NOW, int(minuend) - older) >= bumped + MAY_BE_LOST
 
 
 # At NOW, the two clocks read 3,153,600,000,000 and 1,798,761,600,000,000.

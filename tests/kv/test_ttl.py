@@ -123,3 +123,13 @@ def test_finding_the_next_deadline_stays_fast_with_many_deadlines() -> None:
         return best
 
     assert measured(100_000) < 20 * max(measured(2_000), 1e-3)
+
+
+@pytest.mark.parametrize("elapsed", [0, 1, 2, 60])
+def test_remaining_ttls_count_down_to_zero(elapsed: int) -> None:
+    told = ClockedStore()
+    told.put(5000, 2000, "a")
+    told.put(5000, None, "b")
+    told.store.estimate_clock = lambda: 5000 + 1000 * elapsed
+    keys, expected = ["a", "b", "absent"], [max(2 - elapsed, 0), None, None]
+    assert told.store.ttls(keys) == [*map(told.store.ttl, keys)] == expected
