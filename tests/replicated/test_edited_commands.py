@@ -111,3 +111,14 @@ def test_check_of_a_backup_only_warns_of_edited_calls_that_it_must_replay(tmp_pa
     # The member itself has nobody to confirm the result.
     cluster.restart("a", New)
     assert "have to be replayed" in cluster.stopped["a"]
+
+
+@pytest.mark.medium
+def test_member_replays_edited_calls_if_others_can_confirm_the_result():
+    cluster = VirtualMembers(Old)
+    for service in cluster.services.values():
+        service._is_checkpoint_due = lambda: False
+    cluster.call("a", "fits", 1)
+    cluster.run(0.5)
+    cluster.restart("a", New)
+    assert not cluster.stopped
