@@ -103,6 +103,21 @@ class ForwardTests(Scripted):
         assert seconds == 10
         assert_quiet(self.clock)
 
+    def test_write_is_forwarded_only_if_this_server_is_not_the_leader(self) -> None:
+        """After another error, it may be in the log already."""
+        for error in LeadershipLost(), Overloaded(), Stopped():
+            self.server.outcome = error
+            self.refusal(self.gateway.write(SET))
+        assert self.server.asked == []
+
+    def test_error_keeps_its_traceback_unless_it_becomes_a_refusal(self) -> None:
+        for kind in Overloaded, ZeroDivisionError:
+            with pytest.raises(kind) as raised:
+                raise kind
+            self.server.outcome = raised.value
+            is_refused = self.failureResultOf(self.gateway.write(SET)).check(Refusal)
+            assert (raised.value.__traceback__ is None) == bool(is_refused)
+
     def test_write_with_many_keys_yields_to_the_reactor(self) -> None:
         command = Idempotent(
             "t", Set(tuple((str(n), "") for n in range(DEFAULT_TUNING.many_parts + 1)))
