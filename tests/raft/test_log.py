@@ -6,7 +6,9 @@ import pytest
 
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.log import ENTRY_OVERHEAD, Compacted, Log
-from hraftd.raft.messages import Entry, NoOp, Snapshot
+from hraftd.raft.messages import Entry, HardState, NoOp, Snapshot
+from hraftd.raft.outbox import Outbox
+from hraftd.raft.ready import Timing
 from tests.raft.one_server import entries, member
 from tests.raft.snapshots import snapshot_of
 
@@ -42,6 +44,9 @@ def test_older_entries_keep_their_terms_and_configuration_but_not_their_memory()
     assert all(loaded.matches(entry.index, entry.term) for entry in stored)
     assert list(loaded.between(5, 6)) == list(stored[4:])
     assert loaded.configuration == ABC
+    # They have been applied, so they must not be handed out again.
+    outbox = Outbox("a", HardState(3), loaded, Timing())
+    assert outbox.commit_index == outbox.handed_out == loaded.memory_index
 
 
 def test_last_index_of_an_empty_log_is_zero() -> None:
