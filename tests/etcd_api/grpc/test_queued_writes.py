@@ -39,6 +39,24 @@ class QueuedWriteTests(WithClient):
         assert self.node.store.get("etcd/key/k") is not None
         self.assert_released()
 
+    def test_write_that_leaves_the_shortcut_after_its_wait_keeps_its_place(self):
+        puts = [message((2, message((1, key), (2, b"old")))) for key in (b"j", b"k")]
+        request = message(*((2, it) for it in puts))
+        transaction = self.client.begin("KV/Txn", grpc_timeout="9S")
+        self.client.h2.send_data(transaction.id, framed(request), end_stream=True)
+        put = self.client.put(b"k", b"new")
+        self.client.wait(2)
+        self.large.callback(None)
+        self.client.wait(1)
+        assert transaction.response
+        assert put.response
+        assert self.node.store.get("etcd/key/k").value.endswith("new")
+
+    def test_reads_without_a_shortcut_do_not_wait(self):
+        keys_only = 8, 1
+        assert self.client.call("KV/Range", message((1, b"k"), keys_only)).response
+        assert self.client.call("Maintenance/Status").response
+
     def test_late_writes_are_refused_only_after_a_call_has_timed_out(self):
         expired = self.begin(b"expired", grpc_timeout="2S")
         self.client.settle()
@@ -73,6 +91,54 @@ class QueuedWriteTests(WithClient):
         self.large.callback(None)
         self.client.wait(0.2)
         assert [call.status for call in calls] == [REFUSED] * len(_WAYS)
+
+    def test_fresh_call_is_not_late_on_an_old_node(self):
+        self.client.wait(3)
+        self.begin(b"expired", grpc_timeout="2S")
+        self.client.settle()
+        self.client.wait(2.1)
+        calls = [self.begin(b"k", it, grpc_timeout="2S") for it in _WAYS]
+        self.client.settle()
+        self.large.callback(None)
+        self.client.wait(0.2)
+        assert all(call.response for call in calls)
+
+    def test_call_that_leaves_the_shortcut_is_timed_from_its_arrival(self):
+        tally = self.site.traffic.tally(b"POST", b"/v3/kv/put")
+        before = tally.durations.total
+        call = self.begin(b"")
+        self.client.settle()
+        self.client.wait(2)
+        self.large.callback(None)
+        self.client.wait()
+        assert call.status == (3, "etcdserver: key is not provided")
+        assert tally.durations.total - before == pytest.approx(2, abs=0.2)
+
+    def tolerated_pings(self, method, *, has_room):
+        """Make a call, and count the frames that then end the connection."""
+        self.start()
+        self.client.put(b"first")
+        limit = self.node.gateway._concurrency_limit
+        command = limit.track(0 if has_room else 10**6, 0, Deferred())
+        call = self.begin(b"k", method)
+        self.client.settle()
+        command.callback(None)
+        self.client.wait(0.1)
+        assert call.response
+        count = 0
+        while self.client.goodbye is None:
+            self.client.h2.ping(bytes(8))
+            self.client.settle()
+            count += 1
+        return count
+
+    def test_only_a_call_that_has_to_wait_earns_its_client_a_reset(self):
+        self.patch(connection, "MAX_CONTROL_FRAMES", 10)
+        usual = self.tolerated_pings("KV/Range", has_room=True)
+        for method in *_WAYS, "KV/Range", "Maintenance/Status":
+            assert self.tolerated_pings(method, has_room=True) == usual
+            earned = self.tolerated_pings(method, has_room=False) - usual
+            assert earned == (method in _WAYS), method
 
     def test_refused_call_is_timed_from_its_arrival(self):
         tally = self.site.traffic.tally(b"POST", b"/v3/kv/put")
