@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import yaml
+from twisted.internet.task import Clock
 
+from hraftd.gateway.client_requests import Gateway
+from hraftd.kv.store import KeyValueStore
 from hraftd.server.monitoring.stats import Durations
-from hraftd.web.monitoring.metrics import ROLES, histogram
+from hraftd.web.monitoring.metrics import ROLES, Metrics, histogram
 from tests.project.pages import literals, text_of
+from tests.web import FakeReplicaChecks, ScriptedServer
 from tests.web.monitoring import families, our_families, served
 
 ROOT = Path(__file__).parents[2]
@@ -51,6 +56,20 @@ def test_unacknowledged_bytes_metric_is_reported_per_peer() -> None:
         "node1": 1024,
         "node2": 0,
     }
+
+
+@pytest.mark.parametrize("store", [False, True])
+@pytest.mark.parametrize("application", [None, False, True])
+def test_dispute_is_reported_for_the_store_or_the_application(
+    store: bool, application: bool | None
+) -> None:
+    server = ScriptedServer(replica_checks=FakeReplicaChecks(is_disputed=store))
+    gateway = Gateway(server, KeyValueStore(), Clock())
+    hosted = None if application is None else SimpleNamespace(is_disputed=application)
+    version = SimpleNamespace(release="1.0.0")
+    metrics = Metrics(server, gateway, lambda _: version, lambda: hosted)
+    lines = metrics.exposition("")[1].decode().splitlines()
+    assert f"hraftd_replicas_disputed {float(store or bool(application))}" in lines
 
 
 def test_histogram_bounds_are_ascending_and_end_with_infinity() -> None:

@@ -116,6 +116,53 @@ def test_flood_of_requests_for_many_keys_leaves_other_requests_alone(waiting):
         channel.connectionLost()
 
 
+@pytest.mark.parametrize(
+    ("line", "length", "is_complete", "is_refused"),
+    [
+        ("PUT /key/k", MAX_CHEAP_BYTES, True, False),
+        ("PUT /key/k", MAX_CHEAP_BYTES + 1, False, True),
+        ("POST /txn", MAX_CHEAP_BYTES, True, False),
+        ("POST /txn", MAX_CHEAP_BYTES + 1, True, True),
+        ("POST /txn", MAX_CHEAP_BYTES + 1, False, False),
+        ("POST /txn", BUFFER_BYTES + 1, False, True),
+    ],
+)
+def test_flood_refuses_a_large_write_once_it_cannot_be_a_renewal(
+    line, length, is_complete, is_refused
+):
+    node = StalledNode()
+    for _ in range(FLOOD_THRESHOLD):
+        node.site.load_shedder.record_abandoned(1)
+    node.site.write_queue.count_similar = lambda _: FLOOD_THRESHOLD
+    data = request(line, length)
+    _, transport = node.begin(data if is_complete else data[:-length])
+    assert (codes(transport) == [503]) == is_refused
+
+
+#: A request's line and body, and whether it may take milliseconds.
+COSTS = [
+    ("GET /key?prefix=k", "", True),
+    ("GET /key/k", "", False),
+    ("PUT /key/k", "v" * (MAX_CHEAP_BYTES + 1), False),
+    ("POST /key", padded({"k": "v"}, MAX_CHEAP_BYTES), False),
+    ("POST /key", padded({"k": "v"}, MAX_CHEAP_BYTES + 1), True),
+]
+
+
+@pytest.mark.parametrize(("line", "body", "is_slow"), COSTS, ids=range(len(COSTS)))
+def test_only_requests_for_many_keys_use_a_turn_and_wait_for_one(line, body, is_slow):
+    node = SmallNode()
+    node.ask("PUT /key/k", "v")
+    slicer, turns = node.site.time_slicer, []
+    slicer.done = lambda: turns.append(line)
+    node.ask(line, body)
+    assert len(turns) == is_slow
+    # No turn ever comes.
+    slicer._is_scheduled = True
+    node.send(line, body, "Accept: */*")
+    assert slicer.waiting == is_slow
+
+
 def test_flood_changes_neither_the_limit_on_bodies_nor_the_end_of_a_connection():
     node = StalledNode()
     node.give_up(FLOOD_THRESHOLD)
