@@ -20,6 +20,12 @@ from hraftd.security.certificates import new_authority, new_certificate
 CA, KEY = new_authority()
 PEM = new_certificate(CA, KEY, ["localhost"]).pem
 CONTEXT = contexts.for_http(PEM)
+CLIENT = contexts.for_clients(CA)
+
+
+class HalfCloseable(Protocol):
+    def readConnectionLost(self) -> None:
+        """Keep the connection, as HTTP does until it has sent its responses."""
 
 
 class Wire(StringTransport):
@@ -42,7 +48,7 @@ class Port:
         self.clock = Clock()
         self.load_shedder = LoadShedder(self.clock)
         self.answered: list[str] = []
-        above = Factory.forProtocol(Protocol)
+        above = Factory.forProtocol(HalfCloseable)
         self.factory = wrap_in_tls(
             above, lambda: context, self.clock, self.load_shedder
         )
@@ -51,9 +57,9 @@ class Port:
 
     def connect(self, name: str, *, cut: int = 0) -> Any:
         """Send a hello from the host that ``name`` begins with."""
-        sent, client = ssl.MemoryBIO(), contexts.for_clients(None)
+        sent = ssl.MemoryBIO()
         with suppress(ssl.SSLWantReadError):
-            client.wrap_bio(ssl.MemoryBIO(), sent, server_hostname="x").do_handshake()
+            CLIENT.wrap_bio(ssl.MemoryBIO(), sent, server_hostname="x").do_handshake()
         hello = sent.read()
         layer: Any = self.factory.buildProtocol(None)
         layer.makeConnection(Wire(self, name))
@@ -75,14 +81,24 @@ def test_patient_clients_of_one_host_are_answered_in_order() -> None:
     assert port.serve() == ["a1", "a2", "a3"]
 
 
-def test_client_that_leaves_is_reported_and_the_newest_takes_its_turn() -> None:
+@pytest.mark.parametrize("leave", ["connectionLost", "readConnectionLost"])
+def test_client_that_leaves_is_reported_and_the_newest_takes_its_turn(
+    leave: str,
+) -> None:
     port = Port()
     oldest, _, _ = map(port.connect, ["a1", "a2", "a3"])
     assert oldest.transport.producerState == "producing"
     port.clock.rightNow += 2
-    oldest.connectionLost()
+    getattr(oldest, leave)()
     assert port.serve() == ["a3", "a2"]
     assert port.load_shedder.shed == 1
+
+
+def test_connection_that_the_node_is_closing_gets_no_handshake() -> None:
+    port = Port()
+    closing, _ = map(port.connect, ["a1", "a2"])
+    closing.loseConnection()
+    assert port.serve() == ["a2"]
 
 
 def test_probe_overtakes_the_hosts_of_a_flood() -> None:
@@ -143,5 +159,8 @@ def test_end_of_a_resumed_handshake_skips_the_queue_too() -> None:
 
 def test_waiting_client_cannot_fill_the_memory() -> None:
     layer = Port().connect("a1")
-    layer.dataReceived(bytes(20_000))
+    record_bytes, hello_bytes = 16 << 10, layer.last_read_bytes
+    layer.dataReceived(bytes(record_bytes - hello_bytes))
+    assert layer.transport.producerState == "producing"
+    layer.dataReceived(bytes(1))
     assert layer.transport.producerState == "paused"
