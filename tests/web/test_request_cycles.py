@@ -3,12 +3,16 @@
 import gc
 import json
 from itertools import product
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.defer import fail
 from twisted.internet.task import Clock
 
 from hraftd.errors import Overloaded
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
+from hraftd.web.responses import refused
 from tests.tools.cycles import dead_cycles, is_precious
 from tests.web import SLOW_HEADER, OneNode
 from tests.web.secure import Connection, request
@@ -57,3 +61,17 @@ def test_requests_leave_nothing_precious_however_they_end():
     node.clock.pump([0.025] * 5)
     found = dead_cycles(is_precious, lambda _: False)
     assert not found, "\n".join(found)
+
+
+def test_refusal_that_has_been_sent_holds_no_variables_of_its_route():
+    def route(body):
+        # The variable and the traceback make a cycle, as a failed coroutine does.
+        refusal = Refusal(ErrorCode.TOO_LARGE, "the body is too large")
+        raise refusal
+
+    gc.collect()
+    try:
+        route(LONG.encode())
+    except Refusal as refusal:
+        refused(Mock(uri=b"/key"), refusal)
+    assert not dead_cycles(is_precious, lambda _: False)
