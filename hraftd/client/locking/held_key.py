@@ -266,7 +266,6 @@ class HeldKey:
         if self._renewing is None:
             failure.trap(CancelledError)
             return
-        self._renewing = None
         reason = failure.getErrorMessage()
         if failure.check(CancelledError) is not None:
             reason = "the client was closed"
