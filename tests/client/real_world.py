@@ -66,6 +66,18 @@ def record_requests(client):
     return paths
 
 
+def record_timeouts(client):
+    """Return a list that collects the seconds that each request may take."""
+    timeouts, exchange = [], client._session.connections.exchange
+
+    def recording(address, request, timeout, *rest):
+        timeouts.append(timeout.limit)
+        return exchange(address, request, timeout, *rest)
+
+    client._session.connections.exchange = recording
+    return timeouts
+
+
 def take(world: RealWorld, lock: Any) -> Lock:
     taken: Lock = world.result_of(lock.__aenter__())
     return taken

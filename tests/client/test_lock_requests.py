@@ -16,6 +16,7 @@ from tests.client.real_world import (
     distant_client,
     leave,
     record_requests,
+    record_timeouts,
     take,
     without_sets,
 )
@@ -27,18 +28,6 @@ GRANTED = FakeResponse(
 
 def queue(world):
     return world.result_of(world.client.list("job/waiting/")).items
-
-
-def record_timeouts(client):
-    """Return a list that collects the seconds that each request may take."""
-    timeouts, exchange = [], client._session.connections.exchange
-
-    def recording(address, request, timeout, *rest):
-        timeouts.append(timeout.limit)
-        return exchange(address, request, timeout, *rest)
-
-    client._session.connections.exchange = recording
-    return timeouts
 
 
 @pytest.mark.parametrize(
@@ -95,6 +84,26 @@ def test_uncontended_lock_takes_one_request_to_release():
     requests = record_requests(world.client)
     leave(world, lock)
     assert requests == ["/txn"]
+
+
+def test_release_lists_the_queue_only_if_it_knows_of_no_waiter():
+    world = RealWorld()
+    holder = take(world, world.other.lock("job", 60))
+    first, second = (world.client.lock("job", 60) for _ in range(2))
+    for waiter in first, second:
+        waiter.acquire()
+        world.pass_time(0.1)
+    leave(world, holder)
+    world.pass_time(0.1)
+    requests = record_requests(world.client)
+    leave(world, first)
+    assert second.is_held
+    assert requests == ["/txn", "/txn"]
+    leave(world, second)
+    # Its earlier wait does not concern the object's next request.
+    requests.clear()
+    leave(world, take(world, second))
+    assert requests == ["/txn", "/txn"]
 
 
 def test_free_lock_is_taken_by_a_program_that_may_not_join_its_queue():
