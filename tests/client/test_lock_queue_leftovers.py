@@ -75,6 +75,18 @@ def close_a_mirror(world):
     world.result_of(mirror.close())
 
 
+def close_a_mirror_from_its_callback(world):
+    mirror = world.client.mirror("k", on_change=lambda it: it.close())
+    world.result_of(mirror.start())
+    world.result_of(world.other.set("k", "v"))
+
+
+def close_a_mirrors_client(world):
+    world.result_of(world.client.mirror("k").start())
+    world.pass_time(0.1)
+    world.result_of(world.client.close())
+
+
 def close_a_watch(world):
     async def follow():
         async for _ in watch:
@@ -92,9 +104,18 @@ def release_a_lock(world):
 
 
 @pytest.mark.parametrize(
-    "use", [cancel_a_call, fail_over, close_a_mirror, close_a_watch, release_a_lock]
+    "use",
+    [
+        cancel_a_call,
+        fail_over,
+        close_a_mirror,
+        close_a_mirror_from_its_callback,
+        close_a_mirrors_client,
+        close_a_watch,
+        release_a_lock,
+    ],
 )
 def test_other_waits(world, use):
     use(world)
-    world.pass_time(0.1)
+    world.pass_time(60, 1)
     assert dead_frames() == set()
