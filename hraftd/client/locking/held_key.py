@@ -187,7 +187,6 @@ class HeldKey:
         # closed.
         later: Deferred[Any] = sleep(self._reactor, 0)
         later.addCallback(lambda _: request.pending)
-        later.addErrback(without_traceback, CancelledError, HraftdError)
         later.addBoth(lambda _: Deferred.fromCoroutine(remove()))
         self._removing = await_at_shutdown(self._reactor, later)
 
