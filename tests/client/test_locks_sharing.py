@@ -71,6 +71,25 @@ def test_endless_wait_inside_the_own_block_is_refused(is_lost, error):
         world.result_of(main(), 3)
 
 
+def test_request_outlives_the_thread_or_task_that_has_made_it():
+    class Task:
+        pass
+
+    world = RealWorld()
+    lock, task = world.client.lock("job", 60), Task()
+    caller = caller_in(task)
+    del task
+    world.result_of(lock._enter_waiting(caller, inf))
+    assert lock.is_held
+
+
+def test_request_that_has_the_object_to_itself_is_sent_at_once():
+    world = RealWorld()
+    requests = record_requests(world.client)
+    world.client.lock("job", 60).acquire()
+    assert requests == ["/txn"]
+
+
 def test_release_ends_before_the_next_task_sends_its_request():
     world = RealWorld()
     lock = take(world, world.client.lock("job", 60))
