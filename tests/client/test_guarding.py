@@ -14,7 +14,7 @@ from tests.client.real_world import take
 
 __all__ = ["unhandled"]
 
-pytestmark = pytest.mark.usefixtures("unhandled")
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("unhandled")]
 
 
 class Data:
