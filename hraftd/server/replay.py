@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from hraftd.interfaces import IStateMachine, PersistentState
     from hraftd.raft.messages import Entry
+    from hraftd.server.snapshots.space import Waste
 
 
 @define
@@ -30,6 +31,8 @@ class Replay:
     """Brings a state machine from the stored snapshot to the first loaded entry."""
 
     _state_machine: IStateMachine
+    #: Follows the size of the data, since a snapshot is due if the entries shrink it.
+    waste: Waste
     #: The size of the entries that were applied.
     size: int = field(default=0, init=False)
     #: The last entry that the state machine wants a snapshot to include.
@@ -47,12 +50,13 @@ class Replay:
             for entry in batch:
                 if entry.index > covered:
                     self._apply(entry)
+                    self.size += (size := size_of(entry))
+                    self.waste.applied(size)
             while free_garbage():
                 pass
             yield batch
 
     def _apply(self, entry: Entry) -> None:
-        self.size += size_of(entry)
         if isinstance(entry.payload, bytes):
             try:
                 self._state_machine.apply(entry.index, entry.payload)

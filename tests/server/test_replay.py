@@ -16,7 +16,7 @@ from twisted.internet.task import Clock
 from hraftd.common.tuning import Tuning
 from hraftd.interfaces import StorageError
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set
+from hraftd.kv.commands import Delete, Set
 from hraftd.kv.store import KeyValueStore
 from hraftd.peers.links import PeerLinks
 from hraftd.raft.log import size_of
@@ -24,6 +24,7 @@ from hraftd.raft.messages import Entry, HardState, NoOp, Piece
 from hraftd.server.raft_server import RaftServer
 from hraftd.server.replay import Replay
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
+from hraftd.server.snapshots.space import Waste
 from hraftd.storage import SqliteStorage
 from hraftd.storage.database import Database
 from tests.tools.disks import ALL, CLUSTER, MEMBERS, NODE, Turns, snapshot_of
@@ -73,13 +74,21 @@ def write(path: Path, log: Sequence[Entry], covered: int, committed: int) -> Non
 def recovered(
     path: Path, loaded_bytes: float
 ) -> Iterator[tuple[RaftServer, KeyValueStore]]:
-    tuning = Tuning(loaded_bytes=loaded_bytes, history_bytes=16 * KIB)
+    tuning = Tuning(
+        loaded_bytes=loaded_bytes,
+        history_bytes=16 * KIB,
+        unmeasured_bytes=KIB,
+        least_shrinkage_bytes=KIB,
+    )
     clock, turns, store = Clock(), Turns(), KeyValueStore(tuning)
     storage = SqliteStorage(path, NODE, turns, tuning=tuning)
     peers = PeerLinks(NODE, clock, clock=clock)
     policy = SnapshotPolicy(threshold_bytes=100 * KIB)
     try:
-        yield RaftServer(NODE, storage, store, peers, clock, snapshots=policy), store
+        server = RaftServer(
+            NODE, storage, store, peers, clock, snapshots=policy, tuning=tuning
+        )
+        yield server, store
     finally:
         turns.wait_for(storage.close())
 
@@ -163,7 +172,7 @@ def test_replay_applies_each_entry_after_the_snapshot_once(covered: int) -> None
     snapshot = snapshot_of([], covered, 1) if covered else None
     stored = SimpleNamespace(snapshot=snapshot, older_entries=batches)
     for machine, known in (Recorder(), [2, 4, 6]), (NoOpRecorder(), range(2, 8)):
-        replay = Replay(machine)
+        replay = Replay(machine, Waste.of(machine, Tuning()))
         assert [*replay.apply(stored)] == batches
         assert machine.applied == [index for index in known if index > covered]
         assert replay.must_cover == (5 if 5 in machine.applied else 0)
@@ -201,6 +210,19 @@ def test_replayed_entries_count_towards_the_next_snapshot(tmp_path: Path) -> Non
     write(tmp_path, log, covered=0, committed=len(log))
     with recovered(tmp_path, loaded_bytes=0) as (server, _):
         assert server._driver.snapshots.is_needed
+
+
+@pytest.mark.parametrize("covered", [0, 11, 21])
+@pytest.mark.parametrize(("deleted", "has_halved"), [(9, False), (11, True)])
+def test_data_that_halved_in_the_replayed_entries_is_noticed(
+    tmp_path: Path, covered: int, deleted: int, has_halved: bool
+) -> None:
+    """Otherwise every later start would pass through the larger state again."""
+    sets = [setting(str(key), "x" * 2 * KIB) for key in range(20)]
+    log = log_of([*sets, *(encode_command(Delete(str(it))) for it in range(deleted))])
+    write(tmp_path, log, covered, committed=len(log))
+    with recovered(tmp_path, loaded_bytes=0) as (server, _):
+        assert server._driver.snapshots._is_wasteful == has_halved
 
 
 def test_unknown_command_stops_the_start_and_leaves_the_file_unlocked(

@@ -64,6 +64,11 @@ class Waste:
     def __attrs_post_init__(self) -> None:
         self.reset(self.size())
 
+    @classmethod
+    def of(cls, state_machine: IStateMachine, tuning: Tuning) -> Waste:
+        """Begin to follow a state machine that holds just the stored snapshot."""
+        return cls(getattr(state_machine, "least_snapshot_size", lambda: 0), tuning)
+
     def reset(self, size: int) -> None:
         """Record a new snapshot, which began when the data had the given size."""
         self._base = self._peak = size
