@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from hraftd.web.context import SiteContext
 
 #: The largest value that a shortcut reads. Its response fits into one HTTP/2 frame.
-SMALL_BYTES = 16_000
+MAX_SHORTCUT_BYTES = 16_000
 
 #: The most keys that a shortcut reads, so that it takes no longer than another call.
 _FEW_KEYS = 64
@@ -194,7 +194,7 @@ class KeyService:
             # A character of a name takes at most two bytes.
             2 * len(name) <= self._backend.limits.max_key_bytes
             and (user is None or user.rights.covers_name(name, is_write=False))
-            and len(self._backend.store.record(name) or b"") <= SMALL_BYTES
+            and len(self._backend.store.record(name) or b"") <= MAX_SHORTCUT_BYTES
         )
 
     def may_list_at_once(self, fields: Range, user: User | None) -> bool:
@@ -232,7 +232,7 @@ class KeyService:
         names = [*islice(state.names(span.prefix, span.first), shown)]
         records = cast("list[bytes]", state.get_all(names))
         size = sum(map(len, names)) + sum(map(len, records))
-        return (names, records, count) if size <= SMALL_BYTES else None
+        return (names, records, count) if size <= MAX_SHORTCUT_BYTES else None
 
     def write_at_once(
         self, fields: Put | Txn, user: User | None

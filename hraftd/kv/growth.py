@@ -66,7 +66,7 @@ if TYPE_CHECKING:
 MAX_EXPANSION = 64
 
 #: The largest key and value, together, that can be a lock or a member's status.
-SMALL_BYTES = 2048
+MAX_LOCK_ITEM_BYTES = 2048
 
 #: The longest TTL of a new lock or lease that gets priority, in milliseconds. If such
 #: keys use up the room for locks, it is free again this long after their last renewal.
@@ -379,7 +379,7 @@ class _Evaluation:
         if len(record) < _EXEMPT_BYTES.get(key, 0):
             return Growth(0, Purpose.LOCK)
         length = len(key) + len(record) - INDEX_BYTES - _bookkeeping_bytes(key, record)
-        is_small = length <= SMALL_BYTES or not new[0]
+        is_small = length <= MAX_LOCK_ITEM_BYTES or not new[0]
         if is_small and (is_conditional or old is not None):
             return self._of_possible_lock(key, old, (record, ttl), size)
         return Growth(size, Purpose.OVERWRITE if size <= 0 else Purpose.INSERT)

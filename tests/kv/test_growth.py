@@ -29,7 +29,7 @@ from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.errors import EtcdError
 from hraftd.kv.growth import (
     MAX_EXPANSION,
-    SMALL_BYTES,
+    MAX_LOCK_ITEM_BYTES,
     Forecast,
     Growth,
     Purpose,
@@ -38,7 +38,7 @@ from hraftd.kv.store import KeyValueStore
 from tests.tools.seeds import SEED
 
 MINUTE, HOUR = 60_000, 3_600_000
-LARGE = "x" * (SMALL_BYTES + 1)
+LARGE = "x" * (MAX_LOCK_ITEM_BYTES + 1)
 
 #: The numbers before the etcd values of one command may gain or lose digits.
 ETCD_SLACK = 20
@@ -199,7 +199,7 @@ def test_purpose_of_a_write(command, purpose) -> None:
 
 @pytest.mark.parametrize(("extra", "purpose"), [(0, Purpose.LOCK), (1, Purpose.INSERT)])
 def test_size_of_a_lock_is_limited_in_both_apis(extra, purpose) -> None:
-    store, size = Store(), SMALL_BYTES + extra
+    store, size = Store(), MAX_LOCK_ITEM_BYTES + extra
     store.run(EtcdCommand.of(etcd.Grant(1, 60)))
     native = Transaction((Absent("a"),), (put("a", "x" * (size - len("a")), MINUTE),))
     value = b"x" * (size - len("etcd/key/a\n"))

@@ -95,7 +95,7 @@ NOT_TUNED = {
         kv.etcd.view.MAX_EXAMINED_BY_READ
         kv.etcd.view.MAX_EXAMINED_BY_WRITE
         kv.etcd.view.MAX_RESPONSE_BYTES
-        kv.growth.SMALL_BYTES
+        kv.growth.MAX_LOCK_ITEM_BYTES
         kv.results.MAX_RESULT_BYTES
         server.requests.admission._SMALL_COMMAND_BYTES
         server.identity.other_clusters._MAX_ID_LENGTH

@@ -33,7 +33,7 @@ CHECK_IN_SECONDS = 0.05
 _LONGEST_GAP = 0.1
 
 #: A request up to this size takes no noticeable time to send.
-SMALL_BYTES = 32 * 1024
+INSTANT_SEND_BYTES = 32 * 1024
 
 #: How much of an upload may still be in the buffers of both machines, and of a proxy,
 #: when the client has sent its last byte.
@@ -126,7 +126,7 @@ class AttemptTimeout:
 
     def record_upload(self, elapsed: float, sent: int, size: int) -> None:
         """Record that the network has accepted ``sent`` of ``size`` bytes."""
-        if size > SMALL_BYTES and sent > 0:
+        if size > INSTANT_SEND_BYTES and sent > 0:
             draining = elapsed * min(1.0, _BUFFERED_BYTES / sent)
             is_on_pace = elapsed * size <= self.limit * sent
             self._extend(elapsed + draining + self._silence, is_on_pace=is_on_pace)

@@ -9,7 +9,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.web.iweb import IBodyProducer
 from zope.interface import implementer
 
-from hraftd.client.transport.attempt_timeout import SMALL_BYTES
+from hraftd.client.transport.attempt_timeout import INSTANT_SEND_BYTES
 from hraftd.client.transport.suspects import Peer
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class RequestBody:
     def resumeProducing(self) -> None:
         self._is_paused = False
         while (consumer := self._consumer) is not None and not self._is_paused:
-            chunk = self._body[self._written : self._written + SMALL_BYTES]
+            chunk = self._body[self._written : self._written + INSTANT_SEND_BYTES]
             self._written += len(chunk)
             consumer.write(chunk)
             self._on_progress(self._written, self.length)

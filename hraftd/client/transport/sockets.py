@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.protocol import Factory, Protocol
 
-from hraftd.client.transport.attempt_timeout import SMALL_BYTES
+from hraftd.client.transport.attempt_timeout import INSTANT_SEND_BYTES
 from hraftd.client.transport.suspects import Peer
 from hraftd.client.transport.transport_errors import DeadlinePassed
 
@@ -141,7 +141,7 @@ class Connection:
     def write(self, data: bytes) -> None:
         """Queue bytes for :meth:`receive` to send."""
         self._unsent += data
-        if len(data) > SMALL_BYTES and hasattr(socket, "TCP_NOTSENT_LOWAT"):
+        if len(data) > INSTANT_SEND_BYTES and hasattr(socket, "TCP_NOTSENT_LOWAT"):
             with suppress(OSError):
                 self._socket.setsockopt(
                     socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _MAX_QUEUED_BYTES

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 #: Checking a body up to this size takes no noticeable time.
-_SMALL_BYTES = 2048
+_MAX_INLINE_CHECK_BYTES = 2048
 
 _NO_RESULT = "the call has run, but this member no longer has its result"
 
@@ -79,7 +79,7 @@ class MemberCallee:
             # Either this member is behind, or the index is from another cluster.
             self._check_served()
             return Pending.run(self._when_fresh(call))
-        if len(body) > _SMALL_BYTES:
+        if len(body) > _MAX_INLINE_CHECK_BYTES:
             return Pending.run(self._call_later(call))
         return call()
 
