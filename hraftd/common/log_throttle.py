@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
 #: The default interval between lines about one topic, after its first few.
-PAUSE_SECONDS = 60.0
+LOG_INTERVAL_SECONDS = 60.0
 
 #: How many topics have limits of their own.
 MAX_TOPICS = 256
@@ -47,7 +47,7 @@ class LogThrottle:
 
     _clock: IReactorTime
     #: Seconds between two lines about one topic, after its first few.
-    _pause: float = PAUSE_SECONDS
+    _pause: float = LOG_INTERVAL_SECONDS
     #: By caller and kind of mistake; the least recent one comes first.
     _topics: OrderedDict[tuple[str, str], _Topic] = field(factory=OrderedDict)
 

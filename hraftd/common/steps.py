@@ -21,7 +21,7 @@ _T = TypeVar("_T")
 
 #: Seconds between two steps. The reactor runs whatever else is due and then continues
 #: immediately. It is not 0, so that a test clock can stop between steps.
-PAUSE_SECONDS = 1e-6
+STEP_DELAY_SECONDS = 1e-6
 
 
 def run_to_completion(steps: Generator[None, None, _T]) -> _T:
@@ -59,5 +59,5 @@ async def run_in_steps(steps: Generator[None, None, _T], call_later: CallLater) 
 def pause(call_later: CallLater) -> Deferred[None]:
     """Return a cancellable Deferred that fires once the reactor has had a turn."""
     paused: Deferred[None] = Deferred(lambda _: call.cancel())
-    call = call_later(PAUSE_SECONDS, lambda: paused.callback(None))
+    call = call_later(STEP_DELAY_SECONDS, lambda: paused.callback(None))
     return paused

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from hraftd.common.log_throttle import MAX_TOPICS, PAUSE_SECONDS, LogThrottle
+from hraftd.common.log_throttle import LOG_INTERVAL_SECONDS, MAX_TOPICS, LogThrottle
 
 
 class Log:
@@ -45,7 +45,7 @@ def test_burst_allowance_is_restored_after_a_quiet_period() -> None:
     log = Log()
     for _ in range(5):
         log.mistake()
-    log.clock.advance(1000 * PAUSE_SECONDS)
+    log.clock.advance(1000 * LOG_INTERVAL_SECONDS)
     log.read()
     for _ in range(100):
         log.mistake()
@@ -74,7 +74,7 @@ def test_log_volume_and_memory_are_bounded_for_any_number_of_hosts() -> None:
     log = Log()
     for number in range(5_000):
         log.mistake(f"host{number}", first=1)
-        log.clock.advance(PAUSE_SECONDS / 5_000)
+        log.clock.advance(LOG_INTERVAL_SECONDS / 5_000)
     lines = log.read()
     assert MAX_TOPICS < len(lines) <= MAX_TOPICS + 2
     assert len(log.limits._topics) <= MAX_TOPICS + 1
@@ -84,9 +84,9 @@ def test_throttle_evicts_only_entries_that_were_idle_for_a_minute() -> None:
     log = Log()
     for number in range(MAX_TOPICS):
         log.mistake(f"host{number}", first=1)
-    log.clock.advance(PAUSE_SECONDS / 2)
+    log.clock.advance(LOG_INTERVAL_SECONDS / 2)
     log.mistake("host0", first=1)
-    log.clock.advance(PAUSE_SECONDS / 2)
+    log.clock.advance(LOG_INTERVAL_SECONDS / 2)
     log.read()
     for number in range(3):
         log.mistake(f"new{number}", first=1)

@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.defer import fail
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.common.steps import PAUSE_SECONDS
+from hraftd.common.steps import STEP_DELAY_SECONDS
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.writes.version_gate import VersionGate
@@ -90,7 +90,7 @@ class KeyTests(WithNode):
         before = self.node.server.last_applied
         while not reading.called:
             self.propose(Set(((names[-1], "new"), ("etcd/key/l", "new"))))
-            self.browser.network.settle(PAUSE_SECONDS)
+            self.browser.network.settle(STEP_DELAY_SECONDS)
             assert self.node.server.last_applied < before + 200
         answer = self.successResultOf(reading).json
         assert self.node.server.last_applied > before + 5
@@ -105,7 +105,7 @@ class KeyTests(WithNode):
         deleting, counts = self.begin("kv/deleterange", key=A, range_end=Z), []
         while not deleting.called:
             counts.append(sum(map(bool, map(self.node.store.record, names))))
-            self.browser.network.settle(PAUSE_SECONDS)
+            self.browser.network.settle(STEP_DELAY_SECONDS)
         assert self.successResultOf(deleting).json["deleted"] == str(len(names))
         assert set(counts) <= {0, len(names)}
         assert len(counts) > 10

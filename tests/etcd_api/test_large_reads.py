@@ -10,7 +10,7 @@ from attrs import evolve
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
-from hraftd.common.steps import PAUSE_SECONDS
+from hraftd.common.steps import STEP_DELAY_SECONDS
 from hraftd.common.tuning import Tuning
 from hraftd.etcd_api import execution
 from hraftd.kv.etcd import keys
@@ -176,7 +176,7 @@ class LargeReadTests(WithNode):
             call = client.begin("KV/Range")
             client.h2.send_data(call.id, framed(EVERYTHING), end_stream=True)
             client.connection.channel.dataReceived(client.h2.data_to_send())
-            self.clock.pump([PAUSE_SECONDS] * steps)
+            self.clock.pump([STEP_DELAY_SECONDS] * steps)
             held.add(self.budget.used)
             client.h2.reset_stream(call.id)
             client.settle()

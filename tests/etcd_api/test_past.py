@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from hraftd.common.steps import PAUSE_SECONDS
+from hraftd.common.steps import STEP_DELAY_SECONDS
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.kv.etcd import view
 from hraftd.kv.history import History
@@ -125,7 +125,7 @@ class ReadTests(PastTestCase):
             }
             pending = self.begin("kv/range", key=b64(first), range_end=b64(end), **page)
             reads.append((pending, first, end, *page.values()))
-            self.browser.network.settle(0.0, *[PAUSE_SECONDS] * rng.randrange(14))
+            self.browser.network.settle(0.0, *[STEP_DELAY_SECONDS] * rng.randrange(14))
         self.browser.finish_steps()
         for pending, first, end, revision, limit in reads:
             response = self.successResultOf(pending).json

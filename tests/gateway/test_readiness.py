@@ -143,7 +143,7 @@ class ReadinessTests(SynchronousTestCase):
 
         for server_id, server in self.group.servers.items():
             server._driver.committed._apply_in_steps = partial(steps, server_id)
-        self.patch(applying, "PAUSE_SECONDS", 0.05)
+        self.patch(applying, "STEP_DELAY_SECONDS", 0.05)
         return follower, busy
 
     def begin_long_command(self) -> tuple[RaftServer, set[str]]:

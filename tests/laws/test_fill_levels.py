@@ -155,7 +155,7 @@ class Story:
             "GET /key?prefix=etcd/key/": (b"", self.check_named_listing),
         }
         for line, (body, check) in reads.items():
-            with patch("hraftd.common.steps.PAUSE_SECONDS", LONG_PAUSE):
+            with patch("hraftd.common.steps.STEP_DELAY_SECONDS", LONG_PAUSE):
                 exchange = cluster.begin(line, body)
                 for _ in range(WRITES_DURING_A_READ):
                     cluster.wait(LONG_PAUSE / 2)

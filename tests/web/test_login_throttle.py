@@ -6,8 +6,8 @@ from twisted.internet.task import Clock
 
 from hraftd.web.access.login_throttle import (
     FIRST,
+    LOGIN_INTERVAL_SECONDS,
     MAX_ADDRESSES,
-    PAUSE_SECONDS,
     LoginThrottle,
 )
 
@@ -20,15 +20,15 @@ def test_failed_logins_are_throttled_after_an_initial_burst() -> None:
         assert not guesses.is_throttling
         guesses.add("a")
     assert guesses.is_throttling
-    assert (guesses.wait("a"), guesses.wait("b")) == (PAUSE_SECONDS, 0)
-    clock.advance(PAUSE_SECONDS - 0.5)
+    assert (guesses.wait("a"), guesses.wait("b")) == (LOGIN_INTERVAL_SECONDS, 0)
+    clock.advance(LOGIN_INTERVAL_SECONDS - 0.5)
     assert guesses.wait("a") == 1
     clock.advance(0.5)
     assert guesses.wait("a") == 0
     assert not guesses.is_throttling
     guesses.add("a")
-    assert guesses.wait("a") == PAUSE_SECONDS
-    clock.advance(FIRST * PAUSE_SECONDS)
+    assert guesses.wait("a") == LOGIN_INTERVAL_SECONDS
+    clock.advance(FIRST * LOGIN_INTERVAL_SECONDS)
     for _ in range(FIRST):
         assert guesses.wait("a") == 0
         guesses.add("a")
@@ -44,6 +44,6 @@ def test_addresses_beyond_the_tracking_limit_share_one_throttle() -> None:
             answered += 1
     assert answered == MAX_ADDRESSES + FIRST
     assert len(guesses._forgotten_at) == MAX_ADDRESSES + 1
-    clock.advance(FIRST * PAUSE_SECONDS)
+    clock.advance(FIRST * LOGIN_INTERVAL_SECONDS)
     assert guesses.wait("another") == 0
     assert len(guesses._forgotten_at) == 0

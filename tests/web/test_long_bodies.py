@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.common.steps import PAUSE_SECONDS
+from hraftd.common.steps import STEP_DELAY_SECONDS
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.gateway.limits import Limits
 from hraftd.web.parsing.bodies import pairs, pairs_in_steps
@@ -104,7 +104,7 @@ class RouteTests(SynchronousTestCase):
                 browser.network.settle()
                 assert self.successResultOf(health).code == 200
                 served += 1
-                clock.advance(PAUSE_SECONDS if served % 2 else 0.001)
+                clock.advance(STEP_DELAY_SECONDS if served % 2 else 0.001)
             assert self.successResultOf(long).code == 200
             assert served > 10
 

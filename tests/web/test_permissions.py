@@ -23,7 +23,7 @@ from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.errors import NotLeader
 from hraftd.security.users import Users
-from hraftd.web.access.login_throttle import FIRST, PAUSE_SECONDS
+from hraftd.web.access.login_throttle import FIRST, LOGIN_INTERVAL_SECONDS
 from hraftd.web.root import APIS
 from hraftd.web.site import HttpSite
 from tests.tools.servers import ServerGroup
@@ -290,7 +290,7 @@ def test_write_is_refused_if_access_rights_are_revoked_while_its_body_is_parsed(
         assert connection.transport.value() == b""
         nodes.directory.change(**({} if rights is None else {"app": rights}))
         while not connection.transport.value():
-            node.clock.advance(steps.PAUSE_SECONDS)
+            node.clock.advance(steps.STEP_DELAY_SECONDS)
         assert connection.transport.value().startswith(b"HTTP/1.1 %d " % code)
         assert len(node.store) == 0
 
@@ -555,7 +555,7 @@ def test_password_guessing_is_throttled_without_locking_others_out() -> None:
         connection.transport.peerAddr = IPv4Address("TCP", "192.168.1.2", 1)
         assert connection.send(read).startswith(b"HTTP/1.1 200 ")
     for node in nodes.nodes:
-        node.clock.advance(PAUSE_SECONDS)
+        node.clock.advance(LOGIN_INTERVAL_SECONDS)
     assert nodes.ask("GET /key/x", "admin").code == 200
 
 

@@ -82,7 +82,7 @@ _log = Logger()
 LEADER_WAIT_SECONDS = 30.0
 
 #: Seconds between two attempts.
-PAUSE_SECONDS = 0.25
+RETRY_DELAY_SECONDS = 0.25
 
 #: The least that a restore raises the cluster's index by, which leaves room for the
 #: entries that are appended during the upload.
@@ -298,8 +298,8 @@ class RestoreUpload:
         """Return the time of day, after waiting briefly for it to pass an index."""
         now = self._backups.gateway.time_of_day()
         ahead = seconds_ahead(index, now)
-        if -PAUSE_SECONDS < ahead <= CLOCK_WAIT_SECONDS:
-            wait = ahead + PAUSE_SECONDS
+        if -RETRY_DELAY_SECONDS < ahead <= CLOCK_WAIT_SECONDS:
+            wait = ahead + RETRY_DELAY_SECONDS
             await deferLater(self._backups.clock, wait)
             now += wait
         return now
@@ -406,7 +406,7 @@ class RestoreUpload:
                 return applied
             if clock.seconds() >= until:
                 break
-            await deferLater(clock, PAUSE_SECONDS)
+            await deferLater(clock, RETRY_DELAY_SECONDS)
         if may_have_happened and is_last:
             message = (
                 "the backup was uploaded completely, but the restore may or may not "

@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING
 from attrs import define, evolve, field
 from twisted.logger import Logger
 
-from hraftd.common.steps import PAUSE_SECONDS
+from hraftd.common.steps import STEP_DELAY_SECONDS
 from hraftd.raft.messages import Comparison
 from hraftd.server.timers import TICK
 
@@ -292,7 +292,7 @@ class ReplicaChecks:
             and log.matches(self.index, term)
         ):
             self._next_step = self._clock.callLater(
-                PAUSE_SECONDS, self._scan, self._checksums(), 0, 0.0
+                STEP_DELAY_SECONDS, self._scan, self._checksums(), 0, 0.0
             )
 
     def _scan(self, checksums: Iterator[int], total: int, busy: float) -> None:
@@ -302,7 +302,7 @@ class ReplicaChecks:
             spent = min(self._clock.seconds() - began, _MAX_STEP_SECONDS)
             # Leave at least half of the time to clients.
             self._next_step = self._clock.callLater(
-                max(spent, PAUSE_SECONDS),
+                max(spent, STEP_DELAY_SECONDS),
                 self._scan,
                 checksums,
                 total + checksum,

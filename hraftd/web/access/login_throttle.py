@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 FIRST = 10
 
 #: Seconds between attempts once an address is throttled.
-PAUSE_SECONDS = 6.0
+LOGIN_INTERVAL_SECONDS = 6.0
 
 #: For how many of etcd's users an address may use up its wrong passwords before all of
 #: its logins are throttled. Otherwise one client could keep the node hashing.
@@ -64,7 +64,7 @@ class LoginThrottle:
             max(0.0, self._forgotten_at.get(key, now) - now) + pending * seconds
             for key, seconds in self._costs(address, user)
         )
-        return max(0, ceil(left - (FIRST - 1) * PAUSE_SECONDS))
+        return max(0, ceil(left - (FIRST - 1) * LOGIN_INTERVAL_SECONDS))
 
     def check(self, address: str, user: str | None = None) -> None:
         """Raise ``Refusal`` if an address must wait, even with the right password."""
@@ -81,15 +81,17 @@ class LoginThrottle:
         for key, seconds in self._costs(address, user):
             until = max(now, self._forgotten_at.get(key, now)) + seconds
             self._forgotten_at[key] = until
-            self._over_at = max(self._over_at, until - (FIRST - 1) * PAUSE_SECONDS)
+            self._over_at = max(
+                self._over_at, until - (FIRST - 1) * LOGIN_INTERVAL_SECONDS
+            )
 
     def _costs(self, address: str, user: str | None) -> Iterator[tuple[str, float]]:
         """Yield each key that a failed login counts against, and for how long."""
         if user is None:
-            yield self._key(address), PAUSE_SECONDS
+            yield self._key(address), LOGIN_INTERVAL_SECONDS
         else:
-            yield self._key(f"{address} {user}"), PAUSE_SECONDS
-            yield self._key(address), PAUSE_SECONDS / USERS_PER_ADDRESS
+            yield self._key(f"{address} {user}"), LOGIN_INTERVAL_SECONDS
+            yield self._key(address), LOGIN_INTERVAL_SECONDS / USERS_PER_ADDRESS
 
     def _key(self, address: str) -> str:
         """Return the key used to count an address's failed logins."""

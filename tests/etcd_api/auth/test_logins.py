@@ -21,7 +21,11 @@ from hraftd.security.users import basic_authorization
 from hraftd.web.access import hashing_queue
 from hraftd.web.access.audit import AuditLog
 from hraftd.web.access.etcd_users import UserDirectory
-from hraftd.web.access.login_throttle import FIRST, PAUSE_SECONDS, USERS_PER_ADDRESS
+from hraftd.web.access.login_throttle import (
+    FIRST,
+    LOGIN_INTERVAL_SECONDS,
+    USERS_PER_ADDRESS,
+)
 from tests.etcd_api import b64
 from tests.etcd_api.auth import SUFFIX, EtcdNode
 from tests.etcd_api.auth.backups import backup_of
@@ -364,7 +368,7 @@ def test_simultaneous_guesses_are_throttled_before_they_are_hashed(
     # The answer must not reveal that a guess was right.
     assert log_in(node, "root", "root" + SUFFIX) == 429
     assert read(node, token) == 200
-    node.clock.pump([0.1] * int(10 * PAUSE_SECONDS))
+    node.clock.pump([0.1] * int(10 * LOGIN_INTERVAL_SECONDS))
     assert log_in(node, "root", "root" + SUFFIX) == 200
 
 

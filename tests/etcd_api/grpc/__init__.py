@@ -17,7 +17,7 @@ from h2.settings import SettingCodes
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.common.steps import PAUSE_SECONDS
+from hraftd.common.steps import STEP_DELAY_SECONDS
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.web.site import HttpSite
 from tests.tools.grpc_codes import Code
@@ -125,9 +125,9 @@ class Client:
             sent = self.h2.data_to_send()
             self.connection.channel.dataReceived(sent)
             clock.advance(0)
-            soon = 2 * PAUSE_SECONDS
+            soon = 2 * STEP_DELAY_SECONDS
             while any(it.getTime() < clock.seconds() + soon for it in clock.calls):
-                clock.advance(PAUSE_SECONDS)
+                clock.advance(STEP_DELAY_SECONDS)
             received = transport.value()
             transport.clear()
             if not (sent or received):
