@@ -26,6 +26,7 @@ Read the modules in this order:
 3. The receiving side: :mod:`~hraftd.peers.inbound` accepts connections, validates
    requests and passes them to the server.
 
-The rest can wait: :mod:`~hraftd.peers.arguments` defines the argument types, and
+The rest can wait: :mod:`~hraftd.peers.arguments` defines the argument types,
+:mod:`~hraftd.peers.etcd_access` decides who is served once etcd's users exist, and
 :mod:`~hraftd.common.log_throttle` keeps unknown peers from flooding the log.
 """
