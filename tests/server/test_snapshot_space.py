@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from math import inf
+from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
@@ -17,6 +18,7 @@ from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set, Timestamped
 from hraftd.raft.messages import InstallSnapshot, Piece
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
+from hraftd.server.snapshots.space import RoomMeter
 from hraftd.server.timers import TICK
 from tests.tools.servers import ServerGroup
 
@@ -24,6 +26,12 @@ from tests.tools.servers import ServerGroup
 A_WHILE = 200
 
 VALUE_BYTES = 10_000
+
+
+@pytest.mark.parametrize("name", ["room_to_take", "room_to_receive"])
+def test_storage_may_have_either_measurement_without_the_other(name: str) -> None:
+    methods = {name: succeed}
+    assert RoomMeter.of(SimpleNamespace(**methods)) == RoomMeter(**methods)
 
 
 class SpaceTestCase(SynchronousTestCase):
@@ -47,6 +55,11 @@ class SpaceTestCase(SynchronousTestCase):
             self.group.join(name)
         self.a.allowed_when_full = lambda _: True
         self.events = self.enterContext(capturedLogs())
+
+    def measure_with(self, name: str, **methods) -> None:
+        """Make a server behave as if its storage had these optional methods."""
+        space = self.group.servers[name]._driver.snapshots.space
+        space._meter = RoomMeter(**methods)
 
     def run_command(self, command) -> None:
         answer = self.a.propose(encode_command(command))
@@ -178,7 +191,7 @@ class CrowdedDiskTests(SpaceTestCase):
         self.load(5)
         self.load(5)
         room = 20 * VALUE_BYTES
-        self.storage("a").room_to_take = lambda _: succeed(room)
+        self.measure_with("a", room_to_take=lambda _: succeed(room))
         for size, snapshots in [(room // 2, 0), (room // 2 + 1, 1)]:
             answer = self.group.settled(self.a.disk_room_for(size))
             assert self.successResultOf(answer) == room
@@ -190,17 +203,17 @@ class OwnSnapshotTests(SpaceTestCase):
     policy = SnapshotPolicy(threshold_entries=20)
 
     def test_snapshot_is_postponed_until_it_fits(self) -> None:
-        self.storage("a").room_to_take = lambda _: succeed(5 * VALUE_BYTES)
+        self.measure_with("a", room_to_take=lambda _: succeed(5 * VALUE_BYTES))
         self.load(20)
         assert self.snapshots_after_a_while() == 0
         refusal = self.failureResultOf(self.take(), SnapshotImpossible)
         assert "needs 0.2 MB, but the disk has only 0.1 MB" in str(refusal.value)
         assert self.logged("cannot take a snapshot") == 1
-        self.storage("a").room_to_take = succeed
+        self.measure_with("a", room_to_take=succeed)
         assert self.snapshots_after_a_while() == 1
 
     def test_small_snapshot_does_not_wait_for_a_measurement(self) -> None:
-        self.storage("a").room_to_take = lambda _: Deferred()
+        self.measure_with("a", room_to_take=lambda _: Deferred())
         self.successResultOf(self.take())
         self.load(2)
         self.assertNoResult(self.take())
@@ -210,11 +223,11 @@ class OwnSnapshotTests(SpaceTestCase):
         for attempt_seconds, backoff_seconds in [(0, 2), (1, 10), (8, 60)]:
             self.setUp()
             measured = Deferred()
-            self.storage("a").room_to_take = lambda _, answer=measured: answer
+            self.measure_with("a", room_to_take=lambda _, answer=measured: answer)
             self.load(20)
             self.group.ticks(round(attempt_seconds / TICK))
             measured.errback(SnapshotImpossible("there is no room"))
-            self.storage("a").room_to_take = succeed
+            self.measure_with("a", room_to_take=succeed)
             self.group.ticks(round((backoff_seconds - 1) / TICK))
             assert self.a.snapshots_taken == 0
             self.group.until(lambda: self.a.snapshots_taken, ticks=round(2 / TICK))
@@ -240,7 +253,7 @@ class ReceivedSnapshotTests(SpaceTestCase):
 
     @pytest.mark.medium
     def test_follower_refuses_a_snapshot_until_a_smaller_one_fits(self) -> None:
-        self.storage("c").room_to_receive = lambda _: succeed(15 * VALUE_BYTES)
+        self.measure_with("c", room_to_receive=lambda _: succeed(15 * VALUE_BYTES))
         self.group.cut("c")
         self.load(20)
         self.group.ticks(25)
@@ -259,7 +272,7 @@ class ReceivedSnapshotTests(SpaceTestCase):
         assert self.group.failures == []
 
     def test_follower_needs_no_room_for_a_snapshot_whose_entries_it_has(self) -> None:
-        self.storage("c").room_to_receive = lambda _: succeed(0)
+        self.measure_with("c", room_to_receive=lambda _: succeed(0))
         self.load(2)
         self.group.tell()
         known, c = self.successResultOf(self.take()), self.group.servers["c"]

@@ -21,9 +21,9 @@ from __future__ import annotations
 
 from contextlib import closing
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
-from attrs import define, field
+from attrs import define, field, frozen
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -32,10 +32,14 @@ from hraftd.errors import DiskStalled, SnapshotImpossible
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.common.tuning import Tuning
     from hraftd.interfaces import IStateMachine, IStorage
+
+    #: Returns how many bytes a snapshot may have, given its likely size.
+    _Measure: TypeAlias = Callable[[int], Deferred[int]]
 
 _log = Logger()
 
@@ -108,11 +112,27 @@ class Waste:
         return gain >= max(room - size, least)
 
 
+@frozen
+class RoomMeter:
+    """A storage's optional methods that measure room; ``None`` for any it lacks."""
+
+    room_to_take: _Measure | None = None
+    room_to_receive: _Measure | None = None
+
+    @classmethod
+    def of(cls, storage: IStorage) -> RoomMeter:
+        """Look up the methods, which :class:`~hraftd.interfaces.IStorage` describes."""
+        return cls(
+            room_to_take=getattr(storage, "room_to_take", None),
+            room_to_receive=getattr(storage, "room_to_receive", None),
+        )
+
+
 @define(eq=False)
 class SnapshotRoom:
     """Refuses the snapshots that do not fit on the disk, and logs each cause once."""
 
-    _storage: IStorage
+    _meter: RoomMeter
     _state_machine: IStateMachine
     _clock: IReactorTime
     #: A snapshot up to this size may use the margin that a node leaves for its log.
@@ -144,15 +164,14 @@ class SnapshotRoom:
     @property
     def can_measure(self) -> bool:
         """Whether the storage checks its free space while a snapshot is written."""
-        return hasattr(self._storage, "room_to_take")
+        return self._meter.room_to_take is not None
 
     async def room_for(self, size: int) -> float:
         """Return the room for this much new data; infinite if it need not be known."""
-        measure = getattr(self._storage, "room_to_take", None)
+        measure = self._meter.room_to_take
         if measure is None or size <= self._small_bytes:
             return inf
-        room: int = await measure(size)
-        return room
+        return await measure(size)
 
     async def check_own(self, least: int, most: int, free_bytes: int | None) -> None:
         """
@@ -163,7 +182,7 @@ class SnapshotRoom:
         :param free_bytes: the room to assume if the storage cannot measure it.
         :raises SnapshotImpossible: if it would not fit.
         """
-        measure = getattr(self._storage, "room_to_take", None)
+        measure = self._meter.room_to_take
         room = free_bytes
         if measure is not None and most > self._small_bytes:
             room = await measure(most)
@@ -201,7 +220,7 @@ class SnapshotRoom:
         :raises DiskStalled: if the snapshot does not fit. Leaders of all releases since
             0.4.0 understand this error, and send the chunk again later.
         """
-        measure = getattr(self._storage, "room_to_receive", None)
+        measure = self._meter.room_to_receive
         if measure is None or size <= self._small_bytes:
             return
         if not self._is_measuring:
