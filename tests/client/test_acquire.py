@@ -93,7 +93,7 @@ def test_lost_lock_is_reported_and_can_be_acquired_after_its_release() -> None:
     async def other_task() -> bool:
         return await lock.acquire()
 
-    # Another task that shares the object is not to blame, and waits for its turn.
+    # Another task that shares the object is not to blame, and waits for the mutex.
     waiting = Deferred.fromCoroutine(other_task())
     with pytest.raises(LockLost):
         world.result_of(lock.release())
@@ -206,7 +206,7 @@ def test_pool_thread_may_enter_context_managers_for_several_callers(
         calls = [first.__enter__, second.__enter__]
         working = pool.submit(worker)
         until(
-            lambda: working.done() or lock._kept._sharing._turn.waiting,
+            lambda: working.done() or lock._kept._sharing._mutex.waiting,
             "the second waits",
         )
         first.__exit__(None, None, None)
@@ -253,7 +253,7 @@ def test_thread_waits_for_a_lock_that_it_has_handed_over(
         until(
             lambda: (
                 entering.done()
-                or kept._sharing._turn.waiting
+                or kept._sharing._mutex.waiting
                 or kept._held._queue_entry.key
             ),
             "the second caller waits",
@@ -268,7 +268,7 @@ def test_task_waits_for_a_lock_that_it_has_handed_over(address: str) -> None:
             lock = client.lock("handed over", 60)
 
             async def release_when_wanted() -> None:
-                while not lock._kept._sharing._turn.waiting:
+                while not lock._kept._sharing._mutex.waiting:
                     await asyncio.sleep(0)
                 await lock.__aexit__(None, None, None)
 

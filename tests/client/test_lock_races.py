@@ -250,7 +250,7 @@ def test_earlier_requests_never_affect_a_later_use(number: int) -> None:
     run(SEED + number)
 
 
-def test_task_whose_turn_has_come_does_not_compete_with_the_release() -> None:
+def test_task_that_gets_the_mutex_does_not_compete_with_the_release() -> None:
     """Its request would overtake the release, and its wait is almost over."""
     race = Race(Random(0))
     race.long_delays, race.is_over = 0.0, True

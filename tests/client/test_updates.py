@@ -134,8 +134,8 @@ def test_retry_uses_the_next_value_of_its_key_or_else_reads(key, value, lag, exp
     assert world.result_of(update.run(), 4.5 * latency).value == expected
 
 
-@pytest.mark.parametrize(("timeout", "turn"), [(1, 0.1), (60, 1)])
-def test_function_may_wait_for_another_update_of_its_key(timeout, turn):
+@pytest.mark.parametrize(("timeout", "max_hold"), [(1, 0.1), (60, 1)])
+def test_function_may_wait_for_another_update_of_its_key(timeout, max_hold):
     world, seen = RealWorld(), []
 
     async def change(old):
@@ -145,7 +145,7 @@ def test_function_may_wait_for_another_update_of_its_key(timeout, turn):
         return f"{old} outer"
 
     updating = world.client.update("n", change, timeout=timeout)
-    assert world.result_of(updating, turn + 0.8).value == "inner outer"
+    assert world.result_of(updating, max_hold + 0.8).value == "inner outer"
     assert seen == [None, "inner"]
 
 

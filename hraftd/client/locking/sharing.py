@@ -1,8 +1,8 @@
 """
 Lets threads and tasks share one lock object, and detects a holder that asks again.
 
-Callers take turns with the object, each from its request to its release. A caller that
-would wait for its own turn to end gets an error instead, if that is certain
+Each caller holds the object's mutex from its request to its release. A caller that
+would wait for a mutex that it holds itself gets an error instead, if that is certain
 (:mod:`hraftd.client.locking.tasks`).
 """
 
@@ -40,42 +40,42 @@ class Sharing:
     def __init__(self, session: Session, held: HeldKey) -> None:
         self._session = session
         self._held = held
-        self._turn = DeferredLock()
+        self._mutex = DeferredLock()
         #: The frames of the holder's block and of its guarded work, by thread or task.
         #: The keys are weak, because collecting an abandoned task releases its lock.
         self._blocks: WeakKeyDictionary[object, Blocks] = WeakKeyDictionary()
         #: The thread or task that holds it through ``acquire``, if that is certain.
         self._acquirer: WeakSet[object] = WeakSet()
 
-    async def take_turn(self, wait: float, describe: Callable[[], str]) -> bool:
+    async def acquire_mutex(self, wait: float, describe: Callable[[], str]) -> bool:
         """
         Wait until the other callers are done, and return whether there were any.
 
         :param describe: returns the message for ``NotAcquired``, after ``wait``.
         """
-        if not self._turn.locked:
-            await self._turn.acquire()
+        if not self._mutex.locked:
+            await self._mutex.acquire()
             return False
 
-        async def wait_for_turn() -> None:
+        async def wait_for_mutex() -> None:
             await with_timeout(
                 self._session.reactor,
                 None if wait == inf else wait,
-                self._turn.acquire(),
+                self._mutex.acquire(),
                 lambda: Failure(NotAcquired(describe())),
             )
 
         try:
-            await self._session.start(wait_for_turn())
+            await self._session.start(wait_for_mutex())
         except CancelledError:
             if self._session.is_closed:
                 raise Closed("the client is closed") from None
             raise
         return True
 
-    def end_turn(self) -> None:
+    def release_mutex(self) -> None:
         """Let the next caller use the object."""
-        self._turn.release()
+        self._mutex.release()
 
     def record_block(self, caller: Caller) -> None:
         """Record that a caller holds the lock in a ``with`` block."""
@@ -87,7 +87,7 @@ class Sharing:
             self._acquirer.add(caller.task)
 
     async def as_holder(self, work: Awaitable[_T]) -> _T:
-        """Await guarded work, which cannot outlast the holder's turn."""
+        """Await guarded work, which ends before the holder releases the mutex."""
         task = current_task()
         self._blocks[task] = {sys._getframe(): -1}
         try:

@@ -34,11 +34,11 @@ if TYPE_CHECKING:
     from hraftd.client.failover.retry import Session
 
 #: The share of its timeout that an update reserves for its own attempts. Otherwise, in
-#: a queue that is too long, every update would get its turn just too late.
+#: a queue that is too long, every update would get the mutex just too late.
 _RESERVED_SHARE = 0.1
 
 #: The most seconds for which an update's function may hold up the next update.
-_LONGEST_TURN = 1.0
+_MAX_HOLD_SECONDS = 1.0
 
 #: The longest first backoff and the longest of all, in durations of an attempt.
 _FIRST_BACKOFF, _MAX_BACKOFF = 8, 24
@@ -61,7 +61,7 @@ class _Read:
 class _Queue:
     """What one client's concurrent updates of a key share."""
 
-    turn: DeferredLock = field(factory=DeferredLock)
+    mutex: DeferredLock = field(factory=DeferredLock)
     #: The latest read, unless an update has tried to write since.
     unused_read: _Read | None = None
 
@@ -98,15 +98,15 @@ class Update:
         self._reserve = timeout * _RESERVED_SHARE
         self._began = session.tick()
         self._queue = _queues.setdefault((id(session), key), _Queue())
-        self._has_turn = False
+        self._has_mutex = False
 
     async def run(self) -> VersionedValue:
         """Make attempts until one succeeds; raise ``Unavailable`` at the deadline."""
         try:
-            await self._take_turn()
+            await self._acquire_mutex()
             return await self._compete()
         finally:
-            self._end_turn()
+            self._release_mutex()
 
     async def _compete(self) -> VersionedValue:
         seconds, backoff = self._session.seconds, _FIRST_BACKOFF
@@ -128,24 +128,24 @@ class Update:
             backoff = min(2 * backoff, _MAX_BACKOFF)
             found = await self._next_value(found, min(2 * duration, longest))
 
-    async def _take_turn(self) -> None:
-        reactor, is_busy = self._session.reactor, self._queue.turn.locked
+    async def _acquire_mutex(self) -> None:
+        reactor, is_busy = self._session.reactor, self._queue.mutex.locked
         reason = "this client's earlier updates of that key have not finished"
         await with_timeout(
             reactor,
             self._left() - self._reserve if is_busy else None,
-            self._queue.turn.acquire(),
+            self._queue.mutex.acquire(),
             lambda: Failure(Unavailable(f"timed out updating {self._key!r}: {reason}")),
         )
-        self._has_turn = True
+        self._has_mutex = True
         if is_busy:
             # Otherwise updates that fail at once would end each other recursively.
             await sleep(reactor, 0)
 
-    def _end_turn(self) -> None:
-        if self._has_turn:
-            self._has_turn = False
-            self._queue.turn.release()
+    def _release_mutex(self) -> None:
+        if self._has_mutex:
+            self._has_mutex = False
+            self._queue.mutex.release()
 
     async def _first_value(self) -> VersionedValue | None:
         """Return a value that the key has had since this update began."""
@@ -193,8 +193,8 @@ class Update:
 
     async def _new_value(self, found: VersionedValue | None) -> str:
         """Call the function, which may be slow, or may even wait for another update."""
-        seconds = min(self._reserve, _LONGEST_TURN)
-        timer = self._session.reactor.callLater(seconds, self._end_turn)
+        seconds = min(self._reserve, _MAX_HOLD_SECONDS)
+        timer = self._session.reactor.callLater(seconds, self._release_mutex)
         try:
             value: str = await maybeDeferred(self._change, found and found.value)  # type: ignore
             return value

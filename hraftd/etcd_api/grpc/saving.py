@@ -32,8 +32,9 @@ class SnapshotCall(Call, kw_only=True):
     """A call that has one request, and a response for each piece of the file."""
 
     context: SiteContext
-    #: Saves take turns, because each keeps the old values of the keys that change.
-    turn: DeferredLock
+    #: Only one save runs at a time, because each keeps the old values of the keys that
+    #: change.
+    mutex: DeferredLock
     _drained: Deferred[None] | None = None
 
     async def answer(self, request: GrpcRequest) -> None:
@@ -45,12 +46,12 @@ class SnapshotCall(Call, kw_only=True):
                 raise
             raise etcd_refusal(412, refusal.message + NO_BACKUP_ALONE) from refusal
         require_everything(request.as_user)
-        await self.turn.acquire()
+        await self.mutex.acquire()
         try:
             await self._save()
         finally:
             # Releasing it at once would nest all the waiting calls that are refused.
-            self.site.reactor.callLater(0, self.turn.release)
+            self.site.reactor.callLater(0, self.mutex.release)
         request.is_written = True
 
     async def _save(self) -> None:

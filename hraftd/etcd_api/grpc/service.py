@@ -43,7 +43,7 @@ class GrpcService:
         self._stats = context.traffic.grpc.methods
         self._leader = LeaderRequirement(context.server, context.clock)
         self._health_watches: dict[HealthWatch, None] = {}
-        self._new_save = partial(SnapshotCall, context=context, turn=DeferredLock())
+        self._new_save = partial(SnapshotCall, context=context, mutex=DeferredLock())
         context.server.on_change(self._report_health)
 
     def _report_health(self) -> None:

@@ -112,7 +112,7 @@ class SavingTests(WithClient):
         assert keys == [[b"a"], [b"b"], [b"c"], [b"large"]]
         assert self.node.store.get("etcd/key/d")
 
-    def test_stalled_client_holds_little_and_loses_its_turn(self):
+    def test_stalled_client_holds_little_and_loses_the_mutex(self):
         client, stalled = self.stalled_save()
         waiting = self.client.call(SAVE)
         assert not waiting.data
