@@ -8,7 +8,7 @@ writes have to wait before they get there, and before they are even parsed.
 - Every write of both APIs passes :meth:`.write_queue.WriteQueue.admit`, and waits there
   while :mod:`.concurrency_limit` has no room for it. Renewals never wait.
 - :mod:`.time_slicer` holds slow work that needs no log, such as listings and TLS
-  handshakes, so that heartbeats and probes get their turns.
+  handshakes, so that heartbeats and probes get their share of time.
 - :mod:`.fair_queue` decides the order in both: fair queueing, and adaptive LIFO.
 - :mod:`.load_shedder` decides when even waiting costs too much, and tells the operator.
 

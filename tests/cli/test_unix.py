@@ -107,7 +107,7 @@ def test_ctrl_c_stops_the_calling_script(
     assert real.run("get", name, "--endpoint", address).returncode == CONDITION_FAILED
 
 
-#: The thread that waits for signals gets no turn until the main thread waits for it.
+#: The thread that waits for signals does not run until the main thread waits for it.
 STARVED_THREAD = """
 import os, signal, sys
 from types import SimpleNamespace

@@ -96,9 +96,9 @@ class ResumingTests(WithNode):
             lambda it, changes: counts.append(len(changes)) or encode(it, changes),
         )
         for tuning, expected in (
-            (Tuning(watch_turn_bytes=2 * size), [2, 2, 2]),
-            (Tuning(watch_turn_bytes=2 * size + 1), [3, 3]),
-            (Tuning(watch_turn_changes=4), [4, 2]),
+            (Tuning(watch_step_bytes=2 * size), [2, 2, 2]),
+            (Tuning(watch_step_bytes=2 * size + 1), [3, 3]),
+            (Tuning(watch_step_changes=4), [4, 2]),
         ):
             self.node.site._watchers.tuning = tuning
             self.seen(self.watch(key=b64("a"), range_end=b64("b"), start_revision=2))
@@ -288,7 +288,7 @@ class ResumingTests(WithNode):
 
     def test_watch_that_falls_behind_inside_a_revision_gets_it_once(self) -> None:
         store, keys = self.node.store, [f"a{it}" for it in range(6)]
-        self.node.site._watchers.tuning = Tuning(watch_turn_bytes=1, catch_up_steps=1)
+        self.node.site._watchers.tuning = Tuning(watch_step_bytes=1, catch_up_steps=1)
         encode_event, pending = EtcdWatcher.encode_event, []
 
         def encode_and_fall_behind(*arguments: Any) -> bytes:
@@ -354,9 +354,9 @@ class InterruptedWatchTests(WithNode):
         self.setUp()
         self.changes: list[tuple[int, str]] = []
         watchers = self.node.site._watchers
-        watchers.tuning = Tuning(watch_turn_bytes=rng.choice((1, 500)))
+        watchers.tuning = Tuning(watch_step_bytes=rng.choice((1, 500)))
         self.node.store.history._max_bytes = rng.choice((3000, 1 << 20))
-        self.step, watchers._take_turn = watchers._take_turn, lambda: None
+        self.step, watchers._run_slice = watchers._run_slice, lambda: None
         options = {}, {}, {"prev_kv": True}, {"fragment": True}
         return [self.watch(key=b64("a"), range_end=b64("b"), **it) for it in options]
 
@@ -390,7 +390,7 @@ class InterruptedWatchTests(WithNode):
             drop_unsent(watcher)
 
         self.patch(EtcdWatcher, "drop_unsent", probe)
-        self.patch(scheduling, "_TURN_SECONDS", 0)
+        self.patch(scheduling, "_SLICE_SECONDS", 0)
         for seed in range(20):
             rng = random.Random(seed)
             streams, keys = self.start(rng), rng.choice((20, 10**6))

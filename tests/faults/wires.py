@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 _PIECE = 64 << 10
 
 #: On a throttled link, a connection sends for this many seconds before the next may.
-_TURN_SECONDS = 0.02
+_SLICE_SECONDS = 0.02
 
 #: The terminator of an AMP box, which cannot occur inside the fields of a Hello.
 _END_OF_BOX = b"\0\0"
@@ -270,7 +270,7 @@ class Wires:
                 case Slow(seconds):
                     await asyncio.sleep(seconds)
                 case Throttled(bits_per_second):
-                    size = max(1, round(bits_per_second / 8 * _TURN_SECONDS))
+                    size = max(1, round(bits_per_second / 8 * _SLICE_SECONDS))
                     data, rest = data[:size], data[size:]
                     await self._occupy(direction, 8 * len(data) / bits_per_second)
                 case Lost():

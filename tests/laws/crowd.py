@@ -73,7 +73,7 @@ def charge_for_handshakes(cluster, monkeypatch, seconds):
 
 
 def charge_for_sending(cluster, monkeypatch, seconds):
-    """Make each turn of a watcher take so many seconds."""
+    """Make each step of a watcher take so many seconds."""
     send_next = Watcher.send_next
 
     def send_slowly(self):

@@ -44,8 +44,8 @@ TUNING = Tuning(
     history_changes=HISTORY_CHANGES,
     undo_bytes=HISTORY_CHANGES * (VALUE_BYTES + 400),
     backlog_bytes=HISTORY_CHANGES * VALUE_BYTES,
-    watch_turn_bytes=2 * VALUE_BYTES,
-    watch_turn_changes=4,
+    watch_step_bytes=2 * VALUE_BYTES,
+    watch_step_changes=4,
     catch_up_steps=2,
     chunk_bytes=20_000,
 )

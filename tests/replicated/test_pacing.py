@@ -44,7 +44,7 @@ def test_many_waiters_are_woken_once_for_many_changes_and_after_the_last():
     assert wake_ups(waiters=1000, writes=100) == [1] * 1000 + [2] * 1000
 
 
-def test_queued_reader_gets_its_turn_before_the_writer_returns():
+def test_queued_reader_gets_the_lock_before_the_writer_returns():
     available, seen = [], []
     lock = ReadWriteLock(lambda: available.append(None))
     assert lock.try_write()

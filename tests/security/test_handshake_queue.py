@@ -1,4 +1,4 @@
-"""Handshakes that wait for their turn."""
+"""Handshakes that wait for a time slice."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class HalfCloseable(Protocol):
 
 
 class Wire(StringTransport):
-    """A transport on which each step of a handshake takes a whole turn."""
+    """A transport on which each step of a handshake takes a whole time slice."""
 
     def __init__(self, port: Port, name: str) -> None:
         super().__init__(peerAddress=IPv4Address("TCP", name.rstrip("123"), 1))
@@ -42,7 +42,7 @@ class Wire(StringTransport):
 
 
 class Port:
-    """A port whose turn has been used up."""
+    """A port whose time slice has been used up."""
 
     def __init__(self, context: ssl.SSLContext = CONTEXT) -> None:
         self.clock = Clock()
@@ -82,7 +82,7 @@ def test_patient_clients_of_one_host_are_answered_in_order() -> None:
 
 
 @pytest.mark.parametrize("leave", ["connectionLost", "readConnectionLost"])
-def test_client_that_leaves_is_reported_and_the_newest_takes_its_turn(
+def test_client_that_leaves_is_reported_and_the_newest_takes_its_place(
     leave: str,
 ) -> None:
     port = Port()

@@ -100,7 +100,7 @@ class RouteTests(SynchronousTestCase):
             served = 0
             while not long.called:
                 health = browser.start("GET", "/healthz")
-                # The request may have to wait for its turn.
+                # The request may have to wait for a time slice.
                 browser.network.settle()
                 assert self.successResultOf(health).code == 200
                 served += 1

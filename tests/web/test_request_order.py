@@ -15,7 +15,7 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
 from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.web.connections.channel import BUFFER_BYTES, TURN_SECONDS
+from hraftd.web.connections.channel import BUFFER_BYTES, SLICE_SECONDS
 from hraftd.web.site import HttpSite
 from tests.tools.seeds import SEED
 from tests.web import SLOW_HEADER, Answer, OneNode, received
@@ -132,14 +132,15 @@ class Pipeline:
 
     def __init__(self, rng: Random, *, fast_path: bool) -> None:
         self._rng = rng
-        # The site has its own clock, so that its turns are independent of commits.
+        # The site has its own clock, so that its time slices are independent of
+        # commits.
         self.clock = Clock()
         self.node = node = OneNode(Clock())
         self.site = HttpSite(
             node.gateway, node.server, self.clock, load_etcd_api, fast_path=fast_path
         )
         self.site.seconds = self._seconds
-        self._slowness = rng.choice([0, 0, TURN_SECONDS / 3, 2 * TURN_SECONDS])
+        self._slowness = rng.choice([0, 0, SLICE_SECONDS / 3, 2 * SLICE_SECONDS])
         self.socket = Socket()
         self.channel = self.site.buildProtocol(None)
         self.channel.makeConnection(self.socket)

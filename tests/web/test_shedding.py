@@ -186,7 +186,7 @@ def test_flood_changes_neither_the_limit_on_bodies_nor_the_end_of_a_connection()
 def test_request_waits_with_its_kind_until_its_client_leaves(line, flow, leave):
     node = StalledNode()
     slicer, overload = node.site.time_slicer, node.site.load_shedder
-    # No turn ever comes.
+    # No time slice ever comes.
     slicer._is_scheduled = True
     for seconds, shed in (0, 0), (1, 1):
         node.clock.advance(1)
@@ -206,7 +206,7 @@ def test_body_that_looks_like_a_probe_does_not_wait_with_the_probes():
     assert (slicer.waiting, slicer.count(Flow.PROBES)) == (1, 0)
 
 
-def test_client_that_leaves_after_its_turn_has_not_given_up():
+def test_client_that_leaves_after_its_time_slice_has_not_given_up():
     node = StalledNode()
     node.site.time_slicer.add(lambda: None)
     channel, transport = node.begin(request("GET /status"))

@@ -98,7 +98,7 @@ class Signals:
         Wait until the signals that have already arrived are recorded.
 
         On a busy machine, Ctrl-C can end the program before the thread that waits for
-        signals has had a turn.
+        signals has run.
         """
         if self._flushed is not None:
             self._flushed.clear()

@@ -95,7 +95,7 @@ class Replica(Generic[_State]):
         #: Since when the next command has been waiting for readers.
         self._blocked_since: float | None = None
         #: Until when a backlog of commands may keep readers waiting.
-        self._turn_ends = 0.0
+        self._priority_ends = 0.0
         #: The unfinished steps of following the journal. Nothing else changes the
         #: contents, so commands, checkpoints and loads never overlap.
         self._following: Iterator[None] | None = None
@@ -156,9 +156,11 @@ class Replica(Generic[_State]):
                 break
         else:
             self._following = None
-        keeps_turn = self._following is not None and self._seconds() < self._turn_ends
+        has_priority = (
+            self._following is not None and self._seconds() < self._priority_ends
+        )
         only_reads = self.checkpointer.is_encoding
-        if self._blocked_since is None and (only_reads or not keeps_turn):
+        if self._blocked_since is None and (only_reads or not has_priority):
             self._lock.end_write()
 
     def _record_duration(self, seconds: float) -> None:
@@ -170,10 +172,10 @@ class Replica(Generic[_State]):
         yield
         while not self._lock.try_write():
             yield
-        # Commands get as long a turn as the readers had. With only one slice per turn,
-        # slow queries would make this copy fall further and further behind.
+        # Commands keep the lock for as long as the readers did. With one slice each
+        # time, slow queries would make this copy fall further and further behind.
         now = self._seconds()
-        self._turn_ends = now + (now - self._blocked_since)
+        self._priority_ends = now + (now - self._blocked_since)
         self._blocked_since = None
 
     def _follow(self) -> Iterator[None]:

@@ -84,7 +84,7 @@ class MemberCallee:
         return call()
 
     async def _call_later(self, call: Callable[[], Pending[bytes]]) -> bytes:
-        pending = await self._in_turn(call)
+        pending = await self._in_time_slice(call)
         return await pending.as_deferred()
 
     def _call(
@@ -150,7 +150,7 @@ class MemberCallee:
             await self._service.until_fresh()
         except Failed as error:
             raise _refusal(error) from None
-        pending = await self._in_turn(resume)
+        pending = await self._in_time_slice(resume)
         return await pending.as_deferred()
 
     def _resume(
@@ -195,11 +195,11 @@ class MemberCallee:
 
     async def _query(self, name: str, body: bytes) -> bytes:
         read = partial(self._read, self._interface.queries, "query", name, body)
-        method, invocation = await self._in_turn(read)
+        method, invocation = await self._in_time_slice(read)
         self._check_available()
         try:
             await self._service.until_fresh()
-            outcome = await self._in_turn(partial(self._run, method, invocation))
+            outcome = await self._in_time_slice(partial(self._run, method, invocation))
         except Failed as error:
             raise _refusal(error) from None
         return _result(outcome, None)
@@ -213,7 +213,7 @@ class MemberCallee:
             # In a variable, an exception would form a cycle with this frame.
             return encode_outcome(application, command, command.run(state, arguments))
 
-    async def _in_turn(self, work: Callable[[], _T]) -> _T:
+    async def _in_time_slice(self, work: Callable[[], _T]) -> _T:
         """
         Run slow work once the time slicer allows it, and return its result.
 

@@ -7,7 +7,7 @@ the node's *staleness*: how many seconds ago it last had every committed change.
 client decides when that is too long, and moves to another node.
 
 A heartbeat has an id only if the watcher has been sent every change that the node has.
-A watcher with a backlog gets its heartbeats on time too, without waiting for its turn,
+A watcher with a backlog gets its heartbeats on time too, without waiting in the queue,
 so that a busy node is not mistaken for a frozen one.
 """
 

@@ -2,7 +2,7 @@
 Lets watchers that are alike share the work of reading and encoding.
 
 The first watcher to reach a position in the history records what it was sent, and the
-others send the same bytes. If it needs several turns for one large message, they wait
+others send the same bytes. If it needs several steps for one large message, they wait
 for it.
 """
 
