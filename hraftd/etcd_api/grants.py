@@ -47,7 +47,7 @@ THROTTLE_SECONDS = 10.0
 #: of a burst are slow merely because the node is still reading the others.
 MIN_SAMPLES = 4 * MAX_THROTTLED_GRANTS
 
-#: The longest that a grant waits for late renewals once it has its turn, in seconds.
+#: The longest that a grant waits for late renewals once it is admitted, in seconds.
 MAX_GRANT_DELAY = 2.0
 
 
@@ -64,7 +64,7 @@ class Grants:
         self._gateway, self._etcd, self._clock = gateway, etcd, clock
         self._renewals = renewals
         self._in_flight = 0
-        #: The grants that wait for their turn.
+        #: The grants that wait to be admitted.
         self._queue: FairQueue[Deferred[None]] = FairQueue()
 
     async def grant(
@@ -74,14 +74,14 @@ class Grants:
         Create a lease, with a new id if ``lease`` is 0.
 
         :param flow: the grants of different flows take turns.
-        :raises Refusal: a 503 if it has waited too long for its turn.
+        :raises Refusal: a 503 if it has waited too long in the queue.
         """
         now = self._clock.seconds
         end = now() + TRY_SECONDS
-        turn: Deferred[None] = Deferred(self._queue.abandon)
-        self._queue.add(turn, flow)
+        admitted: Deferred[None] = Deferred(self._queue.abandon)
+        self._queue.add(admitted, flow)
         self._start_queued()
-        await turn
+        await admitted
         try:
             if now() >= end:
                 # Yield, or a long queue of refusals would overflow the stack.
@@ -110,8 +110,8 @@ class Grants:
             limit = max(limit, int(GRANTS_PER_SECOND * renewals.round_trip))
         while self._queue and self._in_flight < limit:
             self._in_flight += 1
-            turn, _ = self._queue.pop()
-            turn.callback(None)
+            admitted, _ = self._queue.pop()
+            admitted.callback(None)
 
     async def _grant_with_new_id(
         self, seconds: int, writable: Prefixes

@@ -62,7 +62,7 @@ def queue_up(world, kinds, granted, monkeypatch, work=None):
     separate client, and so is each ``O``, which is old and ignores roll calls.
     """
 
-    async def take_turn(client, place):
+    async def take_lock(client, place):
         async with client.lock("job", 60):
             granted.append(place)
             await (work or succeed(None))
@@ -75,7 +75,7 @@ def queue_up(world, kinds, granted, monkeypatch, work=None):
             if kind == "O":
                 clients[kind].watch = without_sets(clients[kind].watch)
                 patch.setattr(lock_queue, "_SUFFIX_BYTES", 8)
-            Deferred.fromCoroutine(take_turn(clients[kind], place))
+            Deferred.fromCoroutine(take_lock(clients[kind], place))
             world.pass_time(0.03, step=0.01)
     world.pass_time(0.05)
     clients["D"]._session.connections.exchange = lambda *_: Deferred()
@@ -380,8 +380,8 @@ def test_last_attempt_ends_soon_if_the_cluster_has_gone_meanwhile():
 
 @pytest.mark.medium
 def test_waiters_that_give_up_do_not_slow_a_busy_lock():
-    def count_turns(wait):
-        world, turns = RealWorld(), []
+    def count_grants(wait):
+        world, grants = RealWorld(), []
         end = world.clock.seconds() + 2.5
 
         async def loop(number):
@@ -389,13 +389,13 @@ def test_waiters_that_give_up_do_not_slow_a_busy_lock():
             await sleep(world.clock, number * 0.04)
             while world.clock.seconds() < end:
                 if await lock.acquire():
-                    turns.append(world.clock.seconds())
+                    grants.append(world.clock.seconds())
                     await sleep(world.clock, 0.05)
                     await lock.release()
 
         world.result_of(
             gatherResults([Deferred.fromCoroutine(loop(n)) for n in range(9)])
         )
-        return sum(time < end for time in turns)
+        return sum(time < end for time in grants)
 
-    assert count_turns(0.4) >= 0.9 * count_turns(None)
+    assert count_grants(0.4) >= 0.9 * count_grants(None)

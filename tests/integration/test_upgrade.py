@@ -467,7 +467,7 @@ def test_old_and_new_client_versions_can_share_a_lock(
     processes: ProcessCluster, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """
-    A waiting client of each release gets its turns among new ones, and holds the lock
+    A waiting client of each release gets the lock among new ones, and holds the lock
     alone.
 
     Other writes are batched with theirs meanwhile.

@@ -227,15 +227,15 @@ def restarted_node_reads(cluster, seconds, election):
     return {200: True, 503: False}[status]
 
 
-def hand_over(cluster, seconds, election, turns):
+def hand_over(cluster, seconds, election, slow_waiters):
     """
-    Pass a lock along a queue, whose waiters are slow to take their turns.
+    Pass a lock along a queue, whose waiters are slow to take it.
 
     The last of them takes some seconds. Behind it is a prompt waiter, which looks at
     the lock just after each release, as it renews its place.
     """
     name, locks, programs = f"job{cluster.world.now}", [], []
-    for number in range(turns + 2):
+    for number in range(slow_waiters + 2):
         client, reactor = cluster.new_client(number + 1)
         programs.append(reactor.program)
         cluster.wait(0.1)
@@ -243,36 +243,38 @@ def hand_over(cluster, seconds, election, turns):
             locks.append(client.lock(name, ttl=6))
             locks[-1].acquire()
     first_renewal, prompt = cluster.world.now + 2, locks[-1]
-    for turn in range(1, turns + 1):
-        wait_until(cluster, first_renewal + 2 * (turn - 1) - 0.05)
-        world, slow = cluster.world, programs[turn].process
+    for position in range(1, slow_waiters + 1):
+        wait_until(cluster, first_renewal + 2 * (position - 1) - 0.05)
+        world, slow = cluster.world, programs[position].process
         world.pause(slow)
-        world.after(seconds if turn == turns else 0.3, None, world.resume, slow)
+        world.after(
+            seconds if position == slow_waiters else 0.3, None, world.resume, slow
+        )
         with probing() as probes:
             is_prompt = {
                 "a look at the free lock": lambda it, _: it is entry_of(prompt)
             }
             probes.watch(QueueEntry, "_check_first_waiter", is_prompt)
-            with programs[turn - 1].running():
-                locks[turn - 1].release()
+            with programs[position - 1].running():
+                locks[position - 1].release()
             election.wait_until(cluster, cluster.world.now + 0.7)
-            cluster.until(lambda due=locks[turn]: due.is_held or prompt.is_held)
+            cluster.until(lambda due=locks[position]: due.is_held or prompt.is_held)
     for program in programs:
         program.kill()
     cluster.elect("a")
-    return locks[turns].is_held
+    return locks[slow_waiters].is_held
 
 
 def entry_of(lock):
     return lock._held._queue_entry
 
 
-def slow_waiter_keeps_its_turn(cluster, seconds, election):
-    return hand_over(cluster, seconds, election, turns=1)
+def slow_waiter_keeps_its_position(cluster, seconds, election):
+    return hand_over(cluster, seconds, election, slow_waiters=1)
 
 
-def second_slow_waiter_keeps_its_turn(cluster, seconds, election):
-    return hand_over(cluster, seconds, election, turns=2)
+def second_slow_waiter_keeps_its_position(cluster, seconds, election):
+    return hand_over(cluster, seconds, election, slow_waiters=2)
 
 
 #: Each scenario's nodes, the forms of election that fit into it, and the seconds that
@@ -294,8 +296,8 @@ EDGES = {
     stopping_node_answers_a_request: ("abc", [transfer], 3 - 0.1, 3 + 0.7),
     stopping_node_answers_a_grpc_call: ("abc", [transfer], 3 - 0.1, 3 + 0.7),
     restarted_node_reads: ("abc", [transfer], 2 - 0.4, 2 + 0.1),
-    slow_waiter_keeps_its_turn: ("ab", [transfer], 1 - 0.1, 1 + 0.3),
-    second_slow_waiter_keeps_its_turn: ("ab", [transfer], 1 - 0.1, 1 + 0.3),
+    slow_waiter_keeps_its_position: ("ab", [transfer], 1 - 0.1, 1 + 0.3),
+    second_slow_waiter_keeps_its_position: ("ab", [transfer], 1 - 0.1, 1 + 0.3),
 }
 
 

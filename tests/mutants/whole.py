@@ -94,7 +94,7 @@ WHOLE_MUTANTS = (
         "self._with_own_offset(applied)",
     ),
     _bug(
-        "new bytes overtake pipelined requests that are waiting for their turn",
+        "new bytes overtake pipelined requests that are waiting for a time slice",
         "web.connections.channel",
         "        self._unread += data\n",
         "        if self._is_postponed:\n"

@@ -91,7 +91,7 @@ class CallQueue:
         self._calls.append(call)
 
     def pop(self) -> Call:
-        """Remove and return the call whose turn it is."""
+        """Remove and return the next call."""
         return self._calls.popleft()
 
     def put_back(self, calls: list[Call]) -> None:

@@ -90,9 +90,9 @@ class PasswordChecks:
         # This comes first, so that not even its timing depends on the password.
         if self._must_wait(address, login.name):
             queue = self._queues.setdefault(address, OrderedDict())
-            turn = Deferred[None](queue.__delitem__)
-            queue[turn] = login.name
-            await turn
+            admitted = Deferred[None](queue.__delitem__)
+            queue[admitted] = login.name
+            await admitted
         self._throttle.check(address, login.name)
         # The password may be set again meanwhile, possibly to the same text.
         while (

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _PREFIX = "guarded/"
 _KEYS = [f"{_PREFIX}{name}" for name in "abc"]
 
-#: The longest pause between two turns of a task, in seconds. A follower that lags only
+#: The longest pause between two rounds of a task, in seconds. A follower that lags only
 #: briefly must still be behind when the next holder reads.
 _PAUSE = 0.3
 
@@ -68,9 +68,9 @@ class Holders:
                 client._session.page_keys = 1
                 while await user.continues():
                     with suppress(HraftdError):
-                        await self._take_turn(user, who, client)
+                        await self._run_round(user, who, client)
 
-    async def _take_turn(self, user: User, who: str, client: Client) -> None:
+    async def _run_round(self, user: User, who: str, client: Client) -> None:
         # Waiting in the lock's queue would need a stream.
         async with client.lock(f"{LOCKS}guarded", 2, holder=who, wait=0) as lock:
             written = self._written
