@@ -36,7 +36,7 @@ _WARM_UP, _DURATION = 1.0, 4.0
 _BACKLOG_VALUE_BYTES = 100_000
 
 #: The number of the key that is written last. A follower that has it has caught up.
-_MARKER = 999_999_999
+_SENTINEL = 999_999_999
 
 
 @frozen
@@ -117,7 +117,7 @@ class CatchUp(Scenario):
 
     def run(self, system: System, trial: Trial) -> dict[str, float]:
         options = system.SHORT_LOG_OPTIONS if self.by_snapshot else ()
-        marker = pattern_for(system, Kind.WRITE).with_keys([_MARKER])
+        sentinel = pattern_for(system, Kind.WRITE).with_keys([_SENTINEL])
         with (
             running_relay(trial) as relay,
             three_nodes(system, trial.in_memory(), relay.routes, options) as cluster,
@@ -128,7 +128,7 @@ class CatchUp(Scenario):
             fill(leader.http, backlog, self.backlog_bytes // _BACKLOG_VALUE_BYTES)
             if self.by_snapshot:
                 cluster.compact_log()
-            ask_raw(leader.http, marker, 10)
+            ask_raw(leader.http, sentinel, 10)
             cluster.until_at_rest()
             relay.set_link(self.link)
 
@@ -139,7 +139,7 @@ class CatchUp(Scenario):
             start = time.monotonic()
             try:
                 until(
-                    lambda: cluster.has_key(follower, _MARKER), "catch-up", self.limit
+                    lambda: cluster.has_key(follower, _SENTINEL), "catch-up", self.limit
                 )
             except TimeoutError:
                 return {"catch_up_s": math.inf}

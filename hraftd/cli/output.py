@@ -182,7 +182,7 @@ class Screen:
 
         :param columns: the headings. A column whose heading starts with ``>`` is
             right-aligned. If the first heading is empty, the first column holds
-            markers, and every row that has a marker is highlighted.
+            flags, and every row that has a flag is highlighted.
         :param has_head: whether to write the headings; false when continuing a table.
         """
         cells = [

@@ -374,7 +374,7 @@ class _Evaluation:
                 key, old_record
             )
         if key.startswith(LEASED):
-            # A marker key belongs to the key that it attaches to a lease.
+            # An attachment key belongs to the key that it attaches to a lease.
             return Growth(size)
         if len(record) < _EXEMPT_BYTES.get(key, 0):
             return Growth(0, Purpose.LOCK)

@@ -116,7 +116,7 @@ def test_mirror_moves_forward_through_states_that_existed() -> None:
 def test_mirror_reaches_the_index_of_a_write(key: str, request) -> None:
     world = ModelledCluster(Random(SEED))
     mirror = world.result_of(world.client.mirror("p/").start())
-    # Without an announcement, the mirror waits for the periodic progress marker.
+    # Without an announcement, the mirror waits for the periodic progress event.
     is_announced = "0.1" not in request.node.name or key == "p/watched"
     for value in "123":
         index = world.result_of(world.client.set(key, value))

@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 
 from hraftd.client import Delete, Refused
-from hraftd.client.locking.keepalive import MARKER
+from hraftd.client.locking.keepalive import LIMIT_VALUE_PREFIX
 from tests.client.real_world import RealWorld
 
 pytestmark = pytest.mark.medium
@@ -29,7 +29,7 @@ class Queue(RealWorld):
         slots = self.slots[:held]
         keys = dict.fromkeys([*self.entries, *slots, "job/waiting~"], self.value)
         if held != 0:
-            keys["job"] = self.marker if limit else self.value
+            keys["job"] = self.limit_value if limit else self.value
         self.result_of(self.other.set_all(keys, ttl=600))
         #: The client's calls: "attempt", or the prefix that it lists or watches.
         self.calls = []
@@ -40,8 +40,8 @@ class Queue(RealWorld):
         self._spy_on(self.client)
 
     @property
-    def marker(self):
-        return f"{MARKER}(limit {self.limit})"
+    def limit_value(self):
+        return f"{LIMIT_VALUE_PREFIX}(limit {self.limit})"
 
     def _spy_on(self, client):
         transact, list_keys, watch = client.transact, client.list, client.watch
@@ -190,9 +190,9 @@ def test_slot_that_nobody_ahead_needs_is_taken_at_once_time_after_time(held):
         world.result_of(claim.release())
 
 
-def test_attempt_is_repeated_at_once_if_only_the_marker_has_changed():
+def test_attempt_is_repeated_at_once_if_only_the_limit_key_has_changed():
     world = Queue(4, 2, held=0)
-    world.interference = [None, lambda _: world.other.set("job", world.marker)]
+    world.interference = [None, lambda _: world.other.set("job", world.limit_value)]
     assert world.request().is_held
     assert world.calls[world.calls.index("attempt", 2) :] == ["attempt"] * 2
 

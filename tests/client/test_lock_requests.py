@@ -6,7 +6,7 @@ import pytest
 
 from hraftd.client import Delete, Refused, Set, Unavailable
 from hraftd.client.locking import acquisition, lock_queue
-from hraftd.client.locking.keepalive import MARKER
+from hraftd.client.locking.keepalive import LIMIT_VALUE_PREFIX
 from hraftd.client.locking.queue_reader import QueueReader
 from hraftd.client.responses import Item
 from tests.client import A, FakeResponse, World
@@ -31,7 +31,8 @@ def queue(world):
 
 
 @pytest.mark.parametrize(
-    ("value", "limit"), [("ordinary", None), ("ordinary", 1), (MARKER, None)]
+    ("value", "limit"),
+    [("ordinary", None), ("ordinary", 1), (LIMIT_VALUE_PREFIX, None)],
 )
 def test_every_request_gets_the_clients_timeout_however_long_the_wait(value, limit):
     timeout = 3

@@ -1,18 +1,21 @@
-"""When a request for a slot lists the slots, and which marker it then expects."""
+"""When a request for a slot lists the slots, and which limit it then expects."""
 
 from types import SimpleNamespace
 
 import pytest
 
 from hraftd.client import Absent, HasValue, VersionedValue
-from hraftd.client.locking.keepalive import MARKER
+from hraftd.client.locking.keepalive import LIMIT_VALUE_PREFIX
 from hraftd.client.locking.targets import Limits, Slots
 from tests.client.real_world import RealWorld, record_requests
 
 pytestmark = pytest.mark.medium
 
 LIMITS = Limits(2, previous=3)
-OWN_MARKER, OLD_MARKER = f"{MARKER}{LIMITS}", f"{MARKER}{Limits(3)}"
+OWN_LIMITS, OLD_LIMITS = (
+    f"{LIMIT_VALUE_PREFIX}{LIMITS}",
+    f"{LIMIT_VALUE_PREFIX}{Limits(3)}",
+)
 SLOTS = "job/slots/0", "job/slots/1"
 
 
@@ -33,8 +36,8 @@ class Request(RealWorld):
         self.result_of(self.slots.prepare("value", 1))
         return bool(self._requests)
 
-    def find(self, marker):
-        found = marker and VersionedValue(marker, 1)
+    def find(self, limits):
+        found = limits and VersionedValue(limits, 1)
         self.slots.record_reads(SimpleNamespace(results=[found]))
 
 
@@ -48,7 +51,7 @@ def test_attempt_after_an_unanswered_one_lists_and_keeps_to_its_slot(answered, h
     request = Request()
     for _ in range(answered):
         request.prepare()
-        request.find(OWN_MARKER)
+        request.find(OWN_LIMITS)
     request.prepare()
     key = request.slots.key
     hint(request.slots)
@@ -57,21 +60,21 @@ def test_attempt_after_an_unanswered_one_lists_and_keeps_to_its_slot(answered, h
 
 
 @pytest.mark.parametrize("hint", [suggest, Slots.keep_choice])
-@pytest.mark.parametrize("marker", [OWN_MARKER, OLD_MARKER, None])
-def test_hint_saves_one_listing_if_the_limit_is_agreed_on(marker, hint):
+@pytest.mark.parametrize("limits", [OWN_LIMITS, OLD_LIMITS, None])
+def test_hint_saves_one_listing_if_the_limit_is_agreed_on(limits, hint):
     request = Request()
     request.prepare()
-    request.find(marker)
+    request.find(limits)
     hint(request.slots)
-    assert request.prepare() == (marker != OWN_MARKER)
-    request.find(marker)
+    assert request.prepare() == (limits != OWN_LIMITS)
+    request.find(limits)
     assert request.prepare()
 
 
 def test_only_a_listing_shows_that_all_slots_are_held():
     request, holder = Request(SLOTS), VersionedValue("another", 1)
     request.prepare()
-    request.find(OWN_MARKER)
+    request.find(OWN_LIMITS)
     assert request.result_of(request.slots.is_conclusive(holder, 1))
     # A slot may have been released between the listing and the attempt.
     assert request.slots.as_of(request.index + 5) == request.index
@@ -88,20 +91,20 @@ def test_request_that_has_listed_nothing_watches_from_its_attempt():
     ("held", "findings", "expected"),
     [
         ((), [], None),
-        (SLOTS[:1], [], OWN_MARKER),
+        (SLOTS[:1], [], OWN_LIMITS),
         (SLOTS[:1], [None], None),
-        (SLOTS[:1], [None, None], OWN_MARKER),
-        (SLOTS[:1], [OLD_MARKER], OLD_MARKER),
-        (SLOTS[:1], [OLD_MARKER, OLD_MARKER], OLD_MARKER),
+        (SLOTS[:1], [None, None], OWN_LIMITS),
+        (SLOTS[:1], [OLD_LIMITS], OLD_LIMITS),
+        (SLOTS[:1], [OLD_LIMITS, OLD_LIMITS], OLD_LIMITS),
     ],
 )
-def test_holder_is_assumed_to_have_set_the_marker_unless_that_has_just_proved_wrong(
+def test_holder_is_assumed_to_have_set_the_limit_key_unless_that_has_just_proved_wrong(
     held, findings, expected
 ):
     request = Request(held)
-    for marker in findings:
+    for limits in findings:
         request.prepare()
-        request.find(marker)
+        request.find(limits)
     request.prepare()
     condition = HasValue("job", expected) if expected else Absent("job")
     assert request.slots.conditions() == [condition]

@@ -197,7 +197,7 @@ def test_request_behind_many_of_its_client_lists_slots_only_if_limits_differ(wor
 
 
 def test_burst_that_outnumbers_the_connections_wastes_few_attempts(world):
-    """The semaphore is empty at times, and then loses its marker."""
+    """The semaphore is empty at times, and then loses its limit key."""
     burst, client = 400, distant_client(world, 0.025)
     requests = record_requests(client)
 

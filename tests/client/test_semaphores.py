@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd import AsyncClient, Client
 from hraftd.client import LockLost, NotAcquired, OutcomeUnknown, Refused, Set
-from hraftd.client.locking.keepalive import MARKER
+from hraftd.client.locking.keepalive import LIMIT_VALUE_PREFIX
 from hraftd.client.transport.waiters import sleep
 from tests.client import A, World
 from tests.client.real_world import (
@@ -213,7 +213,7 @@ def test_semaphore_may_use_half_of_the_margin_of_a_full_quota():
     with pytest.raises(Refused, match="quota"):
         world.result_of(world.client.set("more", ""))
     holders = [take(world, semaphore(world))]
-    # A marker that could expire under its holders would admit a lock.
+    # A limit key that could expire under its holders would admit a lock.
     assert world.result_of(world.client.get("pool")).ttl is None
     holders.append(take(world, semaphore(world)))
     waiting = (waiter := semaphore(world)).acquire()
@@ -252,7 +252,7 @@ def test_slot_that_is_set_by_hand_counts_as_held():
     assert take(world, semaphore(world, wait=0)).slot == 1
 
 
-def test_release_without_a_marker_leaves_a_longer_name_alone():
+def test_release_without_a_limit_key_leaves_a_longer_name_alone():
     world = RealWorld()
     holder = take(world, semaphore(world))
     take(world, world.other.semaphore("pool2", 2, 60))
@@ -263,7 +263,7 @@ def test_release_without_a_marker_leaves_a_longer_name_alone():
 
 
 @pytest.mark.parametrize("left", [[], ["pool"]])
-def test_release_leaves_whatever_has_replaced_the_marker(left):
+def test_release_leaves_whatever_has_replaced_the_limit_key(left):
     world = RealWorld()
     holder = take(world, semaphore(world))
     world.result_of(world.client.delete("pool"))
@@ -284,7 +284,7 @@ def test_free_slot_takes_one_listing_and_one_attempt_and_is_chosen_at_random():
 
 def test_attempts_keep_to_one_slot_since_a_lost_one_may_still_take_it():
     world = RealWorld()
-    world.result_of(world.client.set("pool", f"{MARKER}(limit 5)"))
+    world.result_of(world.client.set("pool", f"{LIMIT_VALUE_PREFIX}(limit 5)"))
     transact = world.other.transact = Mock(wraps=world.other.transact)
     transact.side_effect = DEFAULT, OutcomeUnknown("no response"), DEFAULT
     take(world, world.other.semaphore("pool", 1000, 60))

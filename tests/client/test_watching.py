@@ -118,7 +118,7 @@ def test_watch_keeps_only_the_latest_progress_notification() -> None:
 
 
 def test_watch_is_patient_with_an_older_node_that_sends_no_heartbeats() -> None:
-    """Its connection is dropped only if it carries not even a progress marker."""
+    """Its connection is dropped only if it carries not even a progress event."""
     world = World(A, B)
     world[A].otherwise = world[B].otherwise = HEAD
     watched(world, after=1)

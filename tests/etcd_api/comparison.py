@@ -35,7 +35,7 @@ PUT_X = {"request_put": kv("a", "x")}
 #: A request to watch all keys.
 EVERYTHING = {"create_request": {"key": ZERO, "range_end": ZERO}}
 
-#: A marker: wait until the lease has expired.
+#: A sentinel: wait until the lease has expired.
 WAIT = "wait"
 
 

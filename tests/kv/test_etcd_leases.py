@@ -4,7 +4,7 @@ import pytest
 
 from hraftd.kv.commands import Set
 from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.layout import LEASES, marker_of, name_of
+from hraftd.kv.etcd.layout import LEASES, attachment_of, name_of
 from hraftd.kv.etcd.leases import (
     MAX_STEP,
     events_exceed,
@@ -36,7 +36,7 @@ def test_lease_does_not_end_early_if_it_claims_an_outage_that_never_was():
 
 def test_size_of_events_can_be_estimated_if_a_leased_key_is_missing():
     store = Store()
-    store.run(Set(((marker_of(7, name_of(b"gone")), ""),)))
+    store.run(Set(((attachment_of(7, name_of(b"gone")), ""),)))
     assert events_exceed(store.etcd_state, [7], 0)
     assert not events_exceed(store.etcd_state, [7], 1000)
 

@@ -83,7 +83,7 @@ def test_ttls_keep_counting_down_during_a_restore() -> None:
 
 
 def test_duplicate_backup_chunks_do_not_affect_the_restore() -> None:
-    """A chunk whose outcome is unknown is sent again, and so is the end marker."""
+    """A chunk whose outcome is unknown is sent again, and so is the final command."""
     once, twice = Restored(), Restored()
     pieces = backup()
     once.put("r", *pieces, b"")

@@ -126,9 +126,9 @@ def test_changelog_dates_every_release() -> None:
 # The program's messages.
 
 
-def table_after(text: str, marker: str) -> list[list[str]]:
+def table_after(text: str, comment: str) -> list[list[str]]:
     """Return the rows of the ``list-table`` that follows the given comment."""
-    _, text = text.split(f"\n.. {marker}\n")
+    _, text = text.split(f"\n.. {comment}\n")
     # The table ends at the first unindented line.
     table = re.split(r"\n(?=\S)", text.split(".. list-table::")[1])[0]
     _, _, *rows = re.split(r"\n   \* - ", table)

@@ -310,7 +310,7 @@ class HeldKey:
             entry.removed(),
             entry.flag if entry.has_joined else None,
             entry.successor if entry.has_joined else None,
-            self._target.marker_key,
+            self._target.limit_key,
         )
 
     async def _remove(self, removal: Removal) -> str | None:

@@ -36,8 +36,9 @@ if TYPE_CHECKING:
 #: In seconds, because a timeout must be positive.
 _SHORTEST_TIMEOUT = 0.01
 
-#: How a semaphore's marker begins (:mod:`hraftd.client.locking.targets`).
-MARKER = "hraftd semaphore "
+#: How the value of a semaphore's limit key begins
+#: (:mod:`hraftd.client.locking.targets`).
+LIMIT_VALUE_PREFIX = "hraftd semaphore "
 
 
 def slots_of(name: str) -> str:
@@ -56,8 +57,8 @@ class Removal:
     flag: str | None = None
     #: An entry of that queue. If it still exists, the queue need not be listed.
     successor: str | None = None
-    #: The marker of the key's semaphore, to remove if that is no longer in use.
-    marker: str | None = None
+    #: The limit key of the key's semaphore, to remove if that is no longer in use.
+    limit_key: str | None = None
 
     async def send(self, client: KeyIterators, timeout: float) -> str | None:
         """
@@ -80,8 +81,8 @@ class Removal:
             has_waiter = outcome.succeeded and self.successor and outcome.results[-1]
             if self.flag is not None and not has_waiter:
                 has_waiter = await _remove_unused_flag(client, self.flag, deadline)
-            if self.marker is not None and not has_waiter:
-                await remove_marker(client, self.marker, deadline)
+            if self.limit_key is not None and not has_waiter:
+                await remove_limit_key(client, self.limit_key, deadline)
         if session.is_closed:
             await session.connections.close()
         return found.value if isinstance(found, VersionedValue) else None
@@ -115,15 +116,19 @@ async def _remove_unused_flag(client: KeyIterators, flag: str, deadline: float) 
     return first is not None and first.key.startswith(flag.removesuffix("~") + "/")
 
 
-async def remove_marker(client: KeyIterators, name: str, deadline: float) -> bool:
-    """Remove a semaphore's marker, and return true, unless a slot is held."""
-    # The marker is read first, since any later holder changes it.
-    marker = await _first_item(client, name, deadline)
-    if marker is None or marker.key != name or not marker.value.startswith(MARKER):
+async def remove_limit_key(client: KeyIterators, name: str, deadline: float) -> bool:
+    """Remove a semaphore's limit key, and return true, unless a slot is held."""
+    # The limit key is read first, since any later holder changes it.
+    item = await _first_item(client, name, deadline)
+    if (
+        item is None
+        or item.key != name
+        or not item.value.startswith(LIMIT_VALUE_PREFIX)
+    ):
         return True
     if await _first_item(client, slots_of(name), deadline) is not None:
         return False
-    await _remove_if_unchanged(client, marker, deadline)
+    await _remove_if_unchanged(client, item, deadline)
     return True
 
 

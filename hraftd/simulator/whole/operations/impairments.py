@@ -75,7 +75,7 @@ class Impairment:
         self._round = Round(user, "ops", user.rng, 0)
         self._free_bytes = user.rng.choice((0, _FEW_MEGABYTES))
         #: The value of an acknowledged write, which all current data includes.
-        self._marker = f"written after {user.now:.4f}"
+        self._sentinel = f"written after {user.now:.4f}"
         #: What the open watch at each node has received.
         self._watches: dict[Machine, bytearray] = {}
 
@@ -155,7 +155,7 @@ class Impairment:
             return await connection.send(encode(request, self._rng))
 
     async def _mark(self, machine: Machine) -> None:
-        put = post("kv/put", key=_base64(_READ), value=_base64(self._marker))
+        put = post("kv/put", key=_base64(_READ), value=_base64(self._sentinel))
         while not ((reply := await self._send(machine, put)) and reply.status == 200):
             await self._user.sleep(0.3)
 
@@ -167,7 +167,7 @@ class Impairment:
             watch = post("watch", create_request={"key": _base64(_READ)})
             ended = connection.send(encode(watch, self._rng))
             await self._user.sleep(0.2)
-            # A watch that is not confirmed yet may begin after the marker's write.
+            # A watch that is not confirmed yet may begin after the sentinel's write.
             if b"created" in received:
                 self._watches[machine] = received
                 ended.addCallback(lambda _: self._watches.pop(machine))
@@ -179,7 +179,9 @@ class Impairment:
         return status["term"] if status.get("leader") else None
 
     def _is_current(self, data: bytes) -> bool:
-        return self._marker.encode() in data or _base64(self._marker).encode() in data
+        return (
+            self._sentinel.encode() in data or _base64(self._sentinel).encode() in data
+        )
 
     def _fail(self, machine: Machine, details: str) -> None:
         # Another fault may excuse anything.
