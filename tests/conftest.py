@@ -79,7 +79,7 @@ _LONGEST = (
     *("crashes/test_power_cuts.py", "crashes/test_failing_disk.py"),
     *("replicated/edits/test_edits.py", "replicated/test_simulate.py"),
     *("simulator/test_schedules.py", "replicated/test_examples.py"),
-    *("course/test_marker.py", "course/test_later_steps.py"),
+    *("course/test_examiner.py", "course/test_later_steps.py"),
     *("course/test_grading.py", "course/test_styles.py"),
 )
 

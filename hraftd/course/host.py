@@ -1,4 +1,4 @@
-"""All that your server can do to the world, and all that the marker sees of it."""
+"""All that your server can do to the world, and all that the examiner sees of it."""
 
 from collections.abc import Iterable, Sequence
 from random import Random
@@ -84,7 +84,7 @@ class Host(Protocol):
         """
         Call ``on_timer`` once, after this time. This replaces the previous timer.
 
-        The marker supports 0.01 to 10 seconds.
+        The examiner supports 0.01 to 10 seconds.
         """
 
     def save(self, state: Saved) -> None:

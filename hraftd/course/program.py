@@ -24,7 +24,8 @@ _TRACEBACK_LINES = 3
 
 #: Seconds after which a method counts as stuck.
 _STUCK_SECONDS = 3
-_STUCK = f"""The marker waits only {_STUCK_SECONDS} s for a call. Is this loop endless?
+_STUCK = f"""\
+The examiner waits only {_STUCK_SECONDS} s for a call. Is this loop endless?
 {_DEBUGGING}
 """
 
@@ -43,7 +44,7 @@ hraftd.raft.messages has other classes with the same names, which do not work he
 
 _ASYNC = """defines {} with async def, but the host has no event loop and awaits
     nothing. Use a plain def, and host.set_timer to act later."""
-_CLOCK = """imports {}, but the marker's time is simulated, and real clocks do not
+_CLOCK = """imports {}, but the examiner's time is simulated, and real clocks do not
     follow it. If your server decides anything by a clock, use host.set_timer."""
 
 
@@ -105,7 +106,7 @@ class Program:
 
     def hints(self) -> Iterator[str]:
         """
-        Yield a hint for the first use of each feature that the marker cannot simulate.
+        Yield a hint for the first use of each feature that cannot be simulated.
 
         Such a use is not a mistake in itself: a server may print the time, for example.
         """
@@ -170,7 +171,7 @@ class Program:
 
         :param report: the file that is told where it hangs.
         """
-        done, marker_thread = Event(), get_ident()
+        done, examiner_thread = Event(), get_ident()
 
         def postpone_exit() -> None:
             faulthandler.dump_traceback_later(_FROZEN_SECONDS, file=report, exit=True)
@@ -183,7 +184,7 @@ class Program:
                 seconds = seconds + 1 if is_same_turn else 0
                 turn = self.running
                 if seconds == _STUCK_SECONDS:
-                    stack = extract_stack(sys._current_frames()[marker_thread])
+                    stack = extract_stack(sys._current_frames()[examiner_thread])
                     report.write(f"stuck.\n\n{self._own_lines(stack)}{_STUCK}")
                     report.flush()
                     _exit(1)

@@ -15,7 +15,7 @@ from rich.table import Table
 
 from hraftd.common.printable import printable
 from hraftd.course.grading.worker import Result, Task
-from hraftd.course.marking.marker import replay_command
+from hraftd.course.marking.examiner import replay_command
 from hraftd.course.program import say
 
 Row = dict[str, str | int]

@@ -10,7 +10,7 @@ from msgspec import Struct, json
 from msgspec.structs import replace
 
 from hraftd.course.judging.rules import MissingMethods
-from hraftd.course.marking.marker import Marker
+from hraftd.course.marking.examiner import Examiner
 from hraftd.course.program import Program, imported_model
 
 #: In the working directory: a line for each step that is done, and where a call hangs.
@@ -42,7 +42,7 @@ def _mark(file: Path, step: int, task: Task, stuck: TextIO) -> Result:
     try:
         program = Program(file)
         with program.supervised(stuck):
-            run = Marker(program, step, task.seed).mark(task.histories)
+            run = Examiner(program, step, task.seed).mark(task.histories)
     except MissingMethods as error:
         return Result(step, "missing", reason=str(error))
     except Exception as error:

@@ -1,6 +1,6 @@
 """The steps of the course, and the rules of the first six that a server can break."""
 
-#: The steps from which the marker does more.
+#: The steps from which the examiner does more.
 REPLICATION_STEP, REPAIR_STEP, COMMIT_RULE_STEP, CRASH_STEP, READ_STEP = 2, 3, 4, 5, 6
 SNAPSHOT_STEP, MEMBERSHIP_STEP = 7, 8
 
@@ -43,8 +43,8 @@ RULES = {
     "progress": """Liveness (5.2, 5.3, 5.6). While a majority can communicate, it elects
         a leader, keeps that leader, and serves clients.""",
     "repeat": """Determinism. Use host.random and host.set_timer instead of the modules
-        random and time, so that the marker can repeat a history.""",
-    "limit": "This is a limit of the marker, and not a rule of Raft.",
+        random and time, so that the examiner can repeat a history.""",
+    "limit": "This is a limit of the examiner, and not a rule of Raft.",
     "error": "An error in your code.",
 }
 

@@ -56,7 +56,7 @@ _REMINDERS = {
 
 
 def state_after(index: int) -> bytes:
-    """Return the data of the marker's state machine, after so many entries."""
+    """Return the data of the examiner's state machine, after so many entries."""
     return b"the state after entry %d" % index if index else b""
 
 

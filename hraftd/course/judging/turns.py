@@ -8,7 +8,7 @@ from msgspec import Struct
 from hraftd.course.host import Configuration, Saved, Snapshot
 from hraftd.raft.messages import AppendEntries, Entry, RequestVote
 
-#: The commands of the marker's clients are x=1, x=2 and so on.
+#: The commands of the examiner's clients are x=1, x=2 and so on.
 COMMAND_PREFIX = b"x="
 
 #: The kinds of request that only a leader sends.

@@ -58,7 +58,7 @@ _LATER_METHODS = {
     MEMBERSHIP_STEP: ("on_add_server", "on_remove_server"),
 }
 
-#: The range of the timers that the marker can simulate, in seconds.
+#: The range of the timers that the examiner can simulate, in seconds.
 MIN_TIMER, MAX_TIMER = 0.01, 10
 
 

@@ -60,7 +60,7 @@ class Phase(Struct, frozen=True):
 
 
 class Situation(Struct, frozen=True):
-    """A coarse description of a server, by which the marker seeks rare states."""
+    """A coarse description of a server, by which the examiner seeks rare states."""
 
     cluster_size: int
     has_won: bool

@@ -26,7 +26,7 @@ from hraftd.course.judging.turns import (
     label_snapshot,
 )
 from hraftd.course.marking.cluster import HANDLERS
-from hraftd.course.marking.marker import Run
+from hraftd.course.marking.examiner import Run
 from hraftd.course.program import say
 from hraftd.raft.messages import Entry, RequestVote
 

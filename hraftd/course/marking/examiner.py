@@ -129,7 +129,7 @@ class _Path:
     server: str | None
 
 
-class Marker:
+class Examiner:
     """Marks one step of a program."""
 
     def __init__(self, program: Program, step: int, seed: int = 0) -> None:

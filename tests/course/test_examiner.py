@@ -1,4 +1,4 @@
-"""The marker passes correct solutions, and leads from a mistake to its method."""
+"""The examiner passes correct solutions, and leads from a mistake to its method."""
 
 import gc
 from itertools import chain, repeat
@@ -23,24 +23,24 @@ STEPS = range(1, READ_STEP + 1)
 
 @pytest.mark.release
 @pytest.mark.parametrize("step", STEPS)
-def test_solution_of_a_step_passes_it_and_fails_the_next(marker_of, step):
-    marker = marker_of(solution_of(step), step)
-    assert (marker.mark(150), marker.remarks) == (None, set())
+def test_solution_of_a_step_passes_it_and_fails_the_next(examiner_of, step):
+    examiner = examiner_of(solution_of(step), step)
+    assert (examiner.mark(150), examiner.remarks) == (None, set())
     if step + 1 in STEPS:
-        assert marker_of(solution_of(step), step + 1).mark()
+        assert examiner_of(solution_of(step), step + 1).mark()
 
 
 @pytest.mark.release
 @pytest.mark.parametrize("step", STEPS)
-def test_solution_in_another_style_passes(marker_of, step):
-    assert marker_of(OTHER.read_text("utf-8"), step).mark(60) is None
+def test_solution_in_another_style_passes(examiner_of, step):
+    assert examiner_of(OTHER.read_text("utf-8"), step).mark(60) is None
 
 
 @pytest.mark.release
 @pytest.mark.parametrize("name", MISTAKES)
-def test_mistake_is_told_in_a_short_story(marker_of, name):
+def test_mistake_is_told_in_a_short_story(examiner_of, name):
     step, rules, method, *_ = MISTAKES[name]
-    run = marker_of(with_mistake(name), step).mark()
+    run = examiner_of(with_mistake(name), step).mark()
     assert run.broken.rule in rules.split("|"), tell(run)
     assert len(run.events) < 50
     if run.calm_start:
@@ -49,45 +49,49 @@ def test_mistake_is_told_in_a_short_story(marker_of, name):
 
 @pytest.mark.medium
 @pytest.mark.parametrize("words", REMARKS)
-def test_safe_mistake_gets_its_remark(marker_of, words):
-    marker = marker_of(edited(SOLUTION.read_text("utf-8"), *REMARKS[words]), 3)
-    marker.mark(20)
-    [remark] = marker.remarks
+def test_safe_mistake_gets_its_remark(examiner_of, words):
+    examiner = examiner_of(edited(SOLUTION.read_text("utf-8"), *REMARKS[words]), 3)
+    examiner.mark(20)
+    [remark] = examiner.remarks
     assert words in remark
 
 
-def test_remark_names_only_a_method_that_exists(marker_of):
+def test_remark_names_only_a_method_that_exists(examiner_of):
     source = edited(SOLUTION.read_text("utf-8"), *REMARKS["keeps its heartbeat timer"])
     for name, ending in ("observe_term", " (observe_term)"), ("step_down", ""):
-        marker = marker_of(source.replace("observe_term", name), 3)
-        marker.mark(1)
-        assert marker.remarks == {f"a deposed leader keeps its heartbeat timer{ending}"}
+        examiner = examiner_of(source.replace("observe_term", name), 3)
+        examiner.mark(1)
+        assert examiner.remarks == {
+            f"a deposed leader keeps its heartbeat timer{ending}"
+        }
 
 
 @pytest.mark.medium
-def test_seed_chooses_the_histories(marker_of):
+def test_seed_chooses_the_histories(examiner_of):
     source = with_mistake("vote not saved")
-    stories = [tell(marker_of(source, 1, seed).mark()) for seed in (1, 2, 3, 1)]
+    stories = [tell(examiner_of(source, 1, seed).mark()) for seed in (1, 2, 3, 1)]
     assert stories[0] == stories[-1]
     assert len(set(stories)) > 1
 
 
 @pytest.mark.medium
-def test_story_has_the_students_output_and_is_the_one_in_the_manual(marker_of):
+def test_story_has_the_students_output_and_is_the_one_in_the_manual(examiner_of):
     source = with_mistake("counts late votes")
-    story, _, what, *rest = tell(marker_of(source, 1).mark()).split("\n\n")
+    story, _, what, *rest = tell(examiner_of(source, 1).mark()).split("\n\n")
     assert all(
         line in text_of("docs/learning/course.rst")
         for line in [*story.split("\n"), what]
     )
     assert "role='leader'" in rest[0]
     assert rest[-1].startswith("Look at on_vote_response")
-    run = marker_of(edited(source, "on_timer", "if ", 'if print("<b>") or '), 1).mark()
+    run = examiner_of(
+        edited(source, "on_timer", "if ", 'if print("<b>") or '), 1
+    ).mark()
     assert tell(run).count("| <b>") == story.count("timer fires")
     assert "| &lt;b&gt;" in draw(run)
 
 
-def test_story_shows_a_set_in_a_fixed_order(marker_of):
+def test_story_shows_a_set_in_a_fixed_order(examiner_of):
     names = [*"abcdefgh"]
     source = edited(
         with_mistake("counts late votes"),
@@ -95,11 +99,11 @@ def test_story_shows_a_set_in_a_fixed_order(marker_of):
         "if ",
         f"if setattr(self, 'names', set({names})) or ",
     )
-    story = " ".join(tell(marker_of(source, 1).mark()).split())
+    story = " ".join(tell(examiner_of(source, 1).mark()).split())
     assert f"names={{{', '.join(map(repr, names))}}}" in story
 
 
-#: The marker's seventh history is the first that ends without faults.
+#: The examiner's seventh history is the first that ends without faults.
 UNTIL_FIRST_CALM = 7
 
 DATACLASS = """
@@ -140,10 +144,10 @@ def words_of(run):
     return " ".join(tell(run).split())
 
 
-def test_each_server_has_a_module_that_python_can_look_up(marker_of):
+def test_each_server_has_a_module_that_python_can_look_up(examiner_of):
     uses = "pickle.dumps(Progress(1)), typing.get_type_hints(Progress)\n        if "
     source = edited(SOLUTION.read_text("utf-8"), "on_timer", "if ", uses)
-    assert marker_of(DATACLASS + source, 1).mark(1) is None
+    assert examiner_of(DATACLASS + source, 1).mark(1) is None
 
 
 @pytest.mark.release
@@ -151,33 +155,35 @@ def test_each_server_has_a_module_that_python_can_look_up(marker_of):
     ("timeout", "style"), [((5, 10), ""), ((15, 20), TICKS)], ids=["timers", "ticks"]
 )
 @pytest.mark.parametrize("heartbeat", [0.01, 1])
-def test_correct_solution_passes_with_any_timing(marker_of, heartbeat, timeout, style):
+def test_correct_solution_passes_with_any_timing(
+    examiner_of, heartbeat, timeout, style
+):
     source = with_timing(heartbeat, timeout) + style
-    assert marker_of(source, 6).mark(3 * UNTIL_FIRST_CALM) is None
+    assert examiner_of(source, 6).mark(3 * UNTIL_FIRST_CALM) is None
 
 
 @pytest.mark.release
-def test_messages_that_multiply_are_a_mistake(marker_of):
+def test_messages_that_multiply_are_a_mistake(examiner_of):
     record = "self.count_replicas()"
     source = SOLUTION.read_text("utf-8")
     source = edited(source, "on_append_response", record, "self.broadcast()")
-    run = marker_of(source, 1).mark()
+    run = examiner_of(source, 1).mark()
     assert "messages keep causing more messages" in run.broken.reason
 
 
-def test_timer_out_of_range_is_called_a_limit_of_the_marker(marker_of):
-    words = words_of(marker_of(with_timing(1, (20, 40)), 1).mark())
+def test_timer_out_of_range_is_called_a_limit_of_the_examiner(examiner_of):
+    words = words_of(examiner_of(with_timing(1, (20, 40)), 1).mark())
     assert "Use timers of 0.01 to 10 seconds" in words
-    assert words.endswith("a limit of the marker, and not a rule of Raft.")
+    assert words.endswith("a limit of the examiner, and not a rule of Raft.")
 
 
 @pytest.mark.medium
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("method", ["on_timer", "on_request_vote", "save"])
-def test_async_def_is_named_as_a_cause(marker_of, method):
+def test_async_def_is_named_as_a_cause(examiner_of, method):
     source = SOLUTION.read_text("utf-8")
     source = source.replace(f"def {method}(", f"async def {method}(")
-    words = words_of(marker_of(source, 1).mark())
+    words = words_of(examiner_of(source, 1).mark())
     assert f"defines {method} with async def" in words
     # A traceback may hold a coroutine, which must not warn during another test.
     gc.collect()
@@ -190,22 +196,24 @@ def test_async_def_is_named_as_a_cause(marker_of, method):
         ("from datetime import datetime", "datetime.now().timestamp() * 1e9"),
     ],
 )
-def test_real_clock_is_named_as_a_cause_but_may_be_printed(marker_of, statement, clock):
+def test_real_clock_is_named_as_a_cause_but_may_be_printed(
+    examiner_of, statement, clock
+):
     source = f"{statement}\n{SOLUTION.read_text('utf-8')}"
     prints = edited(source, "on_timer", "if ", f"if print({clock}) or ")
-    assert marker_of(prints, 1).mark(1) is None
+    assert examiner_of(prints, 1).mark(1) is None
     waits = edited(source, "on_timer", "if ", f"if {clock} < 1e30: return\n        if ")
-    assert "raft.py, line 1, imports" in words_of(marker_of(waits, 1).mark())
+    assert "raft.py, line 1, imports" in words_of(examiner_of(waits, 1).mark())
 
 
 @pytest.mark.release
-def test_server_that_polls_a_real_clock_does_not_pass(marker_of, monkeypatch):
+def test_server_that_polls_a_real_clock_does_not_pass(examiner_of, monkeypatch):
     polls = TICKS.replace("self.ticks -= 1", "self.ticks -= time.process_time()")
     # This clock first advances during the calm, and never in the same way again.
     readings = chain(repeat(0, 10_000), repeat(1, 1000), repeat(0))
     monkeypatch.setattr("time.process_time", readings.__next__)
     source = f"import time\n{SOLUTION.read_text('utf-8')}{polls}"
-    run = marker_of(source, 1).mark(UNTIL_FIRST_CALM)
+    run = examiner_of(source, 1).mark(UNTIL_FIRST_CALM)
     assert run.broken.rule == "repeat"
     assert "imports time" in words_of(run)
     assert len(tell(run).splitlines()) < 50
