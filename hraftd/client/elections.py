@@ -69,7 +69,8 @@ class Election(Lock):
                 raise
             now = next((item.value for item in page.items if item.key == name), None)
             if now != value or not has_yielded:
-                value, has_yielded = now, True
+                value = now
+                has_yielded = True
                 yield _elected(value, page.index)
             try:
                 async with self._client.watch(name, after=page.index) as changes:

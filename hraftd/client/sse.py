@@ -99,10 +99,13 @@ class EventStreamParser:
             if line:
                 self._add(line)
                 continue
-            message, self._fields, self._size = self._fields, {}, 0
+            message = self._fields
+            self._fields = {}
+            self._size = 0
             index = self._read(message)
             if index is not None:
-                changes, self._group = tuple(self._group), []
+                changes = tuple(self._group)
+                self._group = []
                 yield changes, index
         del self._rest[:begin]
         self._searched = len(self._rest)

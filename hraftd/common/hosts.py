@@ -115,7 +115,8 @@ class _Race:
 
     def begin_next(self) -> None:
         """Start a connection attempt to the next address."""
-        host, address = self._host, self._addresses.popleft()
+        host = self._host
+        address = self._addresses.popleft()
         # Despite its name, this accepts IPv6 addresses too.
         endpoint = TCP4ClientEndpoint(host.reactor, address, host.port, host.timeout)
         attempt = endpoint.connect(self._factory)

@@ -60,7 +60,8 @@ def escape_record(record: LogRecord) -> bool:
     """Do the same for a record of :mod:`logging`. This is a filter that passes all."""
     message = record.getMessage()
     if not message.isprintable():
-        record.msg, record.args = printable(message), ()
+        record.msg = printable(message)
+        record.args = ()
     if record.exc_info:
         # Formatters use this text instead of formatting the exception again.
         record.exc_text = "\n".join(

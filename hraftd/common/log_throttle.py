@@ -79,7 +79,9 @@ class LogThrottle:
         if (who, kind) not in self._topics:
             self._forget(now)
             if len(self._topics) >= MAX_TOPICS:
-                who, kind, first = "", "", 1
+                who = ""
+                kind = ""
+                first = 1
         topic = self._topics.setdefault((who, kind), _Topic(first, now, now))
         self._topics.move_to_end((who, kind))
         added = int((now - topic.since) / self._pause)

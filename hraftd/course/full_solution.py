@@ -25,14 +25,17 @@ from hraftd.raft.messages import (
     RequestVoteResponse,
 )
 
-#: The time between heartbeats, and the range of election timeouts, in seconds.
-HEARTBEAT, ELECTION_TIMEOUT = 0.05, (0.15, 0.3)
+#: Seconds between heartbeats.
+HEARTBEAT = 0.05
+#: The range of election timeouts, in seconds.
+ELECTION_TIMEOUT = (0.15, 0.3)
 
 
 class Server:
     def __init__(self, me: str, peers: list[str], host: Host, saved: Saved) -> None:
         # Step 8: ``peers`` is not needed, since the first snapshot names the founders.
-        self.me, self.host = me, host
+        self.me = me
+        self.host = host
         # Persistent state. Call save() after each change.
         self.current_term = 0
         self.voted_for: str | None = None
@@ -83,8 +86,10 @@ class Server:
 
         Step 7: the state machine begins with the snapshot.
         """
-        self.current_term, self.voted_for = saved.current_term, saved.voted_for
-        self.log, self.snapshot = list(saved.log), saved.snapshot
+        self.current_term = saved.current_term
+        self.voted_for = saved.voted_for
+        self.log = list(saved.log)
+        self.snapshot = saved.snapshot
         self.load_snapshot()
 
     # Elections (5.2).
@@ -102,7 +107,9 @@ class Server:
         if term > self.current_term:
             if self.role == "leader":
                 self.reset_election_timer()
-            self.current_term, self.voted_for, self.role = term, None, "follower"
+            self.current_term = term
+            self.voted_for = None
+            self.role = "follower"
             self.save()
 
     def on_timer(self) -> None:
@@ -118,7 +125,9 @@ class Server:
         if not self.is_needed():
             return
         self.current_term += 1
-        self.role, self.voted_for, self.votes = "candidate", self.me, {self.me}
+        self.role = "candidate"
+        self.voted_for = self.me
+        self.votes = {self.me}
         self.save()
         last = self.last_index()
         request = RequestVote(self.current_term, self.me, last, self.term_at(last))
@@ -325,7 +334,8 @@ class Server:
         """Step 7: save a newer snapshot, and keep only entries that continue it."""
         continues = self.term_at(snapshot.last_index) == snapshot.last_term
         suffix = self.log[self.position(snapshot.last_index + 1) :]
-        self.log, self.snapshot = suffix if continues else [], snapshot
+        self.log = suffix if continues else []
+        self.snapshot = snapshot
         self.save()
 
     def load_snapshot(self) -> None:
@@ -385,7 +395,8 @@ class Server:
     def on_add_server(self, name: str) -> None:
         """Step 8: append a configuration with this server, or ignore the request."""
         if self.may_change():
-            self.next_index[name], self.match_index[name] = self.last_index() + 1, 0
+            self.next_index[name] = self.last_index() + 1
+            self.match_index[name] = 0
             self.on_command(Configuration(self.members() | {name}))
 
     def on_remove_server(self, name: str) -> None:

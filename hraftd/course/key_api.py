@@ -16,8 +16,10 @@ from hraftd.course.node import FOUNDERS, LOCAL, NAMES, Node
 from hraftd.course.program import Program, say
 from hraftd.raft.messages import Entry
 
-#: Seconds that a client waits, and between requests for a change that may be ignored.
-_TIMEOUT, _RETRY_DELAY = 2, 0.05
+#: Seconds that a client waits.
+_TIMEOUT = 2
+#: Seconds between requests for a change that may be ignored.
+_RETRY_DELAY = 0.05
 
 
 class KeyAPI:
@@ -25,7 +27,8 @@ class KeyAPI:
 
     def __init__(self, node: Node, port: int) -> None:
         """:param port: the HTTP port of node0."""
-        self._node, self._port = node, port
+        self._node = node
+        self._port = port
         self._data: dict[str, str] = {}
         #: The clients that wait for their commands to be applied.
         self._waiting: dict[bytes, Deferred[bool]] = {}
@@ -108,7 +111,8 @@ class KeyAPI:
     @app.route("/members/<name>", methods=["POST", "DELETE"])
     async def change_members(self, http: Any, name: str) -> bytes:
         """Add or remove a node, by asking the leader's server until it has done so."""
-        node, is_added = self._node, http.method == b"POST"
+        node = self._node
+        is_added = http.method == b"POST"
         kind = "add" if is_added else "remove"
         if not node.can_handle(kind):
             return _reply(http, 501, error="members can change only after step 8")

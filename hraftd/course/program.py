@@ -171,13 +171,15 @@ class Program:
 
         :param report: the file that is told where it hangs.
         """
-        done, examiner_thread = Event(), get_ident()
+        done = Event()
+        examiner_thread = get_ident()
 
         def postpone_exit() -> None:
             faulthandler.dump_traceback_later(_FROZEN_SECONDS, file=report, exit=True)
 
         def exit_if_stuck() -> None:
-            turn, seconds = None, 0
+            turn = None
+            seconds = 0
             while not done.wait(1):
                 postpone_exit()
                 is_same_turn = turn is not None and turn is self.running

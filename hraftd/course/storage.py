@@ -56,9 +56,11 @@ class Storage:
         if state.snapshot.last_index < self._snapshot_index:
             lost = f"the snapshot through entry {self._snapshot_index}"
             raise ValueError(f"this save would lose {lost}; see step 7")
-        version, fields = 2, astuple(state)
+        version = 2
+        fields = astuple(state)
         if not state.snapshot.last_index and not has_configuration_entry(state):
-            version, fields = 1, fields[:3]
+            version = 1
+            fields = fields[:3]
         with self._database:
             self._database.execute("BEGIN")
             self._database.execute("DELETE FROM saved")

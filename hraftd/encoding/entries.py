@@ -161,10 +161,12 @@ def pack_entries(entries: Sequence[Entry]) -> bytes:
             raise CodecError(f"expected entry {index}, got entry {entry.index}")
         if not 0 < entry.term <= _LARGEST:
             raise CodecError(f"entry {index} has an invalid term: {entry.term}")
-        kind, body = _COMMAND, entry.payload
+        kind = _COMMAND
+        body = entry.payload
         if not isinstance(body, bytes):
             encoded = encode_payload(body)
-            kind, body = encoded[:1], encoded[1:]
+            kind = encoded[:1]
+            body = encoded[1:]
         # Kind and body are separate parts, so that a large command is copied only once.
         length = len(body) + 1
         if length > _LONGEST:

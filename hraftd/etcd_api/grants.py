@@ -61,7 +61,9 @@ class Grants:
         renewals: Renewals,
         clock: IReactorTime,
     ) -> None:
-        self._gateway, self._etcd, self._clock = gateway, etcd, clock
+        self._gateway = gateway
+        self._etcd = etcd
+        self._clock = clock
         self._renewals = renewals
         self._in_flight = 0
         #: The grants that wait to be admitted.
@@ -104,7 +106,8 @@ class Grants:
             self._start_queued()
 
     def _start_queued(self) -> None:
-        renewals, limit = self._renewals, MAX_THROTTLED_GRANTS
+        renewals = self._renewals
+        limit = MAX_THROTTLED_GRANTS
         was_late = self._clock.seconds() < renewals.late_at + THROTTLE_SECONDS
         if renewals.samples >= MIN_SAMPLES and not was_late:
             limit = max(limit, int(GRANTS_PER_SECOND * renewals.round_trip))

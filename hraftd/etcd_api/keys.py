@@ -56,7 +56,8 @@ class KeyService:
     def __init__(self, backend: Backend, context: SiteContext) -> None:
         self._backend = backend
         self._small_bytes = context.gateway.tuning.small_response_bytes
-        self._clock, self._gateway = context.clock, context.gateway
+        self._clock = context.clock
+        self._gateway = context.gateway
         serve = partial(self._execute, Reader(backend, context.clock).answer)
         self.methods: Methods = {
             "kv/range": (Range, serve),
@@ -88,7 +89,8 @@ class KeyService:
             request.record_target(named)
         execute: Callable[..., Awaitable[Answer | _T]] = self._backend.write
         if not may_write:
-            execute, request.only_reads = read, True
+            execute = read
+            request.only_reads = True
         size = etcd_size(self._backend.store, fields)
         # A large request would hold too much memory while it waited.
         if size <= self._small_bytes or len(request.body) > self._small_bytes:
@@ -133,11 +135,17 @@ class KeyService:
         if isinstance(part, Put):
             if len(part.value) > limits.max_value_bytes:
                 raise wire.etcd_refusal(400, "etcdserver: request is too large")
-            range_end, is_write, reads = b"", True, part.prev_kv
+            range_end = b""
+            is_write = True
+            reads = part.prev_kv
         elif isinstance(part, DeleteRange):
-            range_end, is_write, reads = part.range_end, True, part.prev_kv
+            range_end = part.range_end
+            is_write = True
+            reads = part.prev_kv
         else:
-            range_end, is_write, reads = part.range_end, False, True
+            range_end = part.range_end
+            is_write = False
+            reads = True
         if range_end:
             check_key(name_of(range_end)[:-1], limits)
             end = None if range_end == b"\0" else name_of(range_end)
@@ -160,7 +168,8 @@ class KeyService:
         This affects every client, so it has no effect unless the user may write all
         keys. A secure cluster refuses no user, since releases up to 0.7.0 did not.
         """
-        backend, user = self._backend, request.as_user
+        backend = self._backend
+        user = request.as_user
         require_maintenance(user)
         while True:
             await backend.until_fresh()
@@ -199,7 +208,8 @@ class KeyService:
 
     def may_list_at_once(self, fields: Range, user: User | None) -> bool:
         """Return whether a range is valid, readable, and suits :meth:`list_at_once`."""
-        key, end = fields.key, fields.range_end
+        key = fields.key
+        end = fields.range_end
         plain = Range(
             key=key,
             range_end=end,
@@ -244,7 +254,8 @@ class KeyService:
         """
         if (put := only_put(fields)) is None:
             return None
-        name, limits = name_of(put.key), self._backend.limits
+        name = name_of(put.key)
+        limits = self._backend.limits
         is_allowed = (
             put.key
             and len(put.value) <= limits.max_value_bytes
@@ -263,7 +274,8 @@ class KeyService:
     ) -> Answer:
         """Return the response to a write whose first attempt has been made."""
         assert request.complete_at is not None
-        writable, end = writable_by(request.as_user), request.complete_at + TRY_SECONDS
+        writable = writable_by(request.as_user)
+        end = request.complete_at + TRY_SECONDS
         return wire.answer_of(
             request, await self._backend.requests.complete(fields, writable, end, first)
         )

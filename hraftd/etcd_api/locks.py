@@ -132,7 +132,8 @@ class LockService:
         return _json(key=place.key), revision
 
     async def _unlock(self, request: AnyRequest, fields: Unlock) -> Answer:
-        backend, key = self._backend, fields.key
+        backend = self._backend
+        key = fields.key
         # If this node has the key, it is seldom an older one, so try without a barrier.
         if backend.store.record(name_of(key)):
             release = await self._release(request, _created_by(key, backend.revision))
@@ -202,7 +203,8 @@ class LockService:
             match await queue.next_change(leader, revision):
                 case (index, name, bytes(record), _):
                     pair = KeyValue.read(name, (index, record[INDEX_BYTES:]))
-                    leader, revision = msgspec.to_builtins(pair.shown()), index
+                    leader = msgspec.to_builtins(pair.shown())
+                    revision = index
                 case _:
                     leader, revision = await queue.head()
 

@@ -58,8 +58,10 @@ class MemberService:
     """Serves these calls on one node, which need not be the leader."""
 
     def __init__(self, backend: Backend, context: SiteContext) -> None:
-        self._backend, self._context = backend, context
-        self._gateway, self._roster = context.gateway, context.gateway.roster
+        self._backend = backend
+        self._context = context
+        self._gateway = context.gateway
+        self._roster = context.gateway.roster
         self._repeat = backend.requests.repeat
         self.methods: Methods = {
             "cluster/member/list": (wire.MemberList, self._list),

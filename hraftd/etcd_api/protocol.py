@@ -192,7 +192,9 @@ MESSAGES = {
 
 #: What the paths of etcd's main services begin with. :data:`METHODS` leaves it out.
 PACKAGE = "/etcdserverpb."
-_LOCK, _ELECT = "/v3lockpb.Lock", "/v3electionpb.Election"
+#: The paths of the lock and election services.
+_LOCK = "/v3lockpb.Lock"
+_ELECT = "/v3electionpb.Election"
 
 METHODS = {
     "KV/Range": _method("kv/range", "Range", "RangeResponse"),

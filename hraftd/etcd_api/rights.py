@@ -28,7 +28,8 @@ def allows(user: User, key: bytes, range_end: bytes, *, is_write: bool) -> bool:
     """Return whether a user may read (or write) every key that a request names."""
     if not range_end:
         return user.rights.covers_name(name_of(key), is_write=is_write)
-    keys, prefix = KeyRange(*bounds_of(key, range_end)), shared_prefix(key, range_end)
+    keys = KeyRange(*bounds_of(key, range_end))
+    prefix = shared_prefix(key, range_end)
     return user.rights.covers_range(keys, prefix, is_write=is_write)
 
 

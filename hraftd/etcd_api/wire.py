@@ -191,11 +191,13 @@ def _decoder(kind: type[Fields]) -> msgspec.json.Decoder[Any]:
 
 def _normalised(document: Any, kind: type[Fields]) -> Steps[Any]:
     """Convert names to snake case, and strip unknown fields, nulls and line breaks."""
-    waiting, done = [(document, kind)], 0
+    waiting = [(document, kind)]
+    done = 0
     while waiting:
         value, kind = waiting.pop()
         if isinstance(value, dict):
-            fields, known = [*value.items()], _known_fields(kind)
+            fields = [*value.items()]
+            known = _known_fields(kind)
             value.clear()
             for name, each in fields:
                 name = name if name in known else _snake_case(name[:100])

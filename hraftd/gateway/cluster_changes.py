@@ -140,7 +140,8 @@ class ClusterChanges:
         """
         if refusal := availability.refusal(self._server, Need.MEMBERSHIP):
             return fail(refusal)
-        policy, seconds = on_follower or self._on_follower, self._timeout
+        policy = on_follower or self._on_follower
+        seconds = self._timeout
         here = partial(self._server.serve, request)
         done: Deferred[int] = (
             self._forwarding.at_leader(here, request, seconds)

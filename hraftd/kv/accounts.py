@@ -105,7 +105,8 @@ def after_restore(current: Accounts | None, backup: Accounts | None) -> Accounts
         return current
     # Any key for tokens in the backup is not restored, since it may have leaked.
     restored = current.successor()
-    restored.users, restored.roles = backup.users, backup.roles
+    restored.users = backup.users
+    restored.roles = backup.roles
     # This is part of applying an entry, so every version must do the same.
     if not current.root_passwords.items() <= restored.root_passwords.items():
         restored.token_key = b""

@@ -61,14 +61,16 @@ def apply_batch(contents: StoreState, index: int, batch: Batch) -> list[Result]:
     attempt. All other writes take effect at the index of the batch's entry, and return
     their results unwrapped.
     """
-    idempotency_keys, look_up = contents.idempotency_keys, contents.records.get
+    idempotency_keys = contents.idempotency_keys
+    look_up = contents.records.get
     record_prefix = encode_index(index)
     bytes_left = min(batch.result_bytes, MAX_RESULT_BYTES)
     skipped = Skipped(bytes_left)
     changes: Changes = {}
     results: list[Result] = []
     for each in batch.writes:
-        write, idempotency_key = each.write, each.idempotency_key
+        write = each.write
+        idempotency_key = each.idempotency_key
         replayed = (
             None
             if idempotency_key is None

@@ -91,7 +91,8 @@ class WhenFull(Enum):
 
 
 # Looking up a member of an enumeration is slow.
-_WITH_TTL, _ALWAYS = Clock.WITH_TTL, Clock.ALWAYS
+_WITH_TTL = Clock.WITH_TTL
+_ALWAYS = Clock.ALWAYS
 
 
 class Syntax(msgspec.Struct, frozen=True):

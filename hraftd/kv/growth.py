@@ -257,7 +257,8 @@ class _Evaluation:
         self.has_seen_removed = self.expires_keys = False
         self.now = max(before.clock, store.clock)
         self.deleted_prefix: str | None = None
-        self._before, self._store = before, store
+        self._before = before
+        self._store = store
         self._index = store.client_index(index) + before.batch_offset
         self.batch_offset = 0
         #: Looking at more keys than this would delay heartbeats.
@@ -277,18 +278,21 @@ class _Evaluation:
 
     def _of_part(self, part: Part) -> Growth:
         if isinstance(part, Timestamped):
-            self.now, self.expires_keys = max(self.now, part.now), part.command is None
+            self.now = max(self.now, part.now)
+            self.expires_keys = part.command is None
         match part:
             case Idempotent(key) if self._store.knows_idempotency_key(key):
                 # A retry must get the first attempt's outcome, rather than a refusal.
                 return Growth(0, Purpose.LOCK)
             case Set() | Delete():
-                changes, is_conditional = self._run(Transaction((), (part,))), False
+                changes = self._run(Transaction((), (part,)))
+                is_conditional = False
             case DeletePrefix(prefix):
                 self.deleted_prefix = prefix
                 return Growth()
             case Transaction():
-                changes, is_conditional = self._run(part), bool(part.conditions)
+                changes = self._run(part)
+                is_conditional = bool(part.conditions)
             case EtcdCommand():
                 changes = self._run_etcd(part)
                 if part.txn and (size := self._size_if_undecided(part.txn)):
@@ -318,7 +322,8 @@ class _Evaluation:
 
     def _of_etcd_batch(self, commands: Sequence[EtcdCommand]) -> Growth:
         """Count only what the commands add, since one that frees may be skipped."""
-        self.batch_offset, growths = len(commands) - 1, []
+        self.batch_offset = len(commands) - 1
+        growths = []
         for command in commands:
             growths.append(_added(self._of_part(command)))
             self._index += 1
@@ -344,7 +349,8 @@ class _Evaluation:
         return dict(changes)
 
     def _run_etcd(self, command: EtcdCommand) -> Changes:
-        index, step = self._index, self._store.tuning.etcd_step_keys
+        index = self._index
+        step = self._store.tuning.etcd_step_keys
         view = View(self, index - 1, index, MAX_EXAMINED_BY_WRITE, step)
         run_to_completion(evaluate(view, command.request, command.writable))
         return {
@@ -459,7 +465,9 @@ def _added(growth: Growth) -> Growth:
 
 
 def _total(parts: Iterable[Growth]) -> Growth:
-    size, purpose, prolonged = 0, Purpose.DELETE, 0
+    size = 0
+    purpose = Purpose.DELETE
+    prolonged = 0
     for part in parts:
         size += part.size
         purpose = max(purpose, part.purpose)

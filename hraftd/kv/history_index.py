@@ -14,7 +14,8 @@ from operator import attrgetter
 
 from attrs import define, field, frozen
 
-_START, _END = attrgetter("start"), attrgetter("end")
+_START = attrgetter("start")
+_END = attrgetter("end")
 
 
 @frozen
@@ -34,7 +35,8 @@ class Segment:
 
         :return: ``None`` if there are so many that a scan is quicker.
         """
-        keys, length = self._keys, len(prefix)
+        keys = self._keys
+        length = len(prefix)
         low = bisect_left(keys, prefix)
         if low == len(keys) or not keys[low].startswith(prefix):
             return []

@@ -126,8 +126,11 @@ class IdempotencyTable:
         large enough to leave the table nearly empty when it is dropped, so the table is
         assumed to have done so unless it is nearly empty.
         """
-        self._seconds, limits, now = seconds, self._limits, seconds()
-        self._full_at, self._loaded_at = deque(now for _ in self._full_at), now
+        self._seconds = seconds
+        limits = self._limits
+        now = seconds()
+        self._full_at = deque(now for _ in self._full_at)
+        self._loaded_at = now
         fullness = max(
             self._count / limits.idempotency_keys,
             self._bytes / limits.idempotency_bytes,

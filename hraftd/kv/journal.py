@@ -74,7 +74,8 @@ class Journal:
         """Store a newer checkpoint, and drop the entries before ``position``."""
         if epoch == self.epoch and self.start < position <= self.end:
             del self.entries[: position - self.start]
-            self.start, self.checkpoint = position, checkpoint
+            self.start = position
+            self.checkpoint = checkpoint
 
     def items(self) -> list[tuple[str, bytes]]:
         """

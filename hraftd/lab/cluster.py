@@ -286,15 +286,18 @@ class DevCluster:
         if self.options.json:
             self.screen.json(self._as_json(leader))
             return
-        nodes, security = self.nodes, self.nodes.security
+        nodes = self.nodes
+        security = self.nodes.security
         first, *others = nodes.plans
         settings = {"HRAFTD_ENDPOINTS": ",".join(plan.http for plan in nodes.plans)}
-        curl, scheme = "curl", ""
+        curl = "curl"
+        scheme = ""
         if security is not None:
             settings["HRAFTD_SECURE"] = str(security)
             password = (security / "admin.password").read_text("ascii").strip()
             authority = quoted(str(security / "ca.pem"))
-            curl, scheme = f"curl --cacert {authority} -u admin:{password}", "https://"
+            curl = f"curl --cacert {authority} -u admin:{password}"
+            scheme = "https://"
         lines = [f"export {name}={quoted(value)}" for name, value in settings.items()]
         if sys.platform == "win32":
             lines = [f"set {name}={value}" for name, value in settings.items()]

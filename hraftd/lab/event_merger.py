@@ -61,7 +61,8 @@ class EventMerger:
             timestamps.
         """
         count = bisect_right(self._buffer, now - REORDER_DELAY, key=_timestamp)
-        reports, self._buffer = self._buffer[:count], self._buffer[count:]
+        reports = self._buffer[:count]
+        self._buffer = self._buffer[count:]
         events = [event for event in map(self._to_event, reports) if event is not None]
         for event in events:
             if event["kind"] in _STATE_CHANGES:

@@ -223,7 +223,8 @@ class Routes:
 
     def poll(self) -> None:
         """Send new events to the open pages. Call this frequently."""
-        new_events, now = self._laboratory.poll(), self._reactor.seconds()
+        new_events = self._laboratory.poll()
+        now = self._reactor.seconds()
         self._unsent += new_events
         # Only heartbeats have an empty label.
         has_activity = any(event.get("words") != "" for event in new_events)
@@ -235,7 +236,8 @@ class Routes:
             return
         events, self._unsent = self._unsent, []
         if is_status_due:
-            self._status_sent_at, self._is_busy = now, False
+            self._status_sent_at = now
+            self._is_busy = False
             events.append(self._laboratory.status())
             self._outside_nodes.poll()
         if self.is_ready:

@@ -83,7 +83,8 @@ class ReplicaMonitor:
     def __init__(
         self, server: RaftServer, store: KeyValueStore, data_dir: Path | None
     ) -> None:
-        self._server, self._data_dir = server, data_dir
+        self._server = server
+        self._data_dir = data_dir
         self._replica_checks = server.replica_checks
         self._was_outvoted = self._was_disputed = False
         self._witness = MarkerFile(data_dir, "witness")
@@ -100,7 +101,8 @@ class ReplicaMonitor:
 
     def warnings(self) -> list[str]:
         """Return the warnings for the status, in the order in which to act on them."""
-        checks, found = self._replica_checks, []
+        checks = self._replica_checks
+        found = []
         if waiting := checks.withholds_snapshot_from:
             found.append(_WITHHOLDING.format(", ".join(waiting)))
         if checks.is_outvoted:
@@ -112,7 +114,8 @@ class ReplicaMonitor:
         return found
 
     def _advice(self) -> str:
-        me, members = self._server.server_id, self._server.configuration.servers
+        me = self._server.server_id
+        members = self._server.configuration.servers
         others = endpoints_of_others(members, me)
         move = f"move {self._data_dir} aside, " if self._data_dir else ""
         return (
@@ -149,7 +152,8 @@ class ReplicaMonitor:
                 self._witness.write(_name_of(snapshot))
 
     def _is_marked(self) -> bool:
-        data_dir, cluster_id = self._data_dir, self._server.cluster_id
+        data_dir = self._data_dir
+        cluster_id = self._server.cluster_id
         if data_dir and cluster_id and was_outvoted(data_dir, cluster_id):
             return True
         self._set_mark(False)

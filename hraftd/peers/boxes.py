@@ -153,8 +153,11 @@ class BoxStream(Protocol):
 
         Parsing stops at the size limit.
         """
-        data, box, limit = self._unread, self._box, self.limit
-        position, end = 0, len(data)
+        data = self._unread
+        box = self._box
+        limit = self.limit
+        position = 0
+        end = len(data)
         # The size charged to the box in addition to the bytes before ``position``.
         overhead = self.box_size
         is_complete = False
@@ -199,7 +202,8 @@ class BoxStream(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Discard any partially received box."""
         self._has_ended = True
-        self._unread, self._box = b"", {}
+        self._unread = b""
+        self._box = {}
 
     def limit_unanswered(self) -> None:
         """Enable backpressure: pause reading while the peer isn't reading responses."""

@@ -158,7 +158,8 @@ class Schema:
             else:
                 value = field.argument.fromString(string)
                 if not may_be_long:
-                    field.string, field.read = string, value
+                    field.string = string
+                    field.read = value
             attributes[field.name] = value
         return self._make(**attributes)
 

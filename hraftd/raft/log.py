@@ -392,7 +392,8 @@ class Log:
         after it are kept. Otherwise the whole log is discarded (figure 13, steps 6 and
         7).
         """
-        index, term = snapshot.last_index, snapshot.last_term
+        index = snapshot.last_index
+        term = snapshot.last_term
         kept: tuple[Entry, ...] = ()
         # The snapshot goes further than the commit index, and all entries after that
         # are in memory.

@@ -207,10 +207,14 @@ class Outbox(ServerState):
             saved = self.stable_index if snapshot is None else self.log.snapshot_index
             if saved < self.log.last_index:
                 entries = self.log.between(saved + 1, self.log.last_index)
-            chunks, self.pieces = tuple(self.pieces), []
-            calls, self.calls = tuple(self.calls), []
-        early_calls, self.early_calls = tuple(self.early_calls), []
-        fetches, self.fetches = tuple(self.fetches), []
+            chunks = tuple(self.pieces)
+            self.pieces = []
+            calls = tuple(self.calls)
+            self.calls = []
+        early_calls = tuple(self.early_calls)
+        self.early_calls = []
+        fetches = tuple(self.fetches)
+        self.fetches = []
         ready = Ready(
             hard_state=hard_state,
             entries=entries,

@@ -54,7 +54,8 @@ class SnapshotDigest:
     def copy(self) -> SnapshotDigest:
         """Return an independent copy, to which other chunks can be added."""
         copy = SnapshotDigest()
-        copy.size, copy._hash = self.size, self._hash.copy()
+        copy.size = self.size
+        copy._hash = self._hash.copy()
         return copy
 
     def follows(self, other: SnapshotDigest) -> bool:

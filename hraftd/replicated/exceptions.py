@@ -21,8 +21,10 @@ import msgspec
 from hraftd.client.errors import HraftdError
 from hraftd.replicated.encoding.values import explain
 
-#: The limits for an exception's message in characters, and for the rest in bytes.
-_MAX_MESSAGE, _MAX_BYTES = 1000, 1 << 20
+#: The limit for an exception's message, in characters.
+_MAX_MESSAGE = 1000
+#: The limit for the rest of the exception, in bytes.
+_MAX_BYTES = 1 << 20
 
 #: How deeply an argument or an attribute may be nested.
 _MAX_DEPTH = 20
@@ -63,7 +65,8 @@ def encode_exception(error: BaseException, module: str) -> bytes:
 
     :param module: the module that defines the replicated class.
     """
-    kind, message = type(error), explain(error)[:_MAX_MESSAGE]
+    kind = type(error)
+    message = explain(error)[:_MAX_MESSAGE]
     classes = [
         f"{'' if each.__module__ == module else each.__module__}:{each.__qualname__}"
         for each in kind.__mro__
@@ -133,7 +136,8 @@ def rebuild_exception(raised: Raised, module: str) -> Exception:
                 is_alike = explain(error)[:_MAX_MESSAGE] == raised.message
                 str(error)
             except Exception:
-                error, is_alike = _instance(_printable(kind), raised), False
+                error = _instance(_printable(kind), raised)
+                is_alike = False
             if not (is_alike and kind.__name__ == raised.type):
                 vars(error)["__notes__"] = [f"The member raised {original}"]
             return error

@@ -221,7 +221,8 @@ def new_certificate(ca_pem: bytes, ca_key: bytes, names: Iterable[str]) -> Certi
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, NODE_NAME)])
     now = datetime.now(UTC)
-    ends, last = now + timedelta(days=_NODE_DAYS), authority.not_valid_after_utc
+    ends = now + timedelta(days=_NODE_DAYS)
+    last = authority.not_valid_after_utc
     if last < now:
         raise SecurityError(
             "the certificate in ca.pem has expired; create a new directory with "
@@ -317,7 +318,8 @@ def is_in_date(der: bytes) -> bool:
     """Return whether a certificate can be read, and is within its validity period."""
     try:
         certificate = x509.load_der_x509_certificate(der)
-        begins, ends = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+        begins = certificate.not_valid_before_utc
+        ends = certificate.not_valid_after_utc
     except (ValueError, x509.InvalidVersion):
         return False
     return begins <= datetime.now(UTC) <= ends

@@ -70,7 +70,8 @@ class Credentials:
 
     def accepting_users(self) -> Credentials:
         """Return credentials whose HTTP port accepts the certificates in ``users``."""
-        old, of_users = self.certificates, frozenset(self.users.by_certificate)
+        old = self.certificates
+        of_users = frozenset(self.users.by_certificate)
         if of_users == old.of_users:
             return self
         http = _http_context(old.of_node, old.of_http, of_users)
@@ -329,7 +330,8 @@ class NodeSecurity(Service):
             # The files may still be being copied.
             return self.current, self.load_error
         contents, refused = _reject_short_password(contents, self._used["users"])
-        found, errors = self.current, [refused]
+        found = self.current
+        errors = [refused]
         for part, (files, make) in _PARTS.items():
             relevant = contents.only(files)
             is_old = part == "certificates" and self.current.certificates.is_old

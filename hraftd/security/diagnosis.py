@@ -61,7 +61,8 @@ def try_handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> None:
 
     :raises ssl.SSLError: the error of the side that gives up first.
     """
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     sides = (
         client.wrap_bio(to_client, to_server),
         server.wrap_bio(to_server, to_client, server_side=True),

@@ -118,7 +118,8 @@ def read_directory(directory: Path) -> Contents:
     :raises SecurityError: if the directory is world-writable or has no usable files.
     """
     check_path(directory)
-    files, errors = {}, {}
+    files = {}
+    errors = {}
     for name in _FILES:
         try:
             _check_mode(directory / name)

@@ -21,8 +21,10 @@ from typing import Any
 
 from hraftd.security.certificates import is_in_date
 
-#: The types of a handshake record and of a Certificate message (RFC 8446, 5.1 and 4).
-_HANDSHAKE, _CERTIFICATE = 22, 11
+#: The type of a handshake record (RFC 8446, 5.1).
+_HANDSHAKE = 22
+#: The type of a Certificate message (RFC 8446, 4).
+_CERTIFICATE = 11
 
 #: OpenSSL's ``X509_V_FLAG_NO_CHECK_TIME``, for which ``ssl`` has no name.
 _NO_CHECK_TIME = 0x200000

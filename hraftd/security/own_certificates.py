@@ -109,7 +109,8 @@ def _read(
         certificate, key, *authorities = map(read_as_utf8, paths)
     except OSError as error:
         raise SecurityError(f"cannot read {error.filename}: {error.strerror}") from None
-    pem, ca_pem = b"\n".join((certificate, key)), next(iter(authorities), None)
+    pem = b"\n".join((certificate, key))
+    ca_pem = next(iter(authorities), None)
     try:
         client = for_clients(ca_pem)
     except SecurityError:
@@ -118,7 +119,8 @@ def _read(
         load_certificate(client, pem)
     else:
         # Its peers have such certificates too, which nobody can verify.
-        client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
+        client.check_hostname = False
+        client.verify_mode = ssl.CERT_NONE
     inbound = for_http(pem)
     if ca_pem is not None:
         require_certificate(inbound, ca_pem)

@@ -24,8 +24,10 @@ _ALPHABET = bytes.maketrans(
     f"{ascii_uppercase}{ascii_lowercase}{digits}+/".encode(), _DIGITS
 )
 
-#: The position of the salt's last digit, and the only bits of it that count.
-_SALT_END, _SALT_BITS = 28, 0b110000
+#: The position of the salt's last digit.
+_SALT_END = 28
+#: The only bits of that digit that count.
+_SALT_BITS = 0b110000
 
 
 def hash_password(password: bytes, salt: bytes, cost: int) -> str:

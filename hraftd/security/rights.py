@@ -10,7 +10,8 @@ if TYPE_CHECKING:
     from hraftd.security.key_ranges import KeyRange
 
 #: Where etcd's data is stored. Clients import this module, but not the etcd package.
-ETCD_KEYS, _ETCD_LEASES = "etcd/key/", "etcd/lease/"
+ETCD_KEYS = "etcd/key/"
+_ETCD_LEASES = "etcd/lease/"
 
 
 class Rights(Protocol):

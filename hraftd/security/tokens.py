@@ -47,7 +47,8 @@ class Tokens:
 
     def __init__(self, users: Callable[[], Users], salt: Callable[[], str]) -> None:
         """:param salt: returns a random text that is the same on all nodes."""
-        self._users, self._salt = users, salt
+        self._users = users
+        self._salt = salt
         #: The users and the salt from which the other fields were computed.
         self._source: tuple[Users | None, str] = None, ""
         #: The keys for that salt, by the secret that they come from; the oldest first.
@@ -68,7 +69,8 @@ class Tokens:
         return self._by_mac.get(first) or self._by_mac.get(second)
 
     def _refresh(self) -> None:
-        users, salt = self._users(), self._salt()
+        users = self._users()
+        salt = self._salt()
         if salt != self._source[1]:
             self._keys = {}
         elif users is self._source[0]:

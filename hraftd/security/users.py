@@ -329,7 +329,8 @@ class Users:
             admin = User(ADMIN, ALL_RIGHTS, is_admin=True, is_guessable=is_guessable)
             users[_digest(password)] = admin
         anyone = ANONYMOUS
-        newest, certificates = {}, []
+        newest = {}
+        certificates = []
         for number, line in enumerate(text.splitlines(), 1):
             try:
                 if not name_in(line):
@@ -416,7 +417,8 @@ def _read(authorization: bytes) -> tuple[str, str]:
         return "", ""
     scheme, _, value = authorization.strip().partition(b" ")
     if scheme.lower() == b"bearer":
-        name, password = b"", value.strip()
+        name = b""
+        password = value.strip()
     elif (pair := basic_credentials(authorization)) is not None:
         # Other clients, such as curl, send the credentials as they were saved.
         user = clean_credentials(pair.decode("utf-8", "surrogateescape"))

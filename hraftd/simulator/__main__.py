@@ -171,7 +171,8 @@ def read_options(arguments: Sequence[str]) -> Namespace:
     add(seen, "--to", moment, "S", text)
     parser.set_defaults(jobs=1)
     options = parser.parse_args(arguments)
-    options.first, options.last = vars(options)["from"], options.to
+    options.first = vars(options)["from"]
+    options.last = options.to
     if options.diagram is None and (options.first, options.last) != (None, None):
         parser.error("--from and --to require --diagram")
     if None not in (options.first, options.last) and options.first >= options.last:
@@ -223,7 +224,8 @@ def main(arguments: Sequence[str]) -> int:
     """Run the command, and return the exit status described in ``--help``."""
     options = read_options(arguments)
     silence()
-    make, first = schedules_of(options), options.seed
+    make = schedules_of(options)
+    first = options.seed
     if first is None:
         first = SystemRandom().randrange(10**9)
     schedules = options.schedules

@@ -41,9 +41,11 @@ _ARRIVAL = 0.002
 #: The client timeout in seconds. A server responds sooner unless it is paused.
 _TIMEOUT = 5.0
 
-#: The longest that an impatient client waits, in seconds. In a crowd, it gives up while
-#: its batch is in flight, so that a later batch has the retry of an applied write.
-_PATIENCE, _CROWD_PATIENCE = 0.5, 0.01
+#: The longest that an impatient client waits, in seconds.
+_PATIENCE = 0.5
+#: In a crowd, it gives up while its batch is in flight, so that a later batch has the
+#: retry of an applied write.
+_CROWD_PATIENCE = 0.01
 
 #: Key TTLs in milliseconds. Even the longest is shorter than the time that a cluster
 #: takes to recover.
@@ -214,7 +216,8 @@ class Clients:
             and self.rng.random() < self.with_idempotency_key
         ):
             idempotency_key = f"token-{number}"
-        now, moment = self.cluster.world.now, self._moment()
+        now = self.cluster.world.now
+        moment = self._moment()
         operation = Operation(
             client.name, key, request, now, moment, idempotency_key=idempotency_key
         )
@@ -226,10 +229,13 @@ class Clients:
 
     async def _send(self, client: _Client, running: Running) -> Any:
         """Send the current request; return the response, or ``None`` if none came."""
-        operation, world = client.under_way, self.cluster.world
+        operation = client.under_way
+        world = self.cluster.world
         assert operation is not None
-        client.running, client.answer = running, Deferred()
-        answer, asked = client.answer, list[Deferred[Any]]()
+        client.running = running
+        client.answer = Deferred()
+        answer = client.answer
+        asked = list[Deferred[Any]]()
 
         def arrive() -> None:
             # The client may have disconnected before the server read the request.
@@ -295,7 +301,8 @@ class Clients:
     def _record(
         self, client: _Client, operation: Operation, running: Running, response: object
     ) -> None:
-        transcript, kind = self.cluster.transcript, type(response).__name__
+        transcript = self.cluster.transcript
+        kind = type(response).__name__
         if isinstance(response, Refusal):
             kind = (
                 "Unknown" if response.is_unknown else f"Refused with {response.status}"

@@ -44,8 +44,16 @@ _LEGEND = (
     "if it had no effect. A grey bar is a client request, filled if it succeeded.",
 )
 
-#: Column widths: the times, one client, all servers, one server, and the narrative.
-_TIMES, _CLIENT, _SERVERS, _SERVER, _STORY = 70, 160, 720, 150, 340
+#: The width of the column of times.
+_TIMES = 70
+#: The width of one client's column.
+_CLIENT = 160
+#: The width of all servers' columns together.
+_SERVERS = 720
+#: The width of one server's column.
+_SERVER = 150
+#: The width of the narrative.
+_STORY = 340
 
 #: The width of one character in a label.
 _CHAR_WIDTH = 5.7
@@ -91,7 +99,9 @@ class _Picture:
     def __init__(
         self, recording: Recording, command: str, first: float, last: float
     ) -> None:
-        self._recording, self._first, self._last = recording, first, last
+        self._recording = recording
+        self._first = first
+        self._last = last
         is_seen = self._is_seen
         self._sentences = [
             one for one in sentences(recording) if is_seen(one.time, one.time)
@@ -241,7 +251,8 @@ class _Picture:
 
     def _say(self, server: str, time: float, text: str, style: str = "") -> None:
         """Write a label beside a server's column at the given time."""
-        x, y = self._lanes[server], self._y(time) + 4
+        x = self._lanes[server]
+        y = self._y(time) + 4
         sides = ((x + 16, 0), (x - 16, 1))
         places = ((x, y + lift, share) for lift in (0, 12) for x, share in sides)
         self._label(text, places, style)
@@ -300,7 +311,8 @@ class _Picture:
     def _draw_state(
         self, server: str, before: State | None, state: State, until: float | None
     ) -> None:
-        x, time = self._lanes[server], state.time
+        x = self._lanes[server]
+        time = state.time
         if state.role == "down":
             if before is not None:
                 self._cross(x, self._y(time), f"{server} goes down")
@@ -331,10 +343,13 @@ class _Picture:
                 self._draw_message(message)
 
     def _draw_message(self, message: Message) -> None:
-        x1, x2 = self._lanes[message.sender], self._lanes[message.receiver]
+        x1 = self._lanes[message.sender]
+        x2 = self._lanes[message.receiver]
         side = 10 if x1 < x2 else -10
-        x1, x2 = x1 + side, x2 - side
-        y1, y2 = self._y(message.sent), self._y(_end_of(message))
+        x1 = x1 + side
+        x2 = x2 - side
+        y1 = self._y(message.sent)
+        y2 = self._y(_end_of(message))
         is_there = message.arrived is not None and message.arrived <= self._last
         if not is_there:
             x2 = (x1 + x2) / 2
@@ -361,8 +376,10 @@ class _Picture:
         #: one.
         gave_up: dict[str, float] = {}
         for request in reversed(self._requests):
-            client, returned = _client_of(request), request.returned
-            x, until = self._lanes[client], returned or gave_up.get(client)
+            client = _client_of(request)
+            returned = request.returned
+            x = self._lanes[client]
+            until = returned or gave_up.get(client)
             gave_up[client] = request.invoked
             if not self._is_seen(request.invoked, until):
                 continue

@@ -83,10 +83,12 @@ def _beginning(recording: Recording) -> _Event:
 def _states(recording: Recording) -> Iterator[_Event]:
     """Yield an event for each change in a server's state or log."""
     for server, states in recording.states.items():
-        old, reported = State(0.0, "down"), dict[str, object]()
+        old = State(0.0, "down")
+        reported = dict[str, object]()
         for state in states:
             at = {"at": _ms(state.time), "node": server}
-            was_down, is_down = old.role == "down", state.role == "down"
+            was_down = old.role == "down"
+            is_down = state.role == "down"
             if was_down or is_down:
                 process = "down" if is_down else "up"
                 yield {**at, "kind": "process", "state": process, "text": ""}
@@ -121,7 +123,8 @@ def _partitions(recording: Recording) -> Iterator[_Event]:
     """Yield events for when two-way partitions between servers begin and end."""
     blocks = recording.blocks
     for one, other in combinations(sorted(recording.states), 2):
-        there, back = blocks.get((one, other), []), blocks.get((other, one), [])
+        there = blocks.get((one, other), [])
+        back = blocks.get((other, one), [])
         for way, other_way in product(there, back):
             began = max(way.began, other_way.began)
             ended = min(way.ended or inf, other_way.ended or inf)

@@ -109,7 +109,8 @@ class Recording:
 
     def __attrs_post_init__(self) -> None:
         schedule = self.schedule
-        world, network = schedule.world, schedule.cluster.network
+        world = schedule.world
+        network = schedule.cluster.network
         schedule.transcript.is_open = True
         network.on_send = self._sent
         hear(
@@ -150,11 +151,9 @@ class Recording:
         core = self.cores.get(server_id)
         if core is None:
             return
-        now, left, shown = (
-            self.schedule.world.now,
-            core.ticks_to_election,
-            server_state(core),
-        )
+        now = self.schedule.world.now
+        left = core.ticks_to_election
+        shown = server_state(core)
         campaigns = None if left is None else core.now + left
         due = now + (left or 0) * TICK
         state = State(now, shown["role"], core.current_term, campaigns, due, shown)
@@ -167,7 +166,8 @@ class Recording:
 
     def _on_error(self, error: Exception) -> None:
         if self.violation is None:
-            self.violation, self.violated = error, self.schedule.world.now
+            self.violation = error
+            self.violated = self.schedule.world.now
 
     def _add(self, server_id: str, state: State) -> None:
         states = self.states.setdefault(server_id, [])
@@ -209,7 +209,8 @@ class Recording:
         """End the recording. Call this after the simulation has run."""
         now = self.schedule.world.now
         for message in self.messages:
-            path, receiver = message.stream.path, message.stream.receiver
+            path = message.stream.path
+            receiver = message.stream.receiver
             is_late = path.is_blocked or now <= message.sent + path.slowest
             is_on_its_way = is_late and receiver.is_alive
             message.is_under_way = message.arrived is None and is_on_its_way

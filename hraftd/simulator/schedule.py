@@ -236,8 +236,11 @@ class Schedule:
             return
         clients = self.clients
         keys = [f"k{number}" for number in range(rng.choice((3, 8)))]
-        clients.is_burst, clients.count, clients.pause = True, 8, 0.2
-        clients.keys, clients.weights = keys, (2, 1, 1, 3)
+        clients.is_burst = True
+        clients.count = 8
+        clients.pause = 0.2
+        clients.keys = keys
+        clients.weights = (2, 1, 1, 3)
         clients.expiring = rng.choice(((), keys[::2]))
         # With the small limit, some transactions have to be resent individually.
         self.cluster.batch_result_bytes = rng.choice(
@@ -251,7 +254,8 @@ class Schedule:
             cluster.drift = self.drift
             # Briefly stale reads are rare, so the clients concentrate on finding them.
             self.clients.levels = (ReadLevel.LEASE,)
-            self.clients.count, self.clients.pause = 5, 0.02
+            self.clients.count = 5
+            self.clients.pause = 0.02
             self.clients.impatient = 1.0
             self.clients.weights = (1, 0, 3, 0)
             self.clients.keys = self.clients.keys[:1]
@@ -342,7 +346,8 @@ class Schedule:
         for name in self._names:
             machine = self.cluster.add(name)
             self.world.after(rng.uniform(0, 2), None, machine.start)
-        network, seen_by_all = self.cluster.network, rng.choice((0.3, 0.6, 1.0))
+        network = self.cluster.network
+        seen_by_all = rng.choice((0.3, 0.6, 1.0))
         for pair in permutations(self._names, 2):
             # Some machines can reach only some of the others at first.
             if rng.random() > seen_by_all:
@@ -438,7 +443,8 @@ class Schedule:
                 f"the final states differ: {member.id} holds {state}, but "
                 f"{leader.server_id} holds {expected}",
             )
-        operations, committed = self.clients.operations, self.monitor.observer.committed
+        operations = self.clients.operations
+        committed = self.monitor.observer.committed
         self.transcript.seen += check_history(
             operations, committed, self.cluster.stamps
         )

@@ -55,11 +55,15 @@ _SERVER_EVENTS = {
     "stopped": ("bad", 1.5),
 }
 
-#: Seconds that are shown before the first event and after the last one.
-_BEFORE, _AFTER = 0.012, 0.15
+#: Seconds that are shown before the first event.
+_BEFORE = 0.012
+#: Seconds that are shown after the last event.
+_AFTER = 0.15
 
-#: The maximum duration and number of messages of an automatically chosen period.
-_MAX_SECONDS, _MAX_MESSAGES = 2.5, 90
+#: The maximum duration of an automatically chosen period.
+_MAX_SECONDS = 2.5
+#: The maximum number of messages in it.
+_MAX_MESSAGES = 90
 
 
 @frozen
@@ -103,7 +107,8 @@ def _busiest(recording: Recording, now: float) -> tuple[float, float]:
         some = sent[-2 * _MAX_MESSAGES :]
         return max([0.0, recording.violated - 1.0, *some[:1]]), recording.violated
     described = [one for one in sentences(recording) if one.weight]
-    best, chosen = (0.0, 0.0), (0.0, min(1.0, now))
+    best = (0.0, 0.0)
+    chosen = (0.0, min(1.0, now))
     for at, begin in enumerate(described):
         first = max(0.0, begin.time - _BEFORE)
         weights: dict[str, float] = {}
@@ -117,7 +122,8 @@ def _busiest(recording: Recording, now: float) -> tuple[float, float]:
             # If two periods have the same weight, the shorter one is easier to read.
             score = sum(weights.values()), first - last
             if score > best:
-                best, chosen = score, (first, last)
+                best = score
+                chosen = (first, last)
     return chosen
 
 
@@ -178,7 +184,8 @@ def _pauses(recording: Recording) -> Iterator[Sentence]:
 def _lines(recording: Recording) -> Iterator[Sentence]:
     for line in recording.schedule.transcript.said:
         # Drop the details that only a transcript needs.
-        what, kind = re.split(" after | at s", line.what)[0], line.kind or ""
+        what = re.split(" after | at s", line.what)[0]
+        kind = line.kind or ""
         if kind in _SHOWN_ELSEWHERE:
             continue
         if line.who == "*" and what.startswith("trouble: "):
@@ -237,7 +244,8 @@ def message_label(message: Message) -> tuple[str, str]:
     get an empty label. The style is ``forwarded`` for a client request that is
     forwarded to the leader, and for its response.
     """
-    question, content = message.question, message.content
+    question = message.question
+    content = message.content
     if question is None and isinstance(content, Request):
         return request_label(content)
     if question is not None and isinstance(question.content, Request):

@@ -441,7 +441,8 @@ class DatabaseFile:
 
     def _is_intact_without_mark(self) -> bool:
         """Whether the database and its WAL show a state that a crash could leave."""
-        salts, synced = read_salts(self._wal_path), self._mark.read()
+        salts = read_salts(self._wal_path)
+        synced = self._mark.read()
         if salts is None or synced is None or describe_damage(self._wal_path):
             return False
         try:

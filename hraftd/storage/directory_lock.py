@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 _FLOCK = Struct("h30x")
 
 #: Python lacks these constants if it was built for an old C library.
-_F_OFD_GETLK, _F_OFD_SETLK = 36, 37
+_F_OFD_GETLK = 36
+_F_OFD_SETLK = 37
 
 #: A conflict may be with a process that only checks the lock, or that gives way too.
 _ATTEMPTS = 5

@@ -97,7 +97,8 @@ class MemoryStorage:
         for generation, chunk in snapshots.receive(pieces, snapshot):
             self._chunks[generation, chunk.offset] = chunk.data
         if snapshot is not None:
-            self._entries, self._last_index = [], snapshot.last_index
+            self._entries = []
+            self._last_index = snapshot.last_index
         if entries:
             self._entries = [*self._between(0, entries[0].index - 1), *entries]
             self._last_index = entries[-1].index

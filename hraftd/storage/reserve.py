@@ -127,7 +127,8 @@ class Reserve:
     """
 
     def __init__(self, file: Path, tuning: Tuning = DEFAULT_TUNING) -> None:
-        self._file, self._tuning = file, tuning
+        self._file = file
+        self._tuning = tuning
         self.measured = Room()
         self.problem: str | None = None
         self._can_allocate = True
@@ -168,7 +169,8 @@ class Reserve:
             self.problem = f"the free space is unknown ({error})"
             self.measured = Room()
             return None
-        size, database = self.size, database_space()
+        size = self.size
+        database = database_space()
         self.measured = Room(self.room(database))
         # The next checkpoint takes all of its space at once.
         spare = free - database.pending
@@ -177,7 +179,8 @@ class Reserve:
             with suppress(OSError):
                 self._open("wb").close()
             # A snapshot of the file system may still hold the released space.
-            free, size = self._measure()[0], 0
+            free = self._measure()[0]
+            size = 0
         elif not size and spare >= target_size + target_size // 2:
             if size == 0 or (may_reserve and self._can_allocate):
                 self._allocate(target_size)
@@ -192,7 +195,8 @@ class Reserve:
         return available
 
     def _room_if_full(self, free: int, target_size: int, space: DatabaseSpace) -> Room:
-        snapshot, margin = self.room(space), _full_margin(target_size)
+        snapshot = self.room(space)
+        margin = _full_margin(target_size)
         # The data's snapshot has to fit now, and leave room for the next one.
         spare = space.available(free, margin) + space.used - _least_spare(target_size)
         data = min(max(snapshot, self._tuning.small_snapshot_bytes), spare // 2)

@@ -245,7 +245,8 @@ class SqliteStorage:
 
     def _closed(self, result: Any) -> None:
         self._thread.stop()
-        waiting, self._closing = self._closing or [], None
+        waiting = self._closing or []
+        self._closing = None
         for closed in waiting:
             closed.callback(result)
 

@@ -118,7 +118,8 @@ def read_commits(wal_file: Path) -> list[Commit]:
 
     :raises OSError: if the file exists but cannot be read.
     """
-    commits, database_header = [], b""
+    commits = []
+    database_header = b""
     with suppress(FileNotFoundError), wal_file.open("rb") as file:
         header = file.read(HEADER.size).ljust(HEADER.size, b"\0")
         magic, _, page_size, _, salt_1, salt_2, *stored = HEADER.unpack(header)

@@ -183,10 +183,12 @@ class SyncMark:
         """
         salts = log[_SALTS]
         if salts != self._salts:
-            self._salts, self.end = salts, HEADER.size
+            self._salts = salts
+            self.end = HEADER.size
             self._page_size = HEADER.unpack_from(log)[2]
         size = FRAME_HEADER.size + self._page_size
-        end, last = self.end, len(log) - size
+        end = self.end
+        last = len(log) - size
         # After the last frame there are older ones, with other salts, or zeros.
         while end <= last and log[end + 8 : end + 16] == salts:
             if log[end : end + 4] == _WITNESS:
@@ -219,7 +221,8 @@ class SyncMark:
 
     def close(self) -> None:
         self.unmap()
-        descriptors, self._descriptors = self._descriptors or (), None
+        descriptors = self._descriptors or ()
+        self._descriptors = None
         for descriptor in descriptors:
             with suppress(OSError):
                 os.close(descriptor)

@@ -46,13 +46,18 @@ if TYPE_CHECKING:
 
     from hraftd.storage.tables import Statement
 
-#: The top byte of a serial, and the mask of the counter below it.
-_FORMAT, _COUNTER = 1 << 24, (1 << 24) - 1
+#: The top byte of a serial.
+_FORMAT = 1 << 24
+#: The mask of the counter below it.
+_COUNTER = (1 << 24) - 1
 
 #: The fields of :class:`_Header`; see "Database File Format", section 1.3.
 _HEADER = Struct(">16s2x2s8xI8s20xI4xI")
 _MAGIC = b"SQLite format 3\0"
-_MODE, _STAMP = slice(18, 20), slice(68, 72)
+#: Where the header has the journal mode.
+_MODE = slice(18, 20)
+#: Where it has the stamp.
+_STAMP = slice(68, 72)
 
 #: The file format versions that mean that WAL mode is off.
 _WAL_MODE_OFF = b"\1\1"
@@ -181,7 +186,8 @@ class Stamper:
             self._descriptor = os.open(self._database, os.O_RDWR | BINARY)
         os.lseek(self._descriptor, 0, os.SEEK_SET)
         header = bytearray(os.read(self._descriptor, _HEADER.size))
-        header[_MODE], header[_STAMP] = _WAL_MODE_OFF, stamp.to_bytes(4)
+        header[_MODE] = _WAL_MODE_OFF
+        header[_STAMP] = stamp.to_bytes(4)
         write_at(self._descriptor, bytes(header), 0)
         os.fsync(self._descriptor)
 

@@ -113,14 +113,17 @@ class World:
 
     def run_until(self, time: float) -> None:
         """Run all events that are due by ``time``, and advance the clock to then."""
-        queue, happened = self._queue, self.happened
-        soon, limit = -1.0, 0
+        queue = self._queue
+        happened = self.happened
+        soon = -1.0
+        limit = 0
         while queue and queue[0][0] <= time:
             self.now, place, event = heappop(queue)
             if event.place != place:
                 continue
             if self.now > soon:
-                soon, limit = self.now + 0.001, self.events + _MAX_EVENTS_PER_MS
+                soon = self.now + 0.001
+                limit = self.events + _MAX_EVENTS_PER_MS
             elif self.events > limit:
                 raise InvariantViolated(f"endless loop of events at {soon:.3f} s")
             process = event.process

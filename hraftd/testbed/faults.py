@@ -23,8 +23,10 @@ if TYPE_CHECKING:
     from hraftd.testbed.machines import SimulatedCluster
     from hraftd.testbed.network import Path
 
-#: The range of clock rates in worlds with the "skew" fault.
-SLOWEST, FASTEST = 0.5, 2.0
+#: The lowest clock rate in worlds with the "skew" fault.
+SLOWEST = 0.5
+#: The highest.
+FASTEST = 2.0
 
 
 @define(eq=False)
@@ -87,7 +89,8 @@ class Faults:
         for machine in self.cluster.machines.values():
             disk = machine.disk
             disk.breaks = disk.is_full = disk.is_hung = False
-            disk.stalls, disk.slowest = 0, FAST
+            disk.stalls = 0
+            disk.slowest = FAST
             machine.rate = 1.0
             self._resume(machine)
             machine.start()
@@ -206,7 +209,8 @@ class Faults:
 
     def fill_disk(self, machine: Machine) -> None:
         """Simulate a full disk for a while, and try to restart its server meanwhile."""
-        world, disk = self.cluster.world, machine.disk
+        world = self.cluster.world
+        disk = machine.disk
         disk.is_full = True
         world.after(2.0, None, setattr, disk, "is_full", False)
         for seconds in (0.7, 1.4, 2.0):
@@ -296,7 +300,8 @@ class Faults:
     def make_unreliable(self, how: str) -> bool:
         """Make some network paths lose, duplicate or reorder some messages."""
         network = self.cluster.network
-        some, rate = self.rng.choice((0.3, 1.0)), self.rng.choice((0.03, 0.2, 0.5))
+        some = self.rng.choice((0.3, 1.0))
+        rate = self.rng.choice((0.03, 0.2, 0.5))
         paths = [
             network.path(*pair)
             for pair in permutations(self.cluster.machines, 2)
@@ -314,7 +319,8 @@ class Faults:
 
     def delay_path(self) -> bool:
         """Add latency to the network path from one server to another."""
-        names, network = self._names(), self.cluster.network
+        names = self._names()
+        network = self.cluster.network
         if len(names) < 2:
             return False
         path = network.path(*names[:2])
@@ -340,7 +346,8 @@ class Faults:
         pairs = list(permutations(self.cluster.machines, 2))
         for pair in pairs:
             path = self.cluster.network.path(*pair)
-            path.fastest, path.slowest = seconds, 1.2 * seconds
+            path.fastest = seconds
+            path.slowest = 1.2 * seconds
         return bool(pairs)
 
 

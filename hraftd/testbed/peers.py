@@ -62,7 +62,8 @@ class SimulatedPeers(PeerLinks):
     def _dial(self, server: Server) -> Deferred[Any]:
         """Connect to a server and send the ``Hello`` handshake."""
         opening: Deferred[Connection] = Deferred()
-        address, cluster_id = server.raft, self._cluster_id
+        address = server.raft
+        cluster_id = self._cluster_id
         assert cluster_id is not None
         late = Failure(NotConnected(f"no server is responding at {address}"))
         opening.addTimeout(ANSWER_SECONDS, self._clock, lambda *_: late)

@@ -14,8 +14,10 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-#: The requests to the host, one on each line, and the prefix of its responses.
-START, STOP = "start", "stop"
+#: The requests to the host, one on each line.
+START = "start"
+STOP = "stop"
+#: The prefix of the host's responses.
 RESPONSE = "hraftd.testing: "
 
 #: Seconds to wait for a response. The first one includes the host's imports.

@@ -45,7 +45,8 @@ class RestrictedSite(Factory):
     def buildProtocol(self, addr: IAddress | None) -> Any:
         channel = self._site.buildProtocol(addr)
         if channel is not None:
-            channel.restriction, channel.fast_path = self._check, None
+            channel.restriction = self._check
+            channel.fast_path = None
         return channel
 
     def _check(self, request: Request) -> None:

@@ -58,7 +58,7 @@ MISTAKES = {
     "two changes at once": (8, "when the previous one is committed", ("may_change", f"self.members() == {_COMMITTED}", "True")),
     "change before a commit in its term": (8, "an entry of its own term", ("may_change", _OWN_TERM, "True")),
     "change after only appending in its term": (8, "an entry of its own term", ("may_change", "term_at(self.commit_index)", "term_at(self.last_index())")),
-    "configuration survives its entry": (8, "falls back on the previous", _CACHED, ("adopt", "self.log, self.snapshot =", "self.cached = snapshot.members\n        self.log, self.snapshot =")),
+    "configuration survives its entry": (8, "falls back on the previous", _CACHED, ("adopt", "self.snapshot = snapshot", "self.snapshot = snapshot\n        self.cached = snapshot.members")),
     "snapshot lacks the configuration": (8, "as of its last entry", ("on_compact", ", members)", ")")),
     "snapshot has the latest configuration": (8, "as of its last entry", ("on_compact", "self.members_at(index)", "self.members()")),
     "ignores the snapshot's configuration": (8, "uses its snapshot's|as of its last entry", ("__init__", "self.restore(", "self.first = {*peers, me} if me in saved.snapshot.members else {*peers}\n        self.restore("), ("members", "return ", "return frozenset(self.first) if not any(isinstance(it.payload, Configuration) for it in self.log) else ")),

@@ -172,7 +172,8 @@ async def ttl(client: Client, options: Namespace, screen: Screen) -> int:
     """Set a key's TTL if a new one is given, then print the key's TTL."""
     if options.time is None:
         found = await client.get(options.key, level=options.level)
-        exists, seconds = found is not None, found.ttl if found else None
+        exists = found is not None
+        seconds = found.ttl if found else None
     else:
         seconds = None if options.time == inf else options.time
         exists = await client.expire(options.key, seconds)
@@ -189,7 +190,8 @@ def format_ttl(seconds: float | None) -> str:
     """Format a TTL, rounded up to whole seconds, such as ``1h30m`` or ``59m58s``."""
     if seconds is None:
         return "none"
-    left, text = ceil(seconds), ""
+    left = ceil(seconds)
+    text = ""
     for unit, size in _UNITS.items():
         count, left = divmod(left, size)
         if count:

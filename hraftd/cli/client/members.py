@@ -163,7 +163,8 @@ def _compare_data(
     candidates = []
     for address in survey.ranked():
         own = survey.statuses[address]
-        name, log = own["me"]["id"], LogSummary.from_status(own)
+        name = own["me"]["id"]
+        log = LogSummary.from_status(own)
         is_member = any(one["id"] == name for one in own["members"])
         if logs.get(name, log) != log:
             name = f"{name} at {address}"
@@ -232,15 +233,15 @@ def _member(
     if not one["http"]:
         error = "its HTTP address is not known"
     if status is not None and (found := status["me"]["id"]) != one["id"]:
-        status, error = (
-            None,
-            f"a different node ({found}) is running at this member's address",
-        )
+        status = None
+        error = f"a different node ({found}) is running at this member's address"
     if status is not None and is_another(cluster_id or "", status["cluster"] or ""):
         # Its term and its role mean nothing in this cluster.
-        status, error = None, "the node at this address belongs to another cluster"
+        status = None
+        error = "the node at this address belongs to another cluster"
     if status is not None and not status["cluster"]:
-        status, error = None, "the node at this address has none of the member's data"
+        status = None
+        error = "the node at this address has none of the member's data"
     return {
         **{name: one[name] for name in ("id", "http", "suffrage")},
         "reachable": status is not None,
@@ -400,7 +401,8 @@ def _member_warnings(
     uses_ca_key = any((one["status"] or {}).get("issuing_ca") for one in members)
     for member in members:
         # Older nodes report neither weaknesses nor credentials.
-        own, error = member["status"] or {}, member["error"]
+        own = member["status"] or {}
+        error = member["error"]
         if uses_ca_key and error and member["http"] in untrusted:
             # It may have missed a step, and its status can no longer be compared.
             error += (

@@ -129,7 +129,8 @@ class Survey:
         # For each cluster with a leader, how many of these nodes know of it.
         led: Counter[str] = Counter()
         for address, status in self.statuses.items():
-            original, members = _cluster_of(status).original, status["members"]
+            original = _cluster_of(status).original
+            members = status["members"]
             sizes[original] = max(sizes[original], len(members))
             present[original] += any(one["http"] == address for one in members)
             led[str(_cluster_of(status))] += bool(status["leader"])

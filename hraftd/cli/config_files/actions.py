@@ -119,7 +119,8 @@ def _refuse_doubled_prefix(plan: Plan, options: Namespace) -> None:
     """
     from hraftd.cli.config_files.tree import InvalidFile, quoted
 
-    prefix, doubled = options.prefix, 2 * options.prefix
+    prefix = options.prefix
+    doubled = 2 * options.prefix
     has_full_keys = all(key.startswith(doubled) for key in options.settings)
     for key in (change.key for change in plan.changes if change.new is None):
         is_moved = prefix + key in options.settings

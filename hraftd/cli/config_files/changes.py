@@ -69,9 +69,11 @@ async def make_plan(
         stored = await _read_keys(client, values)
     else:
         stored = await _read_prefix(client, prune_prefix, len(values))
-    changes, unchanged = [], []
+    changes = []
+    unchanged = []
     for key in sorted(values.keys() | stored.keys()):
-        old, new = stored.get(key), values.get(key)
+        old = stored.get(key)
+        new = values.get(key)
         if old is not None and old.value == new:
             unchanged.append(ChangedAt(key, old.index))
         else:
@@ -94,9 +96,11 @@ async def _read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
     skipped.
     """
     ordered = sorted(keys)
-    wanted, prefix = set(ordered), _common_prefix(ordered)
+    wanted = set(ordered)
+    prefix = _common_prefix(ordered)
     stored: dict[str, Item] = {}
-    position, last = 0, ""
+    position = 0
+    last = ""
     while position < len(ordered):
         # A key without its last character sorts before the key.
         after = max(last, ordered[position][:-1]) or None

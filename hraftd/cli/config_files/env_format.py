@@ -79,12 +79,14 @@ def parse(text: str) -> Table:
 
 def _members(text: str) -> Iterator[tuple[str, TableEntry]]:
     masked = mask_escapes(text, "'\"")
-    position, line = 0, 1
+    position = 0
+    line = 1
     while position < len(text):
         end = position
         if assignment := _ASSIGNMENT.match(text, position):
             value, end = _value(text, masked, assignment.end(), line)
-            name, start = assignment["name"], text.index("=", position) + 1
+            name = assignment["name"]
+            start = text.index("=", position) + 1
             syntax = _disputed_syntax(text, start, end)
             warning = syntax and (
                 f"the value of {quoted(name)} has {syntax}, which shells and dotenv "

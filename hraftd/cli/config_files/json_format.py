@@ -82,11 +82,13 @@ def to_strict_json(text: str) -> tuple[str, list[int]]:
     comma: int | None = None
     follows_value = False
     for count, token in enumerate(_TOKEN.finditer(mask_escapes(text, '"'))):
-        gap, chunk = text[end : token.start()], text[token.start() : token.end()]
+        gap = text[end : token.start()]
+        chunk = text[token.start() : token.end()]
         end = token.end()
         line += gap.count("\n")
         if gap.strip():
-            comma, follows_value = None, True
+            comma = None
+            follows_value = True
         symbol = chunk[0]
         if symbol == "/":
             chunk = _blank(chunk, line)

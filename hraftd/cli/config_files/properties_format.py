@@ -83,7 +83,8 @@ def _is_separator(lines: list[str], index: int) -> bool:
 def _member(entry: str, line: int) -> tuple[str, TableEntry]:
     found = _NAME.match(mask_escapes(entry, f"{_SPACE}=:"))
     assert found is not None
-    name, value = entry[: found.end(1)], entry[found.end() :]
+    name = entry[: found.end(1)]
+    value = entry[found.end() :]
     # Java would accept these as names, but nobody means them as such.
     if name.startswith("```") or "\N{NO-BREAK SPACE}" in name:
         raise InvalidFile("expected NAME=VALUE", line)

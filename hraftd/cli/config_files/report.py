@@ -46,7 +46,8 @@ def _counts(plan: Plan) -> str:
 
 
 def _diff(change: Change) -> Iterator[str]:
-    old, new = None if change.old is None else change.old.value, change.new
+    old = None if change.old is None else change.old.value
+    new = change.new
     if old is not None and new is not None and "\n" in old and "\n" in new:
         yield f"~ {change.key}"
         lines = unified_diff(old.split("\n"), new.split("\n"), lineterm="")

@@ -82,7 +82,8 @@ def _statements(text: str) -> Iterator[tuple[str, str | None]]:
             name = text[start : token.start()]
         elif symbol == "\n" and depth <= 0:
             yield text[start : token.end()], name
-            start, name = token.end(), None
+            start = token.end()
+            name = None
     yield text[start:], name
 
 

@@ -100,7 +100,8 @@ class _Composer:
             tag = quoted(str(event.tag).replace(_STANDARD, "!!"))
             reason = f"unsupported tag {tag}; quote the value to store it as text"
             raise InvalidFile(reason, _line(event))
-        nodes, characters = self._nodes, self._characters
+        nodes = self._nodes
+        characters = self._characters
         self._nodes += 1
         if self._nodes > MAX_NODES:
             raise InvalidFile(TOO_MANY, _line(event))

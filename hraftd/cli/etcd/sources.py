@@ -61,7 +61,8 @@ def parse_command_line(arguments: Sequence[str]) -> dict[str, str]:
         parsed = re.fullmatch(r"--?([^-=][^=]*)(?:=(.*))?", word, re.DOTALL)
         if parsed is None:
             raise FlagError(f"{word!r} is not a valid flag")
-        name, value = flags.canonical(parsed[1]), parsed[2]
+        name = flags.canonical(parsed[1])
+        value = parsed[2]
         if name not in flags.ALL and name not in flags.BOOLEAN:
             raise FlagError(f"flag provided but not defined: --{name}")
         if value is None:
@@ -97,7 +98,8 @@ def complete(given: dict[str, str], environment: Mapping[str, str]) -> dict[str,
             if value != allowed:
                 unless = f" unless it is {allowed}" if allowed else ""
                 raise FlagError(f"--{name} is not supported{unless}; {advice}")
-    automatic, validity = ("auto-tls", "peer-auto-tls"), "self-signed-cert-validity"
+    automatic = ("auto-tls", "peer-auto-tls")
+    validity = "self-signed-cert-validity"
     if given.get(validity, "1") != "1" and "true" not in map(given.get, automatic):
         _log.warn("{note}", note=f"--{validity} is ignored: it needs --auto-tls")
     return given
@@ -133,7 +135,8 @@ def _replace_with_file(others: dict[str, str]) -> dict[str, str]:
     for section, key, value in _flatten(document):
         name = _SECTIONS.get(section, "") + key
         name = flags.canonical(_RENAMED.get(name, name))
-        text, setting = _as_text(name, value), f"{section} {key}".strip()
+        text = _as_text(name, value)
+        setting = f"{section} {key}".strip()
         if text and name in flags.ALL:
             given[name] = _normalize(name, text)
         elif value and _may_concern_security(setting, value):

@@ -56,7 +56,8 @@ def certificates_of(
         raise FlagError("--tls-min-version must not exceed --tls-max-version")
     listed = given.get("cipher-suites", "").replace(",", " ").split()
     suites = {name: _openssl_name(name) for name in listed}
-    has_tls, automatic = any(port.has_tls for port in ports), f"--{prefix}auto-tls"
+    has_tls = any(port.has_tls for port in ports)
+    automatic = f"--{prefix}auto-tls"
     is_automatic = given.get(automatic[2:]) == "true"
     if is_automatic and (cert or key or not has_tls):
         why = f"{flags[0]} is given" if has_tls else f"--{ports[0].flag} has no https"
@@ -75,7 +76,8 @@ def certificates_of(
                 f"{flags[2] if ca else flags[3]}; give {flags[0]} and {flags[1]}"
             )
         directory = data_dir / "fixtures" / ("peer" if prefix else "client")
-        cert, key = str(directory / "cert.pem"), str(directory / "key.pem")
+        cert = str(directory / "cert.pem")
+        key = str(directory / "key.pem")
         self_signed = SelfSigned(tuple(hosts), _years(given))
     if cert is None or key is None:
         raise FlagError(f"an https URL needs {flags[0]} and {flags[1]}, or {automatic}")

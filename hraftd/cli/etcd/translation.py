@@ -130,7 +130,8 @@ class EtcdOptions(Options):
 
     def parseOptions(self, options: list[str] | None = None) -> None:
         """Set :attr:`settings` and :attr:`log_level`, or raise :exc:`FlagError`."""
-        given, members = self._flags["name"], self._members()
+        given = self._flags["name"]
+        members = self._members()
         data_dir = self._flags.get("data-dir", f"{given}.etcd")
         directory = self._path("--data-dir", data_dir)
         name = _name_in(directory, given)
@@ -229,7 +230,8 @@ class EtcdOptions(Options):
     def _check_state(
         self, members: Mapping[str, list[_Url]], *, has_data: bool
     ) -> None:
-        name, state = self._flags["name"], self._flags["initial-cluster-state"]
+        name = self._flags["name"]
+        state = self._flags["initial-cluster-state"]
         if state not in ("new", "existing"):
             raise FlagError("--initial-cluster-state must be new or existing")
         if has_data:

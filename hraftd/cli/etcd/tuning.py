@@ -95,7 +95,8 @@ def limits_of(flags: Mapping[str, str], usual: Limits) -> Limits:
 def options_of(flags: Mapping[str, str]) -> list[str]:
     """Return the options that do not concern addresses."""
     level = "debug" if flags.get("debug") == "true" else flags.get("log-level")
-    shortest, longest = round(LEASE_TICKS * TICK * 1000), MAX_ELECTION_SECONDS * 1000
+    shortest = round(LEASE_TICKS * TICK * 1000)
+    longest = MAX_ELECTION_SECONDS * 1000
     timeout = _clamped(flags, "election-timeout", shortest, longest)
     # A quota that was chosen for etcd's disk often exceeds the memory many times over.
     most_data = largest_quota(memory_limit().size)

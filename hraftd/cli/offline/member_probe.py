@@ -47,7 +47,8 @@ def probe(server: Server) -> RunningMember | None:
 
     :raises CannotRecover: if it may be running, but does not say if it has a leader.
     """
-    doubt, found = "", None
+    doubt = ""
+    found = None
     # The Raft port of hraftd-etcd serves the status too, and is never shared.
     for address in filter(None, (server.http, server.raft)):
         try:
@@ -83,7 +84,8 @@ def _get_status(address: str) -> tuple[int, Any] | None:
     directory = client_variables(os.environ).get(SECURE)
     if response is None or response[0] != 401 or not directory:
         return response
-    access, to = for_administrator(directory)(), parse_address(address)
+    access = for_administrator(directory)()
+    to = parse_address(address)
     # This request has a password, so the certificate must be verified.
     for tls, name in access.ways:
         connection = HTTPConnection(to.host, to.port, timeout=_PROBE_TIMEOUT)

@@ -55,7 +55,8 @@ def _reject_duplicates(pairs: list[tuple[str, object]]) -> dict[str, object]:
 def _read_member(member: object) -> Server:
     match member:
         case {"id": str(server_id), "raft": str(raft), **others}:
-            http, is_voter = others.pop("http", None), others.pop("voter", True)
+            http = others.pop("http", None)
+            is_voter = others.pop("voter", True)
         case _:
             raise ValueError(
                 "each member must be an object with the string fields id and raft"

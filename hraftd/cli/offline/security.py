@@ -64,7 +64,8 @@ def run_user(options: Namespace, screen: Screen) -> int:
 
     When a password is generated, it is printed once and cannot be shown again.
     """
-    directory, name = options.dir, options.name
+    directory = options.dir
+    name = options.name
     see = "see hraftd user --help"
     if options.operation != "list" and not name:
         raise CommandError(USAGE, f"missing user NAME ({see})")
@@ -122,7 +123,8 @@ def _add(directory: Path, options: Namespace, screen: Screen) -> None:
 
 def _add_certificate(directory: Path, options: Namespace, screen: Screen) -> None:
     name = options.name
-    certificate, key = f"{name}.crt", f"{name}.key"
+    certificate = f"{name}.crt"
+    key = f"{name}.key"
     add_certificate(directory, name, Path(certificate), Path(key))
     if options.json:
         screen.json({"name": name, "certificate": certificate, "key": key})

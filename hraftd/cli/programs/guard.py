@@ -172,7 +172,8 @@ class Guard:
             case ["deadline", terminate_at, kill_at] if self._expired:
                 self._kill_at = min(self._kill_at, kill_at)
             case ["deadline", terminate_at, kill_at]:
-                self._terminate_at, self._kill_at = terminate_at, kill_at
+                self._terminate_at = terminate_at
+                self._kill_at = kill_at
             case ["signal", number, from_terminal]:
                 self._keep_leftovers = False
                 if self._status is None:
@@ -182,7 +183,8 @@ class Guard:
             case ["orphaned"]:
                 self._stop(min(self._grace, _ORPHAN_GRACE))
             case ["exited", status, error]:
-                self._status, self._error = status, error
+                self._status = status
+                self._error = error
 
     def _stop(self, grace: float) -> None:
         """Ask the process tree to exit (only once), and schedule a forced kill."""

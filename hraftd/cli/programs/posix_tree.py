@@ -247,7 +247,8 @@ class PosixTree:
                     os.close(terminal)
                     return
                 os.tcsetpgrp(terminal, self._pid)
-                self._terminal, self._borrows_terminal = terminal, True
+                self._terminal = terminal
+                self._borrows_terminal = True
             if _is_in_foreground(self._terminal, self._pid):
                 _send([-self._pid], signal.SIGCONT)
 

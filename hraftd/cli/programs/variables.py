@@ -90,9 +90,11 @@ def _check_value(key: str, name: str, value: str) -> None:
         )
     entry = f"{name}={value}"
     if sys.platform == "win32":
-        size, unit = len(entry.encode("utf-16-le")) // 2, "characters"
+        size = len(entry.encode("utf-16-le")) // 2
+        unit = "characters"
     else:
-        size, unit = len(entry.encode()), "bytes"
+        size = len(entry.encode())
+        unit = "bytes"
     if size > (limit := _MAX_VARIABLE.get(sys.platform, size)):
         raise UnusableKeys(
             f"the value of {key!r} is too large for an environment variable ({size} "

@@ -82,7 +82,8 @@ class Endpoints:
         :param by_leader: whether to put the leader first.
         """
         # Read once, since another thread may change them.
-        first, leader = self._first, self.leader
+        first = self._first
+        leader = self.leader
         route = self.given[first:] + self.given[:first]
         if by_leader and leader is not None and leader != route[0]:
             route = [leader, *(one for one in route if one != leader)]

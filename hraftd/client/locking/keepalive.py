@@ -68,8 +68,10 @@ class Removal:
 
         :return: the key's value if it was not this program's; otherwise ``None``.
         """
-        session, key = client._session, self.condition.key
-        then, otherwise = [Delete(key), *self.also], [Get(key), *self.also]
+        session = client._session
+        key = self.condition.key
+        then = [Delete(key), *self.also]
+        otherwise = [Get(key), *self.also]
         if self.successor is not None:
             then.append(Get(self.successor))
         call = _transaction(client, self.condition, then, otherwise, timeout)
@@ -145,7 +147,8 @@ async def _first_item(
 async def _remove_if_unchanged(
     client: KeyIterators, item: Item, deadline: float
 ) -> None:
-    is_unchanged, timeout = ChangedAt(item.key, item.index), _left(client, deadline)
+    is_unchanged = ChangedAt(item.key, item.index)
+    timeout = _left(client, deadline)
     removal = _transaction(client, is_unchanged, [Delete(item.key)], [], timeout)
     await client._session.attempts(removal, client._session.waiter)
 

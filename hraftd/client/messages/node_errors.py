@@ -59,7 +59,8 @@ def is_from_node(
     :param content: the JSON object in the body.
     :param body: the beginning of the body.
     """
-    error, code = content.get("error"), content.get("code")
+    error = content.get("error")
+    code = content.get("code")
     if not isinstance(error, str):
         return False
     # Some proxies add their own name.

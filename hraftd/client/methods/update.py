@@ -40,8 +40,10 @@ _RESERVED_SHARE = 0.1
 #: The most seconds for which an update's function may hold up the next update.
 _MAX_HOLD_SECONDS = 1.0
 
-#: The longest first backoff and the longest of all, in durations of an attempt.
-_FIRST_BACKOFF, _MAX_BACKOFF = 8, 24
+#: The longest first backoff, in durations of an attempt.
+_FIRST_BACKOFF = 8
+#: The longest backoff of all, in the same unit.
+_MAX_BACKOFF = 24
 
 #: The most seconds of a function's time that count toward that duration. A backoff
 #: spares the cluster, which is idle while a slow function runs.
@@ -109,7 +111,8 @@ class Update:
             self._release_mutex()
 
     async def _compete(self) -> VersionedValue:
-        seconds, backoff = self._session.seconds, _FIRST_BACKOFF
+        seconds = self._session.seconds
+        backoff = _FIRST_BACKOFF
         found = await self._first_value()
         while True:
             began = seconds()
@@ -129,7 +132,8 @@ class Update:
             found = await self._next_value(found, min(2 * duration, longest))
 
     async def _acquire_mutex(self) -> None:
-        reactor, is_busy = self._session.reactor, self._queue.mutex.locked
+        reactor = self._session.reactor
+        is_busy = self._queue.mutex.locked
         reason = "this client's earlier updates of that key have not finished"
         await with_timeout(
             reactor,

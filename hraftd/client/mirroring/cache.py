@@ -105,7 +105,9 @@ class MirrorCache:
         elif self._failures >= _MAX_FAILURES:
             return
         if is_due:
-            self._keys, self._cluster, self._checked_at = keys, cluster, now
+            self._keys = keys
+            self._cluster = cluster
+            self._checked_at = now
             self._submit(
                 lambda: self.files.save(keys.as_dict(), cluster, index),
                 is_urgent=not is_new,
@@ -135,7 +137,8 @@ class MirrorCache:
         for _ in range(_MAX_PAUSES):
             if self._is_urgent:
                 break
-            latest, self._pause = self._pending, sleep(self._reactor, _QUIET_SECONDS)
+            latest = self._pending
+            self._pause = sleep(self._reactor, _QUIET_SECONDS)
             with suppress(CancelledError):
                 await self._pause
             if self._pending is latest:
@@ -145,7 +148,9 @@ class MirrorCache:
         reactor = self._reactor
         while self._pending is not None:
             await self._until_quiet()
-            change, self._pending, self._is_urgent = self._pending, None, False
+            change = self._pending
+            self._pending = None
+            self._is_urgent = False
             try:
                 if hasattr(reactor, "getThreadPool"):
                     await deferToThreadPool(reactor, reactor.getThreadPool(), change)

@@ -138,7 +138,8 @@ class CacheFiles:
         if is_intact and keys is self._saved_keys and cluster == self._saved_cluster:
             return
         # Reading a large file costs more than writing it.
-        path, saved = self._file, None
+        path = self._file
+        saved = None
         if not (is_intact and self._is_author and keys):
             path, saved = self._choose(cluster)
         is_due = saved is None or not self._is_superseded(keys, cluster, index, saved)
@@ -148,8 +149,11 @@ class CacheFiles:
             encoded = msgspec.Raw(msgspec.json.encode(keys))
             writer = self._addresses, self._credentials
             self._write(path, State(self.prefix, cluster, index, encoded, *writer))
-        self._file, self._version = path, _version(path)
-        self._saved_keys, self._saved_cluster, self._is_author = keys, cluster, is_due
+        self._file = path
+        self._version = _version(path)
+        self._saved_keys = keys
+        self._saved_cluster = cluster
+        self._is_author = is_due
 
     def _paths(self) -> list[Path]:
         numbers = range(1, MAX_OTHER_FILES + 1)

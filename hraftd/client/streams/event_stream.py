@@ -111,8 +111,10 @@ class EventStream:
         self.opened_at = self._read_at = session.seconds()
         #: When the node's next periodic heartbeat should arrive.
         self._heartbeat_due = self.opened_at + HEARTBEAT_SECONDS
-        #: How late the chunks of the latest backlog are, and when it has been read.
-        self._backlog_delay, self._backlog_until = 0.0, -inf
+        #: How late the chunks of the latest backlog are.
+        self._backlog_delay = 0.0
+        #: When that backlog has been read.
+        self._backlog_until = -inf
         self.has_heartbeats = _header(response, _HEARTBEAT) == "true"
         self.current_until = -inf
         #: The node's staleness when it last had nothing more to send. A stale node is
@@ -233,7 +235,8 @@ class EventStream:
         if self._parser.heartbeats:
             self._heartbeat_due = now + HEARTBEAT_SECONDS
         if delay > self._backlog_delay:
-            self._backlog_delay, self._backlog_until = delay, now + _BACKLOG_SECONDS
+            self._backlog_delay = delay
+            self._backlog_until = now + _BACKLOG_SECONDS
         return self._backlog_delay
 
 
@@ -265,7 +268,8 @@ class StreamRequest:
         :return: fails like any other call, or with ``Compacted`` as soon as a node
             lacks the changes.
         """
-        index, cluster = self._after.index, self._after.cluster
+        index = self._after.index
+        cluster = self._after.cluster
         headers = {"Accept": "text/event-stream", _HEARTBEAT: "true"}
         if cluster is not None:
             headers[_CLUSTER] = cluster

@@ -109,8 +109,10 @@ class Feed:
     def restart(self) -> None:
         """Forget the cursor, and read the changes from now on, in any cluster."""
         self.close()
-        self.cursor, self.current_until = Cursor(), -inf
-        self._search, self._expected = None, 0
+        self.cursor = Cursor()
+        self.current_until = -inf
+        self._search = None
+        self._expected = 0
 
     def abandon_node(self, reason: str) -> None:
         """Close the stream as lost, so that the feed backs off and tries elsewhere."""

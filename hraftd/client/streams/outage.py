@@ -67,7 +67,8 @@ class Outage:
 
     def end(self) -> None:
         """Restart the reconnect timeout and the backoff."""
-        self._failures, self._began = 0, None
+        self._failures = 0
+        self._began = None
 
     async def retry(self, call: Callable[[float], Awaitable[_T]]) -> _T:
         """

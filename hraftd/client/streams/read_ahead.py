@@ -82,7 +82,9 @@ class ReadAhead:
                 self._is_awaited = False
             if self._feed.cursor != before:
                 self.has_overflowed = False
-        entries, self._entries, self._size = self._entries, [], 0
+        entries = self._entries
+        self._entries = []
+        self._size = 0
         return entries
 
     async def _read_once(self) -> None:

@@ -124,7 +124,8 @@ class _Job:
         self._running.addBoth(self._ended)
 
     def _ended(self, result: object) -> None:
-        self.is_done, self._running = True, None
+        self.is_done = True
+        self._running = None
         self._has_succeeded = not isinstance(result, Failure)
         if isinstance(result, Failure):
             without_traceback(result, CancelledError, HraftdError)

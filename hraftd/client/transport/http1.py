@@ -227,7 +227,8 @@ def _parse_headers(lines: list[str]) -> dict[str, str]:
         name, colon, value = line.partition(":")
         if not colon:
             raise InvalidResponse("the response has an invalid header")
-        name, value = name.strip().lower(), value.strip()
+        name = name.strip().lower()
+        value = value.strip()
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     return headers
 

@@ -53,9 +53,11 @@ def _find_submissions(folder: Path, name: str) -> Iterator[Path]:
     for path in sorted(folder.iterdir(), key=lambda path: path.name.casefold()):
         if _is_hidden(path.name):
             continue
-        found, problem = [path], "not a .py file"
+        found = [path]
+        problem = "not a .py file"
         if not is_file(path):
-            found, problem = sorted(path.rglob(name)), f"it has no {name} (--name)"
+            found = sorted(path.rglob(name))
+            problem = f"it has no {name} (--name)"
         files = [it.relative_to(folder) for it in found if it.suffix.lower() == ".py"]
         files = [file for file in files if not any(map(_is_hidden, file.parts))]
         if not files:

@@ -33,7 +33,8 @@ _TABLE_WIDTH = 10_000
 @contextmanager
 def progress(total: int) -> Iterator[Callable[[int], None]]:
     """Yield a function that shows how many steps are done, as a bar or as lines."""
-    console, shown = Console(stderr=True), 0
+    console = Console(stderr=True)
+    shown = 0
     with Progress(console=console, disable=not console.is_interactive) as bar:
         task = bar.add_task("Marking", total=total)
 

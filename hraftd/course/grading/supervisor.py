@@ -33,7 +33,8 @@ class _Job:
     """A worker, and the results that it has reported so far."""
 
     def __init__(self, file: Path, task: Task, limits: Limits) -> None:
-        self._steps, self._limits = task.steps, limits
+        self._steps = task.steps
+        self._limits = limits
         self.results: list[Result] = []
         self._directory = TemporaryDirectory(ignore_cleanup_errors=True)
         arguments = str(file.absolute()), json.encode(task).decode()
@@ -119,7 +120,8 @@ def mark_files(
 
     :param on_progress: called now and then, with the number of results so far.
     """
-    waiting, running = deque(results), dict[Path, _Job]()
+    waiting = deque(results)
+    running = dict[Path, _Job]()
     try:
         while waiting or running:
             while waiting and len(running) < limits.jobs:

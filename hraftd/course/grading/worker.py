@@ -13,8 +13,10 @@ from hraftd.course.judging.rules import MissingMethods
 from hraftd.course.marking.examiner import Examiner
 from hraftd.course.program import Program, imported_model
 
-#: In the working directory: a line for each step that is done, and where a call hangs.
-RESULTS_FILE, STUCK_FILE = "hraftd-results", "hraftd-stuck"
+#: A file in the working directory, with a line for each step that is done.
+RESULTS_FILE = "hraftd-results"
+#: Another, which says where a call hangs.
+STUCK_FILE = "hraftd-stuck"
 
 #: A student's exception may have a message of any length.
 _MAX_REASON = 1000

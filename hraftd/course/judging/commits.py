@@ -56,7 +56,9 @@ class Commits:
 
     def __init__(self, disks: dict[str, Disk], step: int, is_strict: bool) -> None:
         """:param is_strict: whether a guess fails even where it does no harm."""
-        self._disks, self._step, self._is_strict = disks, step, is_strict
+        self._disks = disks
+        self._step = step
+        self._is_strict = is_strict
         #: The entries that any server has applied.
         self.log: list[Entry] = []
         self.last_applied = dict.fromkeys(disks, 0)
@@ -98,7 +100,9 @@ class Commits:
 
     def record_event(self, turn: Turn) -> None:
         """Record what an event tells its server, or makes it forget, before a check."""
-        me, kind, message = turn.event.server, turn.event.kind, turn.message
+        me = turn.event.server
+        kind = turn.event.kind
+        message = turn.message
         if kind == "crash":
             self.last_applied[me] = 0
         elif kind == "read":
@@ -115,11 +119,13 @@ class Commits:
 
     def _record_response(self, me: str, message: Message) -> None:
         """Record what a leader learns from a response."""
-        request, peer = message.request, message.sender
+        request = message.request
+        peer = message.sender
         if message.response.term != request.term:
             return
         responses = self._responses[me].setdefault(request.term, _Responses())
-        asked_in, match_index = responses.asked_in, responses.match_index
+        asked_in = responses.asked_in
+        match_index = responses.match_index
         asked_in[peer] = max(asked_in.get(peer, 0), message.asked_in)
         if not message.is_yes:
             return
@@ -148,7 +154,8 @@ class Commits:
 
         An earlier configuration still counts for the entries before its successor's.
         """
-        reached, rosters = match_index | {me: _EVERYTHING}, self._disks[me].rosters
+        reached = match_index | {me: _EVERYTHING}
+        rosters = self._disks[me].rosters
         replicated = rosters[-1].reached_by_majority(reached)
         for roster, successor in pairwise(rosters):
             index = min(roster.reached_by_majority(reached), successor.index - 1)

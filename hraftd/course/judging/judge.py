@@ -39,7 +39,8 @@ class Judge:
     def __init__(
         self, names: list[str], founders: frozenset[str], step: int, is_strict: bool
     ) -> None:
-        self._step, self._founders = step, founders
+        self._step = step
+        self._founders = founders
         self._no_snapshot = Snapshot(members=founders)
         empty = Disk(
             0, None, (), [Roster(0, founders)], Saved(snapshot=self._no_snapshot)
@@ -71,7 +72,9 @@ class Judge:
 
     def make_disk(self, state: Saved) -> Disk:
         """Return a server's disk after a save, which has yet to be judged."""
-        term, vote, log = state.current_term, state.voted_for, tuple(state.log)
+        term = state.current_term
+        vote = state.voted_for
+        log = tuple(state.log)
         snapshot = self._no_snapshot
         if self._step < SNAPSHOT_STEP:
             indexes = [entry.index for entry in log]
@@ -103,7 +106,9 @@ class Judge:
 
     def check(self, turn: Turn) -> None:
         """Raise :exc:`Broken` if this turn, after all earlier ones, breaks a rule."""
-        me, kind, message = turn.event.server, turn.event.kind, turn.message
+        me = turn.event.server
+        kind = turn.event.kind
+        message = turn.message
         old_disk = self.disks[me]
         self.disks[me] = turn.disk
         self._record_event(me, turn, old_disk)
@@ -130,7 +135,8 @@ class Judge:
 
     def _record_event(self, me: str, turn: Turn, old_disk: Disk) -> None:
         """Record what an event tells its server, or makes it forget."""
-        kind, message = turn.event.kind, turn.message
+        kind = turn.event.kind
+        message = turn.message
         if message and (remark := self._remark(me, turn, message, old_disk)):
             self.remarks.add(remark)
         if turn.timer:
@@ -151,7 +157,8 @@ class Judge:
         self, me: str, turn: Turn, message: Message, old: Disk
     ) -> Remark | None:
         """Return a mistake that is safe, but delays or disturbs elections (5.2)."""
-        request, is_new_term = message.request, turn.disk.current_term > self.terms[me]
+        request = message.request
+        is_new_term = turn.disk.current_term > self.terms[me]
         if is_new_term and self.has_won(me):
             if not turn.timer and me in old.members:
                 return "a deposed leader keeps its heartbeat timer", "observe_term"
@@ -201,7 +208,9 @@ class Judge:
 
     def _check_response(self, me: str, message: Message) -> None:
         """Check a response's term (5.1), and then whatever a yes promises."""
-        request, is_yes, known = message.request, message.is_yes, self.terms[me]
+        request = message.request
+        is_yes = message.is_yes
+        known = self.terms[me]
         is_vote = isinstance(request, RequestVote)
         if is_yes and request.term < known:
             reason = f"{me}, in term {known}, accepts a request of term {request.term}."
@@ -247,7 +256,8 @@ class Judge:
         if isinstance(request, InstallSnapshot):
             return  # The rules for snapshots have checked the rest.
         lacks = f"{me} says yes, but its saved log lacks"
-        prev_index, prev_term = request.prev_log_index, request.prev_log_term
+        prev_index = request.prev_log_index
+        prev_term = request.prev_log_term
         if term_at(disk, prev_index) != prev_term:
             raise Broken("prev", f"{lacks} {prev_index}t{prev_term}.")
         missing = [entry for entry in request.entries if not has_entry(disk, entry)]
@@ -268,7 +278,8 @@ class Judge:
 
     def _check_request(self, me: str, message: Message) -> None:
         """Check that a request tells the truth about its sender's log (5.3, 5.4.1)."""
-        request, disk = message.request, self.disks[me]
+        request = message.request
+        disk = self.disks[me]
         self._awaited[me][message.receiver] = request
         self._check_term(me, request.term)
         if isinstance(request, AppendEntries):
@@ -325,7 +336,8 @@ def _is_pre_vote(message: Message) -> bool:
 
 def _matches_log(request: AppendEntries, disk: Disk) -> bool:
     """Compare a request, which may have unsaved entries too (dissertation 10.2.1)."""
-    prev, entries = request.prev_log_index, request.entries
+    prev = request.prev_log_index
+    entries = request.entries
     saved = disk.log[prev : prev + len(entries)]
     return (
         prev >= 0

@@ -63,7 +63,8 @@ class MembershipRules:
     """Checks the configurations of one history."""
 
     def __init__(self, commits: Commits, founders: frozenset[str]) -> None:
-        self._commits, self._founders = commits, founders
+        self._commits = commits
+        self._founders = founders
         #: The index and term of every entry that has changed a configuration.
         self._changes: set[tuple[int, int]] = set()
         #: By server: the entry of a configuration that it deleted, until the next one.
@@ -75,7 +76,8 @@ class MembershipRules:
 
     def check(self, turn: Turn, old: Disk) -> None:
         """Raise :exc:`Broken` if a turn, which began with ``old``, breaks a rule."""
-        me, disk = turn.event.server, turn.disk
+        me = turn.event.server
+        disk = turn.disk
         for verb, snapshot in snapshots_in(turn, old):
             members = self.committed(snapshot.last_index)
             if snapshot.last_index and snapshot.members != members:
@@ -118,7 +120,8 @@ class MembershipRules:
 
     def remark(self, turn: Turn) -> Remark | None:
         """Return a safe mistake of a server that has removed itself (4.2.2)."""
-        me, rosters = turn.event.server, turn.disk.rosters
+        me = turn.event.server
+        rosters = turn.disk.rosters
         is_leaving = (
             len(rosters) > 1 and me in rosters[-2].members - rosters[-1].members
         )

@@ -1,8 +1,13 @@
 """The steps of the course, and the rules of the first six that a server can break."""
 
 #: The steps from which the examiner does more.
-REPLICATION_STEP, REPAIR_STEP, COMMIT_RULE_STEP, CRASH_STEP, READ_STEP = 2, 3, 4, 5, 6
-SNAPSHOT_STEP, MEMBERSHIP_STEP = 7, 8
+REPLICATION_STEP = 2
+REPAIR_STEP = 3
+COMMIT_RULE_STEP = 4
+CRASH_STEP = 5
+READ_STEP = 6
+SNAPSHOT_STEP = 7
+MEMBERSHIP_STEP = 8
 
 #: For each rule: the property that depends on it, and what the paper says.
 RULES = {
@@ -60,4 +65,6 @@ class Broken(Exception):
     """A rule is broken. ``suspects`` are methods to look at, besides the event's."""
 
     def __init__(self, rule: str, reason: str, *suspects: str) -> None:
-        self.rule, self.reason, self.suspects = rule, reason, suspects
+        self.rule = rule
+        self.reason = reason
+        self.suspects = suspects

@@ -139,7 +139,8 @@ def snapshots_in(turn: Turn, old: Disk) -> Iterator[tuple[str, Snapshot]]:
 
 def _check_save(me: str, old: Disk, new: Disk) -> None:
     """Check that a snapshot and a log fit together, and replace nothing newer."""
-    snapshot, previous = new.saved.snapshot, old.saved.snapshot
+    snapshot = new.saved.snapshot
+    previous = old.saved.snapshot
     if snapshot.last_index < previous.last_index:
         if not snapshot.last_index:
             reason = f"{me} saves its state without its {label_snapshot(previous)}."
@@ -154,8 +155,10 @@ def _check_save(me: str, old: Disk, new: Disk) -> None:
 
 def _check_installation(me: str, turn: Turn, old: Disk) -> None:
     """Check what a follower makes of a leader's snapshot (figure 13)."""
-    request, new = turn.reply.request, turn.disk
-    index, term = request.snapshot.last_index, request.snapshot.last_term
+    request = turn.reply.request
+    new = turn.disk
+    index = request.snapshot.last_index
+    term = request.snapshot.last_term
     if request.term < old.current_term:
         if turn.applied or new.saved.snapshot != old.saved.snapshot:
             action = f"{me}, in term {old.current_term}, installs a snapshot"

@@ -58,8 +58,10 @@ _LATER_METHODS = {
     MEMBERSHIP_STEP: ("on_add_server", "on_remove_server"),
 }
 
-#: The range of the timers that the examiner can simulate, in seconds.
-MIN_TIMER, MAX_TIMER = 0.01, 10
+#: The shortest timer that can be simulated, in seconds.
+MIN_TIMER = 0.01
+#: The longest.
+MAX_TIMER = 10
 
 
 @cache
@@ -109,7 +111,8 @@ class Machine:
     def post(self, peer: str, asked_in: int, request: Any, response: Any) -> None:
         """Add a request, or the response to one, to the messages of this turn."""
         _check_numbers(response or request)
-        event, sent = self.turn.event, self.turn.sent
+        event = self.turn.event
+        sent = self.turn.sent
         position = [message.receiver for message in sent].count(peer)
         its_id = MessageId(event.number, position)
         sent.append(Message(event.server, peer, its_id, asked_in, request, response))
@@ -147,11 +150,13 @@ class Cluster:
     """
 
     def __init__(self, program: Program, step: int, seed: int, is_strict: bool) -> None:
-        self.program, self.step = program, step
+        self.program = program
+        self.step = step
         self.names = list("abcde" if seed % 2 else "abc")
         self.founders = self.names
         if step >= MEMBERSHIP_STEP:
-            self.names, self.founders = list("abcde"), self.founders[:4]
+            self.names = list("abcde")
+            self.founders = self.founders[:4]
         self.judge = Judge(self.names, frozenset(self.founders), step, is_strict)
         self.machines: dict[str, Machine] = {}
         for name in self.names:
@@ -244,12 +249,15 @@ class Cluster:
 
     def _call(self, host: Machine, turn: Turn) -> None:
         """Call the server's method for an event."""
-        event, message, server = turn.event, turn.message, host.server
+        event = turn.event
+        message = turn.message
+        server = host.server
         if message and message.response:
             handler = getattr(server, HANDLERS[event.kind])
             handler(message.sender, message.request, message.response)
         elif message:
-            method, expected = HANDLERS[event.kind], f"{event.kind}Response"
+            method = HANDLERS[event.kind]
+            expected = f"{event.kind}Response"
             response = getattr(server, method)(message.request)
             if type(response).__name__ != expected:
                 raise TypeError(f"{method} must return {expected}, not {response!r}")

@@ -11,14 +11,18 @@ from hraftd.course.judging.turns import Event, Message
 from hraftd.course.marking.cluster import Cluster
 
 #: Limits for a server that does not play along.
-_MAX_ELECTIONS, _MAX_HEARTBEATS, _MAX_MESSAGES, _MAX_TICKS = 4, 20, 100, 200
+_MAX_ELECTIONS = 4
+_MAX_HEARTBEATS = 20
+_MAX_MESSAGES = 100
+_MAX_TICKS = 200
 
 
 class Director:
     """Plays the lines of one script. A group of servers is a string, such as "bc"."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._judge = cluster, cluster.judge
+        self._cluster = cluster
+        self._judge = cluster.judge
         self._in_flight: list[Message] = []
 
     def play(self, kind: str, servers: str, subject: str = "") -> None:
@@ -66,7 +70,8 @@ class Director:
         :param held: kinds of messages that do not arrive.
         :return: the messages that have not arrived, for whatever reason.
         """
-        group, previous = leader + followers, None
+        group = leader + followers
+        previous = None
         undelivered = self._exchange(group, held)
         for _ in range(_MAX_HEARTBEATS):
             if not self._judge.has_won(leader):

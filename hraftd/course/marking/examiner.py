@@ -38,8 +38,10 @@ STEPS = {
     8: "add and remove servers",
 }
 
-#: How many histories a step has by default, and how many phases each of them adds.
-HISTORIES, _PHASES = 300, 3
+#: How many histories a step has by default.
+HISTORIES = 300
+#: How many phases each of them adds.
+_PHASES = 3
 
 #: A path of up to this many phases replaces an older one, which may be a dead end.
 _SHORT_PATH = 3
@@ -51,10 +53,14 @@ _LONG_PATH = 4
 _LENIENT_HISTORIES = 30
 
 #: Stories with three servers are easier to follow, so the first histories have three.
-_SMALL_HISTORIES, _FIVE_SERVERS_CHANCE = 16, 0.8
+_SMALL_HISTORIES = 16
+#: The chance that a later history has five servers.
+_FIVE_SERVERS_CHANCE = 0.8
 
-#: One in this many histories starts afresh, and one in this many ends with a calm.
-_FRESH_PERIOD, _CALM_PERIOD = 4, 7
+#: One in this many histories starts afresh.
+_FRESH_PERIOD = 4
+#: One in this many ends with a calm.
+_CALM_PERIOD = 7
 
 #: The chance that one server is cut off throughout a calm.
 _LEAVE_CHANCE = 0.5
@@ -65,8 +71,10 @@ _SHRINK_TURNS = 60_000
 #: A calm waits for only this many timeouts then, or it would use up those turns.
 _SHRINK_PATIENCE = 6
 
-#: In a history of this many events, a stretch of this many is tried at every position.
-_SHORT_HISTORY, _SHORT_STRETCH = 40, 4
+#: A history of up to this many events is short.
+_SHORT_HISTORY = 40
+#: In a short history, a stretch of this many events is tried at every position.
+_SHORT_STRETCH = 4
 
 
 @define
@@ -134,7 +142,8 @@ class Examiner:
 
     def __init__(self, program: Program, step: int, seed: int = 0) -> None:
         """:param seed: chooses the random histories, and the servers' timeouts."""
-        self._program, self._step = program, step
+        self._program = program
+        self._step = step
         self._random = Random(f"{step} {seed}" if seed else step)
         #: The seeds of the clusters begin with this even number.
         self._first_seed = 2 * HISTORIES * seed
@@ -190,7 +199,8 @@ class Examiner:
 
     def _explore(self, number: int) -> Run:
         """Play a history that follows a path, and continues with random phases."""
-        path, random = self._choose_path(number), self._random
+        path = self._choose_path(number)
+        random = self._random
         new = [Phase(random.getrandbits(32), path.server) for _ in range(_PHASES)]
         phases = path.phases + new
         has_calm = (number + 1) % _CALM_PERIOD == 0
@@ -233,7 +243,8 @@ def replay_command(file: str, step: int | str, seed: int, histories: int) -> str
 
 def _check_repeatable(run: Run) -> None:
     """Blame a run for nondeterminism if its repetition is different."""
-    turns, again = run.cluster.turns, run.replay(run.events).cluster.turns
+    turns = run.cluster.turns
+    again = run.replay(run.events).cluster.turns
     for count, (turn, repeated) in enumerate(zip(turns, again, strict=False), 1):
         if turn != repeated:
             del turns[count:]
@@ -260,7 +271,8 @@ def _shorter_histories(run: Run) -> Iterator[list[Event]]:
     """Remove ever shorter stretches of events, as long as the same rule is broken."""
     assert run.broken
     rule = run.broken.rule
-    stretch, budget = len(run.events), _SHRINK_TURNS
+    stretch = len(run.events)
+    budget = _SHRINK_TURNS
     while stretch and rule != "repeat":
         length = len(run.events)
         is_thorough = length <= _SHORT_HISTORY and stretch <= _SHORT_STRETCH

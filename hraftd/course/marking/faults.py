@@ -27,8 +27,10 @@ _ROUNDS_PER_PHASE = (1, 1, 2, 3)
 _COMMANDS_PER_ROUND = (0, 0, 1, 1, 2, 4)
 _FOCUS_WEIGHTS = (0, 9)
 _DELIVERY_LIMITS = (4, 30, 30)
-#: Whenever a server has applied entries, and in each round.
-_COMPACTION_CHANCES, _CHANGE_CHANCES = (0, 0.3, 0.8), (0, 0, 0.7)
+#: The chances that a server compacts its log whenever it has applied entries.
+_COMPACTION_CHANCES = (0, 0.3, 0.8)
+#: The chances of a membership change in each round.
+_CHANGE_CHANCES = (0, 0, 0.7)
 
 #: How many peers a partition leaves a server, for a majority: too few in half of the
 #: cases. Each entry is equally likely.
@@ -46,10 +48,17 @@ _UNFINISHED_CHANGE_CHANCE = 0.4
 _OVERWRITE_CHANCE = 0.6
 _OUTSIDER_IS_REACHABLE_CHANCE = 0.7
 
-_RECENT_LEADERS, _ELECTABLE_WEIGHT, _ELECTION_ATTEMPTS = 3, 3, 3
+#: How many of the latest leaders count as recent.
+_RECENT_LEADERS = 3
+#: How much an electable server's chance of being chosen is raised.
+_ELECTABLE_WEIGHT = 3
+#: How often an election is attempted.
+_ELECTION_ATTEMPTS = 3
 _UNUSUAL_WEIGHT = 6
-#: How many old messages may arrive in a row: of any kind, and those that say yes.
-_OLD_MESSAGES, _OLD_YESES = 4, 12
+#: How many old messages of any kind may arrive in a row.
+_OLD_MESSAGES = 4
+#: The same for those that say yes.
+_OLD_YESES = 12
 #: A server may count this many short timeouts before it acts.
 _MAX_TICKS = 50
 
@@ -78,8 +87,10 @@ class Faults:
     """The network, the timers and the clients of one cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._judge = cluster, cluster.judge
-        self._names, self._step = cluster.names, cluster.step
+        self._cluster = cluster
+        self._judge = cluster.judge
+        self._names = cluster.names
+        self._step = cluster.step
         self._random = Random()
         #: Every message so far, and those of this phase that are still on their way.
         self._sent: list[Message] = []
@@ -164,7 +175,8 @@ class Faults:
         if self._change_chance and self._happens(self._change_chance):
             self._change_members(leader)
         self._interrupt(leader)
-        has_won, is_idle = self._judge.has_won(leader), not self._in_flight
+        has_won = self._judge.has_won(leader)
+        is_idle = not self._in_flight
         if has_won and (is_idle or self._happens(_HEARTBEAT_CHANCE)):
             self._time_out(leader)
         if self._happens(_NEW_PARTITION_CHANCE):
@@ -206,7 +218,8 @@ class Faults:
         has_begun = self._judge.disks[leader].members != before
         if has_begun and rivals and self._happens(_OVERWRITE_CHANCE):
             self._in_flight.clear()
-            self._focus, self._change_chance = leader, 0
+            self._focus = leader
+            self._change_chance = 0
             self._elect(rival := self._random.choice(rivals))
             self._partition(rival, spare_peers=len(before))
             self._deliver(rival)
@@ -247,7 +260,8 @@ class Faults:
 
     def _deliver(self, name: str, only_votes: bool = False) -> None:
         """Deliver messages in random order, or only votes until a server has won."""
-        random, connected = self._random, self._connected
+        random = self._random
+        connected = self._connected
         limit = max(_DELIVERY_LIMITS) if only_votes else random.choice(_DELIVERY_LIMITS)
         for _ in range(limit):
             if self._happens(self._noise):
@@ -303,7 +317,8 @@ class Faults:
 
     def situations(self) -> Iterator[tuple[str, Situation]]:
         """Yield each server's name and its present situation."""
-        disks, commits = self._judge.disks, self._judge.commits
+        disks = self._judge.disks
+        commits = self._judge.commits
         electable = [name for name in self._names if self._is_electable(name)]
         readers = {read.server for read in commits.reads.values()}
         for name, disk in disks.items():

@@ -23,17 +23,24 @@ PATIENCE = 40
 #: The longest timeout is taken to be at least this many seconds.
 _MIN_TIMEOUT = 0.3
 
-#: Messages are multiplying if there are more than repairs and timers can account for,
-#: and if they also pile up in the network.
-_REPAIR_MESSAGES, _MESSAGES_PER_TIMER, _BACKLOG = 5000, 20, 20
+#: Messages are multiplying if there are more than repairs and timers can account for.
+#: Repairs account for this many.
+_REPAIR_MESSAGES = 5000
+#: Each timer accounts for this many.
+_MESSAGES_PER_TIMER = 20
+#: More than this many must also pile up in the network.
+_BACKLOG = 20
 
 
 class Calm:
     """The end of a history, in which a clock orders the events, and nothing is lost."""
 
     def __init__(self, cluster: Cluster, patience: int) -> None:
-        self._cluster, self._judge, turns = cluster, cluster.judge, cluster.turns
-        self._first_turn, self._patience = len(turns), patience
+        self._cluster = cluster
+        self._judge = cluster.judge
+        turns = cluster.turns
+        self._first_turn = len(turns)
+        self._patience = patience
         self._away = {turn.event.server for turn in turns if turn.event.kind == "leave"}
         timers = [(turn.event.server, turn.timer) for turn in turns if turn.timer]
         #: When each server's timer fires.
@@ -127,7 +134,8 @@ class Calm:
 
     def _expect_service(self) -> None:
         """Expect a lasting leader, which then serves a command and a read."""
-        cluster, commits = self._cluster, self._judge.commits
+        cluster = self._cluster
+        commits = self._judge.commits
         min_tenure = 2 * self._longest_timeout
         if not self._wait(lambda: self._now > self._leader_since + min_tenure):
             raise self._diagnose_election()
@@ -241,7 +249,8 @@ class Calm:
 
     def _diagnose_command(self, command: bytes) -> Broken:
         """Find out where a command is stuck, on its way from log to state machine."""
-        behind, text = self._yet_to_apply(command), command.decode()
+        behind = self._yet_to_apply(command)
+        text = command.decode()
         lacking = [
             name
             for name in behind

@@ -33,7 +33,8 @@ class Script:
     options: dict[str, object]
 
     def play(self, cluster: Cluster) -> None:
-        director, others = Director(cluster), "".join(cluster.founders[1:])
+        director = Director(cluster)
+        others = "".join(cluster.founders[1:])
         director.elect("a", others)
         director.write("a", others)
         self.lines(director, **self.options)

@@ -38,8 +38,10 @@ _REQUESTS = ("command", "read", "add", "remove")
 #: The events that replace much of what a server knows.
 _UPHEAVALS = ("crash", "InstallSnapshot", "InstallSnapshotResponse")
 
-#: A story of more than this many events points out that many.
-_LONG_STORY, _KEY_EVENTS = 15, 5
+#: A story of more than this many events points out its key events.
+_LONG_STORY = 15
+#: How many events it points out.
+_KEY_EVENTS = 5
 
 #: A set of names, whose own order changes from one process to the next.
 _SET_OF_NAMES = re.compile(r"(?<=\{)'\w+'(?:, '\w+')+(?=\})")
@@ -60,8 +62,12 @@ _NOTATION = {
 #: How many events are shown of a stretch that is too long to tell, such as a calm.
 _EXCERPT = 10
 
-#: Limits on a turn's printed lines, and on the width of a paragraph and of a value.
-_PRINTED_LINES, _PARAGRAPH_WIDTH, _VALUE_WIDTH = 10, 88, 80
+#: The most lines that are shown of what a server printed in one turn.
+_PRINTED_LINES = 10
+#: The width of a paragraph.
+_PARAGRAPH_WIDTH = 88
+#: The greatest width of a value.
+_VALUE_WIDTH = 80
 
 _EVENTS = {
     "start": "{} starts",
@@ -88,7 +94,8 @@ class _Scene:
 
 
 def _describe_event(turn: Turn) -> str:
-    event, message = turn.event, turn.message
+    event = turn.event
+    message = turn.message
     if message is None:
         return _EVENTS[event.kind].format(
             event.server, event.subject or turn.command.decode()
@@ -98,7 +105,8 @@ def _describe_event(turn: Turn) -> str:
         asked = f"{'pre-vote' if request.pre_vote else 'vote'} in term {request.term}?"
         details = f" log ends with {request.last_log_index}t{request.last_log_term}"
     elif isinstance(request, InstallSnapshot):
-        asked, details = f"term {request.term}, {label_snapshot(request.snapshot)}", ""
+        asked = f"term {request.term}, {label_snapshot(request.snapshot)}"
+        details = ""
     else:
         asked = f"term {request.term}, {label_request(request)}"
         if event.lost_entries:
@@ -157,7 +165,8 @@ def _describe_applied(turn: Turn, old: Disk) -> Iterator[str]:
 
 def _excerpts(run: Run) -> list[range]:
     """Return the positions of the turns to tell, as stretches that may overlap."""
-    turns, calm_start = run.cluster.turns, run.calm_start
+    turns = run.cluster.turns
+    calm_start = run.calm_start
     if run.broken and run.broken.rule == "repeat":
         # A history that cannot be repeated is not shortened, so only its end is told.
         return [range(max(0, len(turns) - _EXCERPT), len(turns))]
@@ -171,13 +180,17 @@ def _excerpts(run: Run) -> list[range]:
 
 def _scenes(run: Run) -> Iterator[_Scene]:
     """Replay a history to see what it prints, and yield the turns that are told."""
-    cluster, turns, excerpts = run.new_cluster(), run.cluster.turns, _excerpts(run)
+    cluster = run.new_cluster()
+    turns = run.cluster.turns
+    excerpts = _excerpts(run)
     disks = dict(cluster.judge.disks)
     arrived = {(turn.event.server, turn.event.message_id) for turn in turns}
     for position, turn in enumerate(turns[: excerpts[-1].stop]):
         with run.program.captured() as output, suppress(Broken):
             cluster.play(turn.event)
-        me, is_last, printed = turn.event.server, turn is turns[-1], output.getvalue()
+        me = turn.event.server
+        is_last = turn is turns[-1]
+        printed = output.getvalue()
         lost = [sent for sent in turn.sent if (sent.receiver, sent.id) not in arrived]
         effects = list(_describe_effects(turn, disks[me], [] if is_last else lost))
         if run.calm_start and turn.timer:
@@ -290,7 +303,8 @@ def _verdict(run: Run, scenes: list[_Scene]) -> Iterator[str]:
     yield run.broken.reason
     if numbers := ", ".join(map(str, _key_events(scenes))):
         yield f"Most of this story only sets the scene. Key events: {numbers}."
-    judge, rule = cluster.judge, run.broken.rule
+    judge = cluster.judge
+    rule = run.broken.rule
     disks = {name: cluster.machines[name].turn.disk for name in _culprits(run)}
     has_crash = any(event.kind == "crash" for event in run.events)
     yield from map(_paragraph, snapshots.reminders(rule, disks, has_crash))
@@ -326,7 +340,8 @@ def debug(run: Run) -> None:
 def draw(run: Run) -> str:
     """Return a page that steps through the story."""
     story = states = ""
-    scenes, has_members = list(_scenes(run)), run.step >= MEMBERSHIP_STEP
+    scenes = list(_scenes(run))
+    has_members = run.step >= MEMBERSHIP_STEP
     key_events = _key_events(scenes)
     for number, scene in enumerate(scenes, 1):
         story += '<li class="key">' if number in key_events else "<li>"

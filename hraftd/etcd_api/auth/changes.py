@@ -59,7 +59,8 @@ class AccountChanges:
     """Changes the accounts through one node, which need not be the leader."""
 
     def __init__(self, backend: Backend, context: SiteContext) -> None:
-        self._backend, self._context = backend, context
+        self._backend = backend
+        self._context = context
         self._queue: list[_Change] = []
         self._is_draining = False
 
@@ -108,7 +109,8 @@ class AccountChanges:
             # Rights are checked against the stored accounts, not against this batch.
             goes_alone = _authority(edited) != _authority(accounts)
             if not (goes_alone and errors):
-                accounts, errors[change] = edited, None
+                accounts = edited
+                errors[change] = None
             if goes_alone:
                 break
         index = None

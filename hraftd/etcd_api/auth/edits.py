@@ -86,7 +86,8 @@ def _enable(accounts: Accounts, _: AuthFields) -> None:
 
 def _disable(accounts: Accounts, _: AuthFields) -> None:
     # From now on any node can join, and must not receive a key that is used again.
-    accounts.is_enabled, accounts.token_key = False, b""
+    accounts.is_enabled = False
+    accounts.token_key = b""
 
 
 def _revoke_tokens(accounts: Accounts, _: AuthFields) -> None:
@@ -151,7 +152,8 @@ def _grant_permission(accounts: Accounts, fields: AuthFields) -> None:
     granted = fields.perm
     if granted is None:
         raise EtcdError(400, "permission not given")
-    key, end = granted.key, granted.range_end
+    key = granted.key
+    end = granted.range_end
     if not key or (end not in (b"", b"\0") and end <= key):
         raise _invalid_management()
     others = _without(_role(accounts, fields.name), granted)

@@ -39,7 +39,9 @@ class LoginService:
     def __init__(
         self, backend: Backend, context: SiteContext, changes: AccountChanges
     ) -> None:
-        self._backend, self._context, self._changes = backend, context, changes
+        self._backend = backend
+        self._context = context
+        self._changes = changes
         self._connected_by = context.clock.seconds() + _CONNECT_SECONDS
         self.methods: wire.Methods = {
             "auth/authenticate": (wire.Authenticate, self._authenticate)
@@ -48,7 +50,8 @@ class LoginService:
     async def _authenticate(
         self, request: AnyRequest, fields: wire.Authenticate
     ) -> wire.Answer:
-        permissions, store = self._context.permissions, self._backend.store
+        permissions = self._context.permissions
+        store = self._backend.store
         while permissions is not None and self._backend.has_users:
             # Even a wrong password creates the key, as "hraftd root-token" needs.
             if self._lacks_token_key():

@@ -27,7 +27,9 @@ class AuthService:
     def __init__(
         self, backend: Backend, context: SiteContext, changes: AccountChanges
     ) -> None:
-        self._backend, self._context, self._changes = backend, context, changes
+        self._backend = backend
+        self._context = context
+        self._changes = changes
         self.methods: Methods = {
             f"auth/{call}": (AuthFields, partial(serve, call))
             for calls, serve in ((QUERIES, self._query), (EDITS, self._edit))
@@ -52,7 +54,8 @@ class AuthService:
     ) -> Answer:
         await self._backend.until_fresh()
         self._backend.check_again(request)
-        accounts, user = self._backend.store.accounts or Accounts(), request.as_user
+        accounts = self._backend.store.accounts or Accounts()
+        user = request.as_user
         if user is not None and not _concerns_self(call, fields, user.name, accounts):
             require_admin(user)
         return self._backend.respond(QUERIES[call](accounts, fields))
@@ -78,7 +81,8 @@ class AuthService:
         if len(password) > passwords.MAX_PASSWORD_BYTES:
             # etcd passes this on from Go's library.
             raise wire.etcd_refusal(500, "bcrypt: password length exceeds 72 bytes")
-        gateway, hashing = self._context.gateway, self._context.hashing
+        gateway = self._context.gateway
+        hashing = self._context.hashing
         salt = gateway.rng.randbytes(passwords.SALT_BYTES)
         cost = gateway.tuning.bcrypt_cost
         return await hashing.run(passwords.hash_password, password, salt, cost)

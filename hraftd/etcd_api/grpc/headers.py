@@ -59,7 +59,9 @@ class Decoder:
 
     def decode(self, block: bytes) -> dict[bytes, bytes]:
         """Return the last value of each header; raise ``HPACKError`` if invalid."""
-        headers, table, rest = {}, self._table, iter(block)
+        headers = {}
+        table = self._table
+        rest = iter(block)
         total = resizes = 0
         try:
             for first in rest:
@@ -127,7 +129,8 @@ class Decoder:
             return _decode_huffman(raw)
         if (text := self._memo.get(raw)) is None:
             if self._memo_bytes > _TABLE_BYTES:
-                self._memo, self._memo_bytes = {}, 0
+                self._memo = {}
+                self._memo_bytes = 0
             text = self._memo[raw] = _decode_huffman(raw)
             self._memo_bytes += size + _FIELD_OVERHEAD
         return text
@@ -160,10 +163,12 @@ def _huffman_automaton() -> dict[str, Any]:
         code[:length]: {} for code in symbols for length in range(len(code))
     }
     for (start, state), digit in product(states.items(), range(16)):
-        bits, symbol = start, b""
+        bits = start
+        symbol = b""
         for bit in f"{digit:04b}":
             if (bits := bits + bit) in symbols:
-                bits, symbol = "", symbols[bits]
+                symbol = symbols[bits]
+                bits = ""
         if bits in states:
             state[f"{digit:x}"] = states[bits], symbol
     for length in range(8):
@@ -176,7 +181,8 @@ _HUFFMAN_START = _huffman_automaton()
 
 def _decode_huffman(raw: bytes) -> bytes:
     """Decode a string; raise ``KeyError`` if it has an invalid code or padding."""
-    state, symbols = _HUFFMAN_START, []
+    state = _HUFFMAN_START
+    symbols = []
     for digit in raw.hex() + ".":
         state, symbol = state[digit]
         symbols.append(symbol)

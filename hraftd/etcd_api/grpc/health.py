@@ -8,7 +8,10 @@ from hraftd.etcd_api.grpc.streams import GrpcStream
 #: The two encodings of a request for the service "", which means the whole server.
 _WHOLE_SERVER = (b"", b"\x0a\x00")
 
-_SERVING, _NOT_SERVING, _SERVICE_UNKNOWN = b"\x08\x01", b"\x08\x02", b"\x08\x03"
+#: The encoded responses, one for each status.
+_SERVING = b"\x08\x01"
+_NOT_SERVING = b"\x08\x02"
+_SERVICE_UNKNOWN = b"\x08\x03"
 
 
 class HealthCheck(GrpcStream):

@@ -54,10 +54,18 @@ _HEAD = struct.Struct(">IBI")
 _HEAD_BYTES = _HEAD.size
 _SETTING = struct.Struct(">HI")
 
-# Types of frames, flags, and settings.
+# Types of frames.
 _DATA, _HEADERS, _PRIORITY, _RST_STREAM, _SETTINGS = range(5)
 _PUSH_PROMISE, _PING, _GOAWAY, _WINDOW_UPDATE, _CONTINUATION = range(5, 10)
-_END_STREAM, _ACK, _END_HEADERS, _PADDED, _HAS_PRIORITY = 1, 1, 4, 8, 32
+
+# Flags.
+_END_STREAM = 1
+_ACK = 1
+_END_HEADERS = 4
+_PADDED = 8
+_HAS_PRIORITY = 32
+
+# Settings.
 _ENABLE_PUSH, _MAX_STREAMS, _INITIAL_WINDOW, _MAX_FRAME, _MAX_HEADER_LIST = range(2, 7)
 
 #: The sizes that the payload of each rare control frame may have.
@@ -146,12 +154,15 @@ class Http2:
 
     def receive(self, data: bytes) -> Received:
         """Handle input. After an :class:`Http2Error`, only :meth:`go_away` is left."""
-        received, data, at = Received(), self._rest + data, 0
+        received = Received()
+        data = self._rest + data
+        at = 0
         if not self._has_preface:
             if not _starts_with_preface(data):
                 self._rest = data
                 return received
-            self._has_preface, at = True, len(_PREFACE)
+            self._has_preface = True
+            at = len(_PREFACE)
         available = len(data)
         while (start := at + _HEAD_BYTES) <= available:
             head, flags, stream_id = _HEAD.unpack_from(data, at)
@@ -159,7 +170,9 @@ class Http2:
                 raise Http2Error(Reason.FRAME_SIZE_ERROR)
             if (end := start + size) > available:
                 break
-            kind, payload, at = head & 0xFF, data[start:end], end
+            kind = head & 0xFF
+            payload = data[start:end]
+            at = end
             stream_id &= _31_BITS
             if self._begun is not None:
                 self._continue(received, kind, flags, stream_id, payload)
@@ -301,7 +314,8 @@ class Http2:
         before = widest = self._initial_window
         for setting, value in _SETTING.iter_unpack(payload):
             if setting == _INITIAL_WINDOW:
-                self._initial_window, widest = value, max(widest, value)
+                self._initial_window = value
+                widest = max(widest, value)
             elif (setting == _ENABLE_PUSH and value > 1) or (
                 setting == _MAX_FRAME and not FRAME_BYTES <= value < 1 << 24
             ):
@@ -344,10 +358,13 @@ class Http2:
 
     def send_headers(self, stream_id: int, block: bytes, is_last: bool = False) -> None:
         """Send encoded headers. The last ones also tell the client to stop sending."""
-        kind, flags = _HEADERS, _END_STREAM if is_last else 0
+        kind = _HEADERS
+        flags = _END_STREAM if is_last else 0
         while len(block) > FRAME_BYTES:
             self._send(kind, flags, stream_id, block[:FRAME_BYTES])
-            kind, flags, block = _CONTINUATION, 0, block[FRAME_BYTES:]
+            kind = _CONTINUATION
+            flags = 0
+            block = block[FRAME_BYTES:]
         self._send(kind, flags | _END_HEADERS, stream_id, block)
         if is_last and stream_id in self._unacknowledged:
             self.reset(stream_id, Reason.NO_ERROR)

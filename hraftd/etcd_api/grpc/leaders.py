@@ -65,6 +65,8 @@ class LeaderRequirement:
             self._timer = None
 
     def _end_streams(self) -> None:
-        streams, self._streams, self._timer = self._streams, {}, None
+        streams = self._streams
+        self._streams = {}
+        self._timer = None
         for stream in streams:
             stream.finish(NO_LEADER)

@@ -39,7 +39,8 @@ _RENEWAL_BYTES = 256
 #: A request renews this share of the waiting leases, within these bounds. A small one
 #: ends before the client repeats it, but a slow disk or network needs large ones.
 _SHARE = 0.25
-_MIN_LEASES, _MAX_LEASES = 300, 1000
+_MIN_LEASES = 300
+_MAX_LEASES = 1000
 
 #: Messages are pouring in if so many arrive between two polls. They delay a request for
 #: a limited time, not a number of polls, because a busy node polls far less often.
@@ -104,7 +105,8 @@ class RenewalCall(Call, kw_only=True):
     def _count(self, size: int) -> None:
         """Apply the limits to the uncounted messages, and to ``size`` more bytes."""
         count, self._uncounted = self._uncounted, 0
-        size, self._uncounted_bytes = size + self._uncounted_bytes, 0
+        size = size + self._uncounted_bytes
+        self._uncounted_bytes = 0
         self._arrivals += count
         self.hold(size + count * _RENEWAL_BYTES)
         if len(self._unanswered) > MAX_RENEWALS:

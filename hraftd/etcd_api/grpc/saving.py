@@ -55,7 +55,8 @@ class SnapshotCall(Call, kw_only=True):
         request.is_written = True
 
     async def _save(self) -> None:
-        gateway, backend = self.context.gateway, self.api.backend
+        gateway = self.context.gateway
+        backend = self.api.backend
         try:
             availability.require(self.context.server, Need.ETCD_SNAPSHOT)
             # Like a backup, this works on the last member that is left of a cluster.

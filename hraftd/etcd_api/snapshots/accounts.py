@@ -11,7 +11,9 @@ from hraftd.kv.accounts import ACCESS_TYPES, Account, Accounts, RangeGrant
 if TYPE_CHECKING:
     from hraftd.etcd_api.snapshots.bbolt import Item, Reader
 
-_ENABLED, _REVISION = b"authEnabled", b"authRevision"
+#: The keys in etcd's bucket for the state of authentication.
+_ENABLED = b"authEnabled"
+_REVISION = b"authRevision"
 _ACCESS_TYPES = dict(enumerate(ACCESS_TYPES))
 
 #: No cluster has changed its users this often.
@@ -22,7 +24,8 @@ def buckets_of(accounts: Accounts | None) -> dict[bytes, list[Item]]:
     """Return the three buckets. They lack the key of the tokens."""
     if accounts is None:
         return {b"auth": [], b"authRoles": [], b"authUsers": []}
-    users, roles = [], []
+    users = []
+    roles = []
     for name, account in accounts.users.items():
         user = CLASSES["StoredUser"](name=name, roles=account.roles)
         user.password = (account.password_hash or "").encode()

@@ -24,11 +24,17 @@ Item: TypeAlias = tuple[bytes, bytes]
 
 #: A node's first page, its kind, its number of elements, and its further pages.
 _HEADER = Struct("<QHHI")
-_BRANCH, _LEAF, _META, _FREE_LIST = 1, 2, 4, 16
+#: The kinds of pages.
+_BRANCH = 1
+_LEAF = 2
+_META = 4
+_FREE_LIST = 16
 
 #: An element of a leaf has flags, the distance to its name, and the sizes of the name
-#: and the value. One of a branch has the distance, the size, and the child's page.
-_LEAF_ELEMENT, _BRANCH_ELEMENT = Struct("<IIII"), Struct("<IIQ")
+#: and the value.
+_LEAF_ELEMENT = Struct("<IIII")
+#: An element of a branch has the distance, the size, and the child's page.
+_BRANCH_ELEMENT = Struct("<IIQ")
 _ELEMENT_BYTES = _LEAF_ELEMENT.size
 _IS_BUCKET = 1
 
@@ -98,7 +104,8 @@ class Reader:
 
     def _meta_at(self, offset: int) -> _Meta | None:
         data = self._read(offset + _HEADER.size, _META_RECORD.size + _CHECKSUM_BYTES)
-        record, checksum = data[: _META_RECORD.size], data[_META_RECORD.size :]
+        record = data[: _META_RECORD.size]
+        checksum = data[_META_RECORD.size :]
         if not record.startswith(_SIGNATURE) or checksum != _checksum(record):
             return None
         return _Meta(*_META_RECORD.unpack(record))
@@ -118,7 +125,8 @@ class Reader:
             raise Damaged(f"page {page} does not exist")
         offset = page * self._meta.page_bytes
         number, _, _, further = _HEADER.unpack(self._read(offset, _HEADER.size))
-        end, size = page + 1 + further, (1 + further) * self._meta.page_bytes
+        end = page + 1 + further
+        size = (1 + further) * self._meta.page_bytes
         if number != page or end > self._meta.pages or size > _MAX_NODE_BYTES:
             raise Damaged(f"page {page} has an invalid header")
         if any(self._was_read[page:end]):
@@ -127,7 +135,9 @@ class Reader:
         return self._read(offset, size)
 
     def _descending(self, root: bytes) -> Iterator[Item]:
-        node, pages, previous = root, list[int](), None
+        node = root
+        pages = list[int]()
+        previous = None
         while True:
             children, items = _parse(node)
             pages += children
@@ -155,7 +165,8 @@ def _parse(node: bytes) -> tuple[list[int], list[Item]]:
     items = []
     for at in elements:
         _, distance, name_size, value_size = _LEAF_ELEMENT.unpack_from(node, at)
-        start, middle = at + distance, at + distance + name_size
+        start = at + distance
+        middle = at + distance + name_size
         if start != end or middle + value_size > len(node):
             raise Damaged(f"page {page} has an invalid item")
         end = middle + value_size
@@ -183,7 +194,8 @@ class Writer:
 
     def head(self) -> bytes:
         """Return the first pages of the file, once the body is complete."""
-        free_list, pages = 2, []
+        free_list = 2
+        pages = []
         for page in range(free_list):
             meta = _Meta(
                 _SIGNATURE, _PAGE_BYTES, self._root, free_list, self._pages, page
@@ -220,7 +232,8 @@ class Writer:
         return root
 
     def _leaf(self, items: list[Item], flags: int) -> bytes:
-        elements, distance = [], len(items) * _ELEMENT_BYTES
+        elements = []
+        distance = len(items) * _ELEMENT_BYTES
         data: list[bytes] = []
         for name, value in items:
             elements.append(_LEAF_ELEMENT.pack(flags, distance, len(name), len(value)))
@@ -229,7 +242,8 @@ class Writer:
         return self._append(_LEAF, elements, data)
 
     def _branch(self, children: list[tuple[bytes, int]]) -> bytes:
-        elements, distance = [], len(children) * _ELEMENT_BYTES
+        elements = []
+        distance = len(children) * _ELEMENT_BYTES
         for name, page in children:
             elements.append(_BRANCH_ELEMENT.pack(distance, len(name), page))
             distance += len(name) - _ELEMENT_BYTES
@@ -255,7 +269,8 @@ def _runs(items: Iterable[Item]) -> Iterator[list[Item]]:
         size = _ELEMENT_BYTES + len(name) + len(value)
         if run and size > room:
             yield run
-            run, room = [], _PAGE_BYTES - _HEADER.size
+            run = []
+            room = _PAGE_BYTES - _HEADER.size
         run.append((name, value))
         room = (room - size) % _PAGE_BYTES
     yield run

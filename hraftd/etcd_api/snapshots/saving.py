@@ -60,7 +60,8 @@ def revision_to_save(revision: int, deletions: Deletions) -> int:
     the file's revision. So if the last change may have deleted a key, an empty revision
     follows it. Otherwise a watch from that change would silently miss the deletion.
     """
-    all_keys, before = layout.Span(KEYS, KEYS), revision - 1
+    all_keys = layout.Span(KEYS, KEYS)
+    before = revision - 1
     is_known = deletions.is_complete(all_keys, before)
     has_all_events = is_known and not deletions.since(all_keys, before)
     return revision if has_all_events else revision + 1
@@ -73,7 +74,8 @@ class SnapshotFile:
         self, state: EtcdState, revision: int, accounts: Accounts | None = None
     ) -> None:
         """:param state: must not change while this object is in use."""
-        self._state, self._revision = state, revision
+        self._state = state
+        self._revision = revision
         self._auth_buckets = buckets_of(accounts)
         #: Runs of stored names, each in the order of its bucket.
         self._keys: list[list[str]] = []
@@ -105,7 +107,8 @@ class SnapshotFile:
         yield digest.digest()
 
     def _add(self, names: list[str]) -> None:
-        keys, leases = [], []
+        keys = []
+        leases = []
         for name in names:
             if _KEY.fullmatch(name) and self._state.deadline(name) is None:
                 keys.append(name)
@@ -134,15 +137,21 @@ class SnapshotFile:
         }
 
     def _key_items(self) -> Iterator[Item]:
-        message, revision, number = CLASSES["KeyValue"], 0, 0
+        message = CLASSES["KeyValue"]
+        revision = 0
+        number = 0
         for name in merge(*self._keys, key=self._last_change):
             stored = self._state.get(name)
             assert stored is not None
-            found, it = KeyValue.read(name, stored), message()
+            found = KeyValue.read(name, stored)
+            it = message()
             number = number + 1 if found.mod_revision == revision else 0
             revision = it.mod_revision = found.mod_revision
-            it.key, it.value, it.version = found.key, found.value, found.version
-            it.create_revision, it.lease = found.create_revision, found.lease
+            it.key = found.key
+            it.value = found.value
+            it.version = found.version
+            it.create_revision = found.create_revision
+            it.lease = found.lease
             yield POSITION.pack(revision, b"_", number), it.SerializeToString()
         if revision < self._revision:
             # etcdutl reports and bumps the revision of the last item. This one deletes

@@ -30,7 +30,8 @@ class StaleUploads(Periodic):
 
     async def _poll(self) -> None:
         command = self._gateway.store.upload_cancellation
-        is_stale, self._previous = command == self._previous, command
+        is_stale = command == self._previous
+        self._previous = command
         if command is not None and is_stale and self._gateway.leads:
             # The next poll tries again.
             with suppress(Refusal):

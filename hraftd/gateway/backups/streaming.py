@@ -173,7 +173,8 @@ class Backups:
                 break
             # A restore has completed, and the snapshot may be from before or after it.
             reading.close()
-        snapshot, quota = reading.snapshot, self.gateway.quota.limit()
+        snapshot = reading.snapshot
+        quota = self.gateway.quota.limit()
         header = BackupHeader(
             cluster=self.server.cluster_id or "",
             index=snapshot.last_index + restore_offset,
@@ -238,7 +239,8 @@ class RestoreUpload:
 
         :raises Refusal: if the backup does not fit the quota or this node's disk.
         """
-        gateway, server = self._backups.gateway, self._backups.server
+        gateway = self._backups.gateway
+        server = self._backups.server
         gateway.check_write(self._on_follower)
         self._quota = RestoreQuota(gateway, server.server_id, header)
         self._quota.check_size(header.data_bytes)
@@ -388,7 +390,8 @@ class RestoreUpload:
 
     async def _write(self, command: Command, *, is_last: bool) -> Written:
         """Replicate an idempotent command, retrying if the leader changes."""
-        gateway, clock = self._backups.gateway, self._backups.clock
+        gateway = self._backups.gateway
+        clock = self._backups.clock
         until = clock.seconds() + LEADER_WAIT_SECONDS
         may_have_happened = False
         while True:

@@ -41,7 +41,8 @@ class AccountsMonitor:
     """
 
     def __init__(self, server: RaftServer, store: KeyValueStore) -> None:
-        self._server, self._store = server, store
+        self._server = server
+        self._store = store
         self.exist = store.accounts is not None
         self.listeners: list[Callable[[], object]] = []
         #: An index at which this node's state had accounts.

@@ -41,7 +41,8 @@ _STORED_LEASE = re.compile(LEASES.encode() + rb"(-?[0-9]{1,19})")
 def leases_to_revoke(server: RaftServer, store: KeyValueStore, now: int) -> list[int]:
     """Return the ids of the leases to revoke before a clock entry may be proposed."""
     due = [name for name in store.peek_due(now) if name.startswith(LEASES)]
-    state, max_bytes = store.etcd_state, store.tuning.fragment_bytes
+    state = store.etcd_state
+    max_bytes = store.tuning.fragment_bytes
     expired = [*expired_ids(state, due, now)]
     if len(expired) < 2 or not events_exceed(state, expired, max_bytes):
         return []

@@ -85,7 +85,8 @@ class Roster(msgspec.Struct, frozen=True):
 
     def expects(self, server: Server, configuration: Configuration) -> bool:
         """Whether a server is a member at its address, or was added or moved there."""
-        known, record = configuration.get(server.id), self.find(server)
+        known = configuration.get(server.id)
+        record = self.find(server)
         if known is not None and known.raft == server.raft:
             return True
         if record is None or record.is_removed or record.address != server.raft:

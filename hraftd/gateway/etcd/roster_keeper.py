@@ -70,8 +70,11 @@ class RosterKeeper:
         write: Callable[[Transaction, OnFollower], Deferred[Written]],
         accounts: AccountsMonitor,
     ) -> None:
-        self._server, self._store, self._clock = server, store, clock
-        self._write, self._accounts = write, accounts
+        self._server = server
+        self._store = store
+        self._clock = clock
+        self._write = write
+        self._accounts = accounts
         #: The key as it was last read, and when it was seen to change.
         self._stored: Stored | None = None
         self._changed_at = clock.seconds()
@@ -92,7 +95,8 @@ class RosterKeeper:
         store = self._store
         origin = self._server.cluster_id or "", store.restore_offset
         if (stored := store.stored(MEMBERS)) != self._stored:
-            self._stored, self._changed_at = stored, self._clock.seconds()
+            self._stored = stored
+            self._changed_at = self._clock.seconds()
             self._valid = _decode(stored, origin)
             if self._valid is not None:
                 self._records = self._valid.records
@@ -153,7 +157,8 @@ class RosterKeeper:
 
     def _lacks_consent(self, server: Server) -> bool:
         """Return whether a server needs root's consent to be at its address."""
-        accounts, configuration = self._accounts, self._server.configuration
+        accounts = self._accounts
+        configuration = self._server.configuration
         if not accounts.exist or self.read().expects(server, configuration):
             return False
         known = configuration.get(server.id)
@@ -187,7 +192,8 @@ class RosterKeeper:
             raise ChangeInProgress(_STILL_APPLYING)
         record = self.read().find(newcomer)
         if record is not None and record.is_removed:
-            core, advice = self._server.consensus, _removal_advice(newcomer, record)
+            core = self._server.consensus
+            advice = _removal_advice(newcomer, record)
             if core.log.configuration_index <= core.commit_index:
                 advice += REMOVAL_IS_COMMITTED
             raise MembershipConflict(advice)
@@ -251,7 +257,8 @@ class RosterKeeper:
             raise UnreachableServer(f"start or remove {silent} before promoting {name}")
 
     def _poll(self) -> None:
-        server, roster = self._server, self.read()
+        server = self._server
+        roster = self.read()
         is_steady = server.health.is_member and server.health.has_caught_up
         self._own_id = self.id_of(server.server_id) if is_steady else 0
         if not roster.records:

@@ -44,7 +44,9 @@ class SharedEntries:
         self, command: EtcdCommand, on_follower: OnFollower
     ) -> Pending[Written] | None:
         """Queue a command; return ``None`` if it cannot share an entry now."""
-        batcher, tuning, forwards = self._batcher, self._tuning, on_follower is _FORWARD
+        batcher = self._batcher
+        tuning = self._tuning
+        forwards = on_follower is _FORWARD
         batch, self._latest = self._latest, None
         parts = [command.put] if command.put else batched_parts(command)
         if parts is None or not tuning.etcd_batches:
@@ -101,7 +103,8 @@ class _SharedWrites(WriteBatch):
         if len(results) != len(writes):
             return self._failed(writes, Failure(undecodable_result()))
         # The entry has the index of its last write.
-        first, skipped = applied.index - len(writes) + 1, []
+        first = applied.index - len(writes) + 1
+        skipped = []
         for index, (write, result) in enumerate(
             zip(writes, results, strict=True), first
         ):

@@ -215,7 +215,8 @@ class Attempts:
 
     def _drop_old(self) -> None:
         """Forget the entries that are no longer recent, or of an earlier term."""
-        applied, consensus = self._server.last_applied, self._server.consensus
+        applied = self._server.last_applied
+        consensus = self._server.consensus
         if consensus.current_term != self._term:
             # A command with an index to check waits until earlier terms are applied.
             self._term = consensus.current_term

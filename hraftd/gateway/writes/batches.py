@@ -132,7 +132,8 @@ class WriteBatch:
             return Set(tuple([pair for each in sets for pair in each.pairs]))
         command: Write | EtcdCommand | Idempotent | Batch
         if len(writes) == 1:
-            command, idempotency_key = writes[0].write, writes[0].idempotency_key
+            command = writes[0].write
+            idempotency_key = writes[0].idempotency_key
             if idempotency_key is not None:
                 command = Idempotent(idempotency_key, cast("Write", command))
         else:
@@ -173,21 +174,24 @@ class WriteBatch:
         :return: the writes that the state machine skipped, which must be resubmitted
             individually.
         """
-        index, results = applied.index, applied.result
+        index = applied.index
+        results = applied.result
         if self.is_plain or len(writes) == 1:
             results = [results] * len(writes)
         if not isinstance(results, list) or len(results) != len(writes):
             return self._failed(writes, Failure(undecodable_result()))
         skipped = []
-        latest, outcome = None, Written(index, None)
+        latest = None
+        outcome = Written(index, None)
         for write, result in zip(writes, results, strict=True):
             # Most results equal the previous one and need not be decoded again.
             if result != latest:
                 try:
-                    latest, outcome = result, outcome_of(index, result)
+                    outcome = outcome_of(index, result)
                 except Refusal as refusal:
                     write.resolve(Failure(refusal))
                     continue
+                latest = result
             if isinstance(outcome.result, Skipped):
                 skipped.append(write)
             else:

@@ -32,7 +32,8 @@ def outcome_of(index: int, plain: object) -> Written:
         raise undecodable_result() from None
     if isinstance(result, RecordedResult):
         # For a retry, report the index of the original entry.
-        index, result = result.index, result.result
+        index = result.index
+        result = result.result
     if isinstance(result, IdempotencyKeyReused):
         # A 409 would mean that the first request is not done yet
         # (draft-ietf-httpapi-idempotency-key-header, 2.7).

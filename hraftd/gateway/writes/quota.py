@@ -46,9 +46,11 @@ _MARGIN_SHARES = {Purpose.LOCK: 1, Purpose.OVERWRITE: 1 / 2, Purpose.INSERT: 0}
 #: The fraction of a full disk's remaining space that writes of each purpose may use.
 _DISK_SHARES = {Purpose.LOCK: 1 / 2, Purpose.OVERWRITE: 1 / 8, Purpose.INSERT: 0}
 
-#: The same for the calls of a replicated class, and for those of each command. Nobody
-#: knows which command frees room, so the one that filled the disk must leave some.
-_CALLS_SHARE, _COMMAND_SHARE = 1 / 4, 1 / 16
+#: The same for the calls of a replicated class.
+_CALLS_SHARE = 1 / 4
+#: The same for the calls of each command. Nobody knows which command frees room, so the
+#: one that filled the disk must leave some.
+_COMMAND_SHARE = 1 / 16
 
 
 @define(eq=False)
@@ -116,7 +118,8 @@ class Quota:
         exempt = self.exempt_bytes()
         used = self._store.data_bytes - exempt + self._measure_in_flight()
         if self._epoch != self._store.history.epoch:
-            self._epoch, self._low_water = self._store.history.epoch, inf
+            self._epoch = self._store.history.epoch
+            self._low_water = inf
         self._low_water = min(self._low_water, used) if used > limit else inf
         size = MAX_EXPANSION * len(command)
         if used + size > limit:
@@ -140,7 +143,8 @@ class Quota:
 
     def _ceiling(self, limit: float, purpose: Purpose) -> float:
         """Return the size that the data may reach through a write of some purpose."""
-        share, margin = _MARGIN_SHARES[purpose], limit * MARGIN
+        share = _MARGIN_SHARES[purpose]
+        margin = limit * MARGIN
         if share and limit + margin < self._low_water < inf:
             least = self._store.tuning.least_margin_bytes
             return self._low_water + share * min(margin, least)
@@ -153,11 +157,14 @@ class Quota:
 
     def _measure_in_flight(self) -> int:
         """Return how much the entries that are not applied yet will add."""
-        core, applied = self._server.consensus, self._server.last_applied
+        core = self._server.consensus
+        applied = self._server.last_applied
         self._forecast.forget_applied(applied)
         stored = self._store.data_bytes
         if core.current_term != self._term:
-            self._term, self._low_water, self._credit = core.current_term, inf, 0
+            self._term = core.current_term
+            self._low_water = inf
+            self._credit = 0
             self._forecast = Forecast(self._store)
         elif stored + self._forecast.size < self._projected_bytes:
             # An entry that was measured as an overwrite may have lost its key since.
@@ -189,13 +196,16 @@ class Quota:
             purpose = min(purpose, Purpose.LOCK if size else Purpose.OVERWRITE)
         snapshot_index = self._server.consensus.log.snapshot_index
         if snapshot_index != self._snapshot_index:
-            self._snapshot_index, self._logged_bytes = snapshot_index, 0
+            self._snapshot_index = snapshot_index
+            self._logged_bytes = 0
             self._logged_by_command.clear()
         room = self._logged_bytes + self._free_disk_bytes
-        share, names = _DISK_SHARES[purpose], set[str]()
+        share = _DISK_SHARES[purpose]
+        names = set[str]()
         if kind_of(command) is JournalEntry:
             # An entry without calls, such as a request for a checkpoint, has no name.
-            share, names = _CALLS_SHARE, self.commands_in(command) or {""}
+            share = _CALLS_SHARE
+            names = self.commands_in(command) or {""}
         by_command = max(
             (self._logged_by_command[name] for name in names), default=-inf
         )

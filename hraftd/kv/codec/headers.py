@@ -79,9 +79,11 @@ def read_envelope(command: bytes) -> tuple[int | None, str | None, int]:
 
 def find_letter(command: bytes) -> tuple[bytes, int]:
     """Return the first letter after any envelopes, and its offset; never raises."""
-    letter, position = command[:1], 0
+    letter = command[:1]
+    position = 0
     if letter == STAMP:
-        letter, position = command[STAMP_BYTES : STAMP_BYTES + 1], STAMP_BYTES
+        letter = command[STAMP_BYTES : STAMP_BYTES + 1]
+        position = STAMP_BYTES
     if letter != IDEMPOTENT:
         return letter, position
     idempotency_key = position + 1 + COUNT.size
@@ -135,7 +137,8 @@ def may_have_parts(command: bytes, count: int) -> bool:
 def count_pairs(command: bytes) -> int:
     """Return how many keys a :class:`Set` has without decoding it; 0 for any other."""
     if command[:1] == SET_IN_LINES:
-        start, length = 1 + TWO.size, int.from_bytes(command[1 : 1 + COUNT.size], "big")
+        start = 1 + TWO.size
+        length = int.from_bytes(command[1 : 1 + COUNT.size], "big")
         return command.count(b"\n", start, start + length) + 1
     letter, position = find_letter(command)
     if letter not in (SET, SET_EXPIRING):

@@ -35,10 +35,8 @@ LAST_UNPREFIXED_VERSION = 4
 
 _ENCODER = msgspec.msgpack.Encoder()
 _decode_write = msgspec.msgpack.Decoder(Write).decode
-_ETCD, _decode_etcd = (
-    letter_of(EtcdCommand),
-    msgspec.msgpack.Decoder(EtcdCommand).decode,
-)
+_ETCD = letter_of(EtcdCommand)
+_decode_etcd = msgspec.msgpack.Decoder(EtcdCommand).decode
 
 #: What error messages call a command.
 _NAMES: dict[type, str] = {Batch: "batch", EtcdCommand: "etcd command"}

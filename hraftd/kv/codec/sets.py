@@ -64,7 +64,8 @@ def _encode_pairs(pairs: Sequence[tuple[str, str]]) -> bytes:
     parts: list[bytes] = []
     pack = TWO.pack
     for name, text in pairs:
-        key, value = name.encode(), text.encode()
+        key = name.encode()
+        value = text.encode()
         parts += (pack(len(key), len(value)), key, value)
     return b"".join(parts)
 
@@ -241,7 +242,8 @@ def _iterate_lines(data: bytes, before_value: bytes, step: int) -> Iterator[Colu
         if not count:
             break
         yield keys[:count], values[:count]
-        keys, values = keys[count:], values[count:]
+        keys = keys[count:]
+        values = values[count:]
     if keys or values:
         raise CodecError("the command has different numbers of keys and values")
 

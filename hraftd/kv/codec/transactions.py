@@ -107,8 +107,10 @@ _LETTERS = {kind: letter_of(kind) for kind in _ENCODERS}
 
 # Decoding.
 
-_DELETE, _GET = letter_of(Delete), letter_of(Get)
-_SET_KEEPING_TTL, _CHANGE_TTL = letter_of(SetKeepingTTL), letter_of(Expire)
+_DELETE = letter_of(Delete)
+_GET = letter_of(Get)
+_SET_KEEPING_TTL = letter_of(SetKeepingTTL)
+_CHANGE_TTL = letter_of(Expire)
 
 _CONDITIONS: dict[bytes, Callable[..., Condition]] = {
     letter_of(kind): kind

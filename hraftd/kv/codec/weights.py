@@ -45,8 +45,10 @@ _LEASES_PER_UNIT = 32
 _LIGHT_BYTES = 128
 
 _SETS = SET, SET_EXPIRING, SET_IN_LINES
-_BATCH, _ETCD = letter_of(Batch), letter_of(EtcdCommand)
-_ETCD_BATCH, _RENEWAL = letter_of(EtcdBatch), letter_of(RenewLeases)
+_BATCH = letter_of(Batch)
+_ETCD = letter_of(EtcdCommand)
+_ETCD_BATCH = letter_of(EtcdBatch)
+_RENEWAL = letter_of(RenewLeases)
 
 
 class _Parts(msgspec.Struct, array_like=True):

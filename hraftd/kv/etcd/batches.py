@@ -82,11 +82,14 @@ def bytes_read(
         return 0
     if (parts := batched_parts(command)) is None:
         return None
-    size, key, record = 0, None, b""
+    size = 0
+    key = None
+    record = b""
     for part in parts:
         # Usually all parts name the same key.
         if part.key != key:
-            key, record = part.key, record_of(name_of(part.key)) or b""
+            key = part.key
+            record = record_of(name_of(part.key)) or b""
         size += len(record)
     return size
 

@@ -67,7 +67,8 @@ class Deletions:
             # Up to the first key that does not fit.
             count = min(bisect_right(totals, self._max_bytes, 1), len(names))
             self._insert([(name, index) for name in sorted(names[:count])])
-            self._bytes, names = totals[count], names[count:]
+            self._bytes = totals[count]
+            names = names[count:]
             while self._bytes > self._max_bytes:
                 self._summarise_oldest()
 
@@ -111,7 +112,10 @@ class Deletions:
 
     def forget(self) -> None:
         """Drop everything, because the state was replaced."""
-        self.start, self._recent, self._older, self._bytes = None, [], {}, 0
+        self.start = None
+        self._recent = []
+        self._older = {}
+        self._bytes = 0
 
     def encode(self) -> bytes:
         """Encode the record for a snapshot. :attr:`start` must be known."""

@@ -30,11 +30,13 @@ def _uses_etcd(state: StoreState) -> bool:
 
 def items_of(state: StoreState) -> list[tuple[str, bytes]]:
     """Return the items for a snapshot; none if the cluster has not needed any."""
-    history, parts = state.history, []
+    history = state.history
+    parts = []
     uses_etcd = _uses_etcd(state)
     if history.deletions.start is not None and uses_etcd:
         parts.append(history.deletions.encode())
-    last, announced = history.revisions.last, history.revisions.announced
+    last = history.revisions.last
+    announced = history.revisions.announced
     if last > revisions.FIRST or (last and (uses_etcd or announced)):
         parts.append(history.revisions.encode())
     if state.history_start:

@@ -48,13 +48,17 @@ class MissedChanges:
         self, store: KeyValueStore, span: Span, after: int, until: int
     ) -> None:
         """Prepare to find the changes after one revision, and up to the current one."""
-        self._store, self._span, self._after, self._until = store, span, after, until
+        self._store = store
+        self._span = span
+        self._after = after
+        self._until = until
         self._epoch = store.history.epoch
         #: The latest change up to ``after``. Nothing happened between the two.
         self._previous = 0
-        #: The latest change whose predecessor is unknown, and the revision after which
-        #: all deletions are known.
-        self._forgotten, self._deletions_after = 0, inf
+        #: The latest change whose predecessor is unknown.
+        self._forgotten = 0
+        #: The revision after which all deletions are known.
+        self._deletions_after = inf
         #: By revision, the changed keys. Each has its record if that ends its chain,
         #: or else the revision of its next change, under which the undo log has it.
         self._changes: dict[int, dict[str, bytes | int | None]] = {}
@@ -131,13 +135,15 @@ class MissedChanges:
         undo = self._store.undo
         link: bytes | int | None
         for name, last, record in _chain_ends(self._store, self._span):
-            revision, link = last, record
+            revision = last
+            link = record
             while revision > self._after and revision >= self._forgotten:
                 self._changes.setdefault(revision, {})[name] = link
                 try:
                     earlier = undo.record_before(revision, name)
                 except Forgotten:
-                    self._forgotten, earlier = revision, None
+                    self._forgotten = revision
+                    earlier = None
                 if earlier is None:
                     break
                 revision, link = index_in(earlier), revision

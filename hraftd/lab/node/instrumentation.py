@@ -212,7 +212,8 @@ class Instrumentation:
         """Report the server's role, log and timers."""
         # Becoming a voter does not trigger a change notification.
         self._report_role()
-        status, core = self._server.status(), self._consensus
+        status = self._server.status()
+        core = self._consensus
         ticks_left = core.ticks_to_election
         tick_ms = 1000 * TICK * self.wires.slowdown
         self._state_reported_at = self._clock.seconds()
@@ -246,7 +247,9 @@ class _Links(PeerLinks):
         return self._wires.appears_connected(server_id) and super().is_linked(server_id)
 
     def call(self, call: Call) -> Deferred[Response]:
-        request, own_id, other = call.request, self._server_id, call.to
+        request = call.request
+        own_id = self._server_id
+        other = call.to
         is_lost = self._wires[other] is WireState.CUT or not self.is_linked(other)
         kind = "lost" if is_lost else "sent"
         self._lab.report_appended(getattr(request, "entries", ()))
@@ -372,7 +375,8 @@ class _Server(RaftServer):
             self._lab.report_state()
 
     def handle(self, request: Request) -> Deferred[Response]:
-        lab, own_id = self._lab, self.server_id
+        lab = self._lab
+        own_id = self.server_id
         sender = (
             request.candidate_id
             if isinstance(request, RequestVote)

@@ -30,7 +30,10 @@ if TYPE_CHECKING:
 
 _log = Logger()
 
-_MEMBER, _IMPORTED = "member", "imported"
+#: The folder in which etcd keeps its files.
+_MEMBER = "member"
+#: The folder to which they are moved after an import.
+_IMPORTED = "imported"
 
 _USED = (
     "{dir} is a data directory that etcd has used, or whose restore is incomplete. Run "
@@ -108,7 +111,8 @@ def _import(data_dir: Path, settings: Settings, system: System) -> None:
     from hraftd.etcd_api.snapshots.restoring import Unsuitable
     from hraftd.node.etcd.etcd_import import EtcdImport, members_in
 
-    member, imported = data_dir / _MEMBER, data_dir / _IMPORTED
+    member = data_dir / _MEMBER
+    imported = data_dir / _IMPORTED
     members = members_in(member)
     if members is None and has_database(data_dir) and not exists(imported):
         # Up to 0.7.0, a node could create its database beside etcd's.

@@ -39,7 +39,8 @@ class RestoreAdvice:
         :param answers: the statuses of the members that are in this node's cluster.
         :param all_logs: the logs at all members' addresses, whatever their cluster.
         """
-        self._server, self._me = server, server.server_id
+        self._server = server
+        self._me = server.server_id
         self._logs = {name: it.log for name, it in answers.items()}
         self._logs[self._me] = server.lineage.summary()
         self._comparison = Comparison({**all_logs, **self._logs})
@@ -57,7 +58,9 @@ class RestoreAdvice:
 
     def about_fork(self) -> str | None:
         """Return the advice if the nodes have different histories."""
-        logs, source, me = self._logs, self._source, self._me
+        logs = self._logs
+        source = self._source
+        me = self._me
         if self._server.voter_floors.is_lone_copy:
             return describe_lone_copy(me)
         others = {
@@ -94,14 +97,18 @@ class RestoreAdvice:
 
     def about_old_directories(self) -> str | None:
         """Return the advice if voters lack entries that they have acknowledged."""
-        server, logs, me = self._server, self._logs, self._me
+        server = self._server
+        logs = self._logs
+        me = self._me
         old = {name for name, log in logs.items() if log.is_old}
         old.update(server.voter_floors.old_directories)
         old &= server.configuration.voter_ids
         if me in old:
-            name, where = me, f"the node that calls itself {me}"
+            name = me
+            where = f"the node that calls itself {me}"
         elif old and not self._with_leader:
-            name, where = min(old), f"the node at the address of {min(old)}"
+            name = min(old)
+            where = f"the node at the address of {min(old)}"
         else:
             return None
         advice = (
@@ -138,7 +145,8 @@ class RestoreAdvice:
 
     def _steps(self) -> str:
         """Name the node to continue from, and say how to recover from it."""
-        source, first = self._source, ""
+        source = self._source
+        first = ""
         if self._silent:
             first = (
                 f"First start {', '.join(self._silent)} if you can, and check the "

@@ -228,7 +228,8 @@ class Survey:
         """Query all targets at once; return the statuses, and why any are missing."""
         queries = [Deferred.fromCoroutine(self.status_of(one)) for one in targets]
         answers: list[Any] = await DeferredList(queries, consumeErrors=True)
-        statuses, failures = {}, {}
+        statuses = {}
+        failures = {}
         for target, (succeeded, status) in zip(targets, answers, strict=True):
             if succeeded:
                 statuses[target] = status
@@ -296,7 +297,8 @@ async def resolve_targets(reactor: Any, targets: Sequence[str]) -> tuple[str, ..
 
 async def may_be_same(reactor: Any, one: str, other: str) -> bool:
     """Return whether two addresses have their port and an IP address in common."""
-    first, second = parse_address(one), parse_address(other)
+    first = parse_address(one)
+    second = parse_address(other)
     if first.port != second.port:
         return False
     hosts = set(await resolve(reactor, first.host, first.port))

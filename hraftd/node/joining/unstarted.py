@@ -82,7 +82,8 @@ class UnstartedPlace:
         :return: whether to call again, because the place is free or the node is waiting
             for its first entry. Otherwise the node should ask to join.
         """
-        server, me = self._server, self._server.server_id
+        server = self._server
+        me = self._server.server_id
         if not self._addresses or server.health.is_member:
             return False
         if self._taken_at and self._clock.seconds() < self._taken_at + GRACE_SECONDS:
@@ -124,7 +125,8 @@ class UnstartedPlace:
         failures: Mapping[str, NotJoined],
     ) -> bool:
         """Whether there is no reason to wait for the members that have not answered."""
-        me, now = self._server.server_id, self._clock.seconds()
+        me = self._server.server_id
+        now = self._clock.seconds()
         members = {name: it for view in views for name, it in view.members.items()}
         addresses = {it.raft for name, it in members.items() if it.raft and name != me}
         if not addresses <= self._addresses:

@@ -73,7 +73,8 @@ def disk_space_monitor(
     def checked(free_bytes: int | None) -> None:
         nonlocal was_full, problem
         server.health.record_disk_space(free_bytes)
-        room, advice = storage.room, _advice(storage.room.data)
+        room = storage.room
+        advice = _advice(storage.room.data)
         server.health.record_disk_room(
             room.snapshot, room.log, advice, kept=room.kept, can_shrink=room.data > 0
         )

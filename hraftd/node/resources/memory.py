@@ -65,9 +65,11 @@ def _sources(root: Path) -> Iterator[tuple[PurePosixPath, bytes, int]]:
     for line in lines:
         _, controllers, path = line.split(":", 2)
         if not controllers:
-            mount, files = PurePosixPath("sys/fs/cgroup"), _CGROUP_V2
+            mount = PurePosixPath("sys/fs/cgroup")
+            files = _CGROUP_V2
         elif "memory" in controllers.split(","):
-            mount, files = PurePosixPath("sys/fs/cgroup/memory"), _CGROUP_V1
+            mount = PurePosixPath("sys/fs/cgroup/memory")
+            files = _CGROUP_V1
         else:
             continue
         group = PurePosixPath(path.lstrip("/"))

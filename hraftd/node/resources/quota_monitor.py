@@ -87,9 +87,12 @@ class QuotaMonitor(Periodic):
         ask_members: Callable[[], Awaitable[list[NodeStatus]]],
     ) -> None:
         super().__init__(clock, _POLL_SECONDS, self._poll)
-        self._server, self._store, self._is_full = server, store, is_full
+        self._server = server
+        self._store = store
+        self._is_full = is_full
         self._quota = settings.quota or default_quota(memory.size)
-        self._memory, self._is_default = memory, settings.quota is None
+        self._memory = memory
+        self._is_default = settings.quota is None
         self._spelling = settings.spelling
         self._safe_bytes = default_quota(memory.size)
         self._exceeds_memory = self._safe_bytes < self._quota < inf
@@ -150,7 +153,8 @@ class QuotaMonitor(Periodic):
 
     def warnings(self) -> list[str]:
         """Return the warnings for the log and the status."""
-        found, size = self._quota_warnings(), self._store.total_bytes
+        found = self._quota_warnings()
+        size = self._store.total_bytes
         if self._exceeds_memory and size > self._safe_bytes:
             found.append(
                 f"the data takes {format_size(size)}, but this node's memory is enough "
@@ -160,7 +164,8 @@ class QuotaMonitor(Periodic):
         return found
 
     def _quota_warnings(self) -> list[str]:
-        size, limit = self._store.total_bytes, self.limit()
+        size = self._store.total_bytes
+        limit = self.limit()
         if size < self._quota * _WARN_AT:
             return []
         usage = f"the data takes {format_size(size)} of {format_size(self._quota)}"
@@ -212,7 +217,9 @@ class QuotaMonitor(Periodic):
         if is_undecided and self._must_ask and self._asking.called:
             self._asking = Deferred.fromCoroutine(self._adopt_quota())
             self._asking.addErrback(lambda failure: failure.trap(CancelledError))
-        warnings, now, is_full = self.warnings(), self._clock.seconds(), self._is_full()
+        warnings = self.warnings()
+        now = self._clock.seconds()
+        is_full = self._is_full()
         if warnings and now >= self._next_warning[is_full]:
             self._next_warning[is_full] = now + _REPEAT_SECONDS
             self._has_warned = True

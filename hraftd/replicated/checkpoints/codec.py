@@ -82,7 +82,10 @@ _OTHER_TYPE = "it was stored as another type"
 #: The step of a path that leads to the most recently added item of a container.
 LAST_ITEM = ""
 
-_MORE, _END = b"+", b"."
+#: The first byte of a chunk if its block continues in the next one.
+_MORE = b"+"
+#: The first byte of a block's last chunk.
+_END = b"."
 _RECORDS = types.DataclassType, types.StructType
 
 
@@ -176,7 +179,8 @@ class _Shape:
             while some := dict(islice(pairs, most)):
                 yield self._part(path, some)
             return
-        some, total = {}, 0
+        some = {}
+        total = 0
         for key, item in pairs:
             weight = item_shape.weight(item, most)
             is_large = weight > most
@@ -184,7 +188,8 @@ class _Shape:
             total += 1 + weight
             if total >= most:
                 yield self._part(path, some)
-                some, total = {}, 0
+                some = {}
+                total = 0
             if is_large:
                 yield from item_shape.contents(item, (*path, LAST_ITEM), most)
         if some:
@@ -198,11 +203,14 @@ def _shape_of(info: types.Type, parents: tuple[type, ...] = ()) -> _Shape | None
     """Return the shape of a list, a dict or a class with fields, or else ``None``."""
     cls: Any
     if isinstance(info, types.ListType):
-        cls, steps = list, {LAST_ITEM: info.item_type}
+        cls = list
+        steps = {LAST_ITEM: info.item_type}
     elif isinstance(info, types.DictType):
-        cls, steps = dict, {LAST_ITEM: info.value_type}
+        cls = dict
+        steps = {LAST_ITEM: info.value_type}
     elif isinstance(info, _RECORDS) and info.cls not in parents:
-        cls, parents = get_origin(info.cls) or info.cls, (*parents, info.cls)
+        cls = get_origin(info.cls) or info.cls
+        parents = (*parents, info.cls)
         steps = {field.name: field.type for field in info.fields}
     else:
         return None
@@ -414,7 +422,8 @@ class CheckpointCodec(Generic[_State]):
 
         The result is ``None`` if only another version of the class has this container.
         """
-        shape, target = self._shape, state
+        shape = self._shape
+        target = state
         for step in path:
             if step not in shape.steps:
                 if shape.is_container or step == LAST_ITEM:

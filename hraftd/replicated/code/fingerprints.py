@@ -44,7 +44,8 @@ def fingerprint(values: Mapping[str, object], classes: Sequence[type]) -> str:
 @lru_cache(1024)
 def is_changed(earlier: str, now: str, ignored: frozenset[str] = frozenset()) -> bool:
     """Return whether an edit changed a part, or deleted a name that the code uses."""
-    before, after = _checksums_in(earlier), _checksums_in(now)
+    before = _checksums_in(earlier)
+    after = _checksums_in(now)
     keys = {*map(_checksum, ignored)}
     before = {part: before[part] for part in before if part[0] not in keys}
     if any(before[part] != after[part] for part in before.keys() & after.keys()):
@@ -55,7 +56,8 @@ def is_changed(earlier: str, now: str, ignored: frozenset[str] = frozenset()) ->
 
 def is_different(first: str, second: str) -> bool:
     """Return whether a part was changed, added or removed between two fingerprints."""
-    ours, theirs = _keys_in(first), _keys_in(second)
+    ours = _keys_in(first)
+    theirs = _keys_in(second)
     return bool(ours and theirs) and (ours != theirs or is_changed(first, second))
 
 

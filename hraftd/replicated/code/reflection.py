@@ -29,7 +29,8 @@ _GLOBAL_READS = "LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"
 
 def globals_read(code: CodeType) -> set[str]:
     """Return the global names that some code reads, and never assigns."""
-    read, assigned = set(), set()
+    read = set()
+    assigned = set()
     for each in code_within(code):
         for instruction in dis.get_instructions(each):
             if instruction.opname in _GLOBAL_READS:
@@ -76,14 +77,16 @@ def binding_of(callee: Any, count: int, keywords: list[str]) -> list[object]:
     """
     if isinstance(callee, type):
         order = getattr(callee, "__match_args__", ())
-        names, defaults = fields_of(callee), field_defaults(callee)
+        names = fields_of(callee)
+        defaults = field_defaults(callee)
     else:
         code = callee.__code__
         order = code.co_varnames[: code.co_argcount]
         names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
         defaults = parameter_defaults(callee)
     given = {*order[:count], *keywords}
-    missing, unknown = {*names} - given - {*defaults}, given - {*names}
+    missing = {*names} - given - {*defaults}
+    unknown = given - {*names}
     bases = (dict, tuple) if isinstance(callee, type) else ()
     made = [base.__name__ for base in bases if issubclass(callee, base)]
     return [order[:count], sorted(missing), sorted(unknown), made]

@@ -83,9 +83,11 @@ def _compile(text: str, flags: int) -> tuple[set[CodeType], list[Definition]]:
 def _starts_like(node: Definition, code: CodeType) -> bool:
     """Return whether a definition has the name and the first line of some code."""
     if isinstance(node, ast.Lambda):
-        name, line = "<lambda>", node.lineno
+        name = "<lambda>"
+        line = node.lineno
     else:
-        name, line = node.name, min(x.lineno for x in (node, *node.decorator_list))
+        name = node.name
+        line = min(x.lineno for x in (node, *node.decorator_list))
     return (name, line) == (code.co_name, code.co_firstlineno)
 
 

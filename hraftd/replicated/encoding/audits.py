@@ -68,10 +68,8 @@ class Audit:
             )
         for name, default in defaults_of(cls).items():
             field = field_path(path, name)
-            values, blanks = (
-                map(attrgetter(name), records),
-                repeat(default, len(records)),
-            )
+            values = map(attrgetter(name), records)
+            blanks = repeat(default, len(records))
             if field not in self.in_use and first_change(values, blanks, field):
                 self.in_use[field] = cls, name
 

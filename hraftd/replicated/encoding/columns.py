@@ -90,7 +90,8 @@ class Walk:
             column = _column(path, some)
             yield column
             for cls, group in column.groups.items():
-                place, enclosing = path, parents
+                place = path
+                enclosing = parents
                 if is_record(cls):
                     enclosing = {cls: self._numbered(path, cls)} | parents
                     place = enclosing[cls]
@@ -186,7 +187,8 @@ def enum_family(cls: type[Enum]) -> str:
 
 def first_change(values: Iterable[Any], copies: Iterable[Any], path: str) -> str | None:
     """Describe the first difference between some values and their decoded copies."""
-    before, after = Walk().columns(values, path), Walk().columns(copies, path)
+    before = Walk().columns(values, path)
+    after = Walk().columns(copies, path)
     for ours, theirs in zip(before, after, strict=True):
         if change := _change(ours, theirs):
             return f"in {ours.path}, {change}" if ours.path != path else change
@@ -201,7 +203,8 @@ def _change(ours: Column, theirs: Column) -> str | None:
         copies = theirs.groups[cls]
         if cls is dict and not _finds_keys(values, copies):
             return LOST_KEYS
-        (_, shown), (_, other) = visible(cls, values), visible(cls, copies)
+        _, shown = visible(cls, values)
+        _, other = visible(cls, copies)
         if shown != other and not all(map(_is_equal, shown, other)):
             advice = "; use a ZoneInfo or a fixed offset" if cls in MOMENTS else ""
             return f"a value of type {cls.__name__} would be changed{advice}"

@@ -33,7 +33,8 @@ _ENVELOPE = Decoder(tuple[list[str], Raw])
 _DATETIME, _TIME, _KEY, _RAW, _EXT = range(5)
 
 # The arguments of the constructors, followed by the number of the zone, and the fold.
-_DATETIME_FIELDS, _TIME_FIELDS = Struct(">H5BIIB"), Struct(">3BIIB")
+_DATETIME_FIELDS = Struct(">H5BIIB")
+_TIME_FIELDS = Struct(">3BIIB")
 
 
 def is_zoned(data: bytes) -> bool:
@@ -75,7 +76,8 @@ class _Extension:
     __slots__ = "code", "data"
 
     def __init__(self, code: int, data: bytes) -> None:
-        self.code, self.data = code, data
+        self.code = code
+        self.data = data
 
 
 def _encode_other(value: object) -> object:

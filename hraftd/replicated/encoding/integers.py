@@ -23,7 +23,8 @@ from hraftd.replicated.encoding.values import ATOMS, assign, field_names
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-_ARRAY, _FIELDS = Decoder(list[Raw]), Decoder(dict[str, Raw])
+_ARRAY = Decoder(list[Raw])
+_FIELDS = Decoder(dict[str, Raw])
 
 # The first bytes of MessagePack's extension types.
 _EXTENSIONS = frozenset({*range(0xC7, 0xCA), *range(0xD4, 0xD9)})
@@ -93,7 +94,8 @@ def _fields(cls: Any, data: bytes | Raw) -> list[tuple[str, Raw]]:
         data = decode(data).data
     names = keys = field_names(cls)
     if issubclass(cls, msgspec.Struct):
-        config, keys = cls.__struct_config__, cls.__struct_encode_fields__
+        config = cls.__struct_config__
+        keys = cls.__struct_encode_fields__
         if config.array_like:
             first = 0 if config.tag is None else 1
             return [*zip(names, _ARRAY.decode(data)[first:], strict=False)]

@@ -10,8 +10,12 @@ from msgspec.msgpack import Decoder
 _ARRAY = Decoder(list[Raw])
 
 # The first bytes of MessagePack values.
-_FIXMAP, _FIXARRAY = range(0x80, 0x90), range(0x90, 0xA0)
-_ARRAY_16, _ARRAY_32, _MAP_16, _MAP_32 = 0xDC, 0xDD, 0xDE, 0xDF
+_FIXMAP = range(0x80, 0x90)
+_FIXARRAY = range(0x90, 0xA0)
+_ARRAY_16 = 0xDC
+_ARRAY_32 = 0xDD
+_MAP_16 = 0xDE
+_MAP_32 = 0xDF
 
 _HEADER_SIZES = {_ARRAY_16: 3, _ARRAY_32: 5, _MAP_16: 3, _MAP_32: 5}
 

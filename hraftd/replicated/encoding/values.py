@@ -167,7 +167,8 @@ def converted_defaults(cls: Any) -> dict[str, tuple[Any, Callable[[Any], Any]]]:
     """
     found = {}
     for field in getattr(cls, "__attrs_attrs__", ()):
-        default, convert = field.default, field.converter
+        default = field.default
+        convert = field.converter
         if hasattr(convert, "takes_field"):
             # This is an ``attrs.Converter``.
             if convert.takes_self or convert.takes_field:
@@ -202,7 +203,8 @@ def check_types(original: Any, decoded: object, depth: int = 0) -> bool:
 
     :return: whether plain MessagePack keeps the zone and fold of all its datetimes.
     """
-    before, after = type(original), type(decoded)
+    before = type(original)
+    after = type(decoded)
     if before is not after and (_plain_type(before), after) not in _HARMLESS_CHANGES:
         family = dict if isinstance(decoded, dict) else (list, tuple)
         is_container = isinstance(original, family) and isinstance(decoded, family)

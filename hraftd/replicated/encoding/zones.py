@@ -27,7 +27,8 @@ Moment: TypeAlias = datetime | time
 
 MOMENTS = frozenset({datetime, time})
 
-_MICROSECOND, _MINUTE = timedelta(microseconds=1), timedelta(minutes=1)
+_MICROSECOND = timedelta(microseconds=1)
+_MINUTE = timedelta(minutes=1)
 _UTC_LABEL = "+0"
 
 
@@ -61,7 +62,8 @@ def label_of(moment: Moment) -> str:
         return str(zone)
     if (offset := moment.utcoffset()) is None:
         return ""
-    label, name = f"{offset // _MICROSECOND:+}", None
+    label = f"{offset // _MICROSECOND:+}"
+    name = None
     with suppress(NotImplementedError):
         name = moment.tzname()
     if type(zone) is timezone:

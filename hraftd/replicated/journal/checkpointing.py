@@ -164,7 +164,8 @@ class Checkpointer(Generic[_State]):
     def _encode(
         self, contents: Contents[_State], position: int
     ) -> Generator[None, None, Checkpoint]:
-        codec, audit = self._application.checkpoints, Audit()
+        codec = self._application.checkpoints
+        audit = Audit()
         segments = []
         for segment in contents.remote_calls.encode():
             segments.append(segment)
@@ -192,7 +193,8 @@ class Checkpointer(Generic[_State]):
         self, state: _State
     ) -> Generator[None, None, tuple[list[bytes], dict[int, list[Recipe]], bool]]:
         """Return the chunks, the recipes by block, and whether any part is zoned."""
-        codec, tuning = self._application.checkpoints, self._store.tuning
+        codec = self._application.checkpoints
+        tuning = self._store.tuning
         parts = []
         for part in codec.split(state, tuning.part_items):
             parts.append(part)
@@ -221,7 +223,8 @@ class Checkpointer(Generic[_State]):
 
         If another member could not load it, set :attr:`error` instead.
         """
-        journal, header = self._store.journal, checkpoint.header
+        journal = self._store.journal
+        header = checkpoint.header
         self.error = self._versions.checkpoint_obstacle(header)
         if has_zones(checkpoint.chunks) and (
             lacking := self._versions.lacking_zones(header.ledger, journal)
@@ -230,7 +233,8 @@ class Checkpointer(Generic[_State]):
         if self.error is None:
             journal.compact(epoch, checkpoint.report.position, checkpoint.chunks)
         if journal.checkpoint is checkpoint.chunks:
-            self._chunks, self._used = checkpoint.chunks, frozenset(header.ledger.used)
+            self._chunks = checkpoint.chunks
+            self._used = frozenset(header.ledger.used)
 
     # Loading a checkpoint.
 
@@ -247,12 +251,15 @@ class Checkpointer(Generic[_State]):
         :raises Incompatible: unless this version of the class sees what the writer saw.
         """
         contents = (yield from self._decode(chunks)) if chunks else self.empty()
-        self.bytes_since, self.error = 0, None
-        self._chunks, self._used = chunks, frozenset(contents.ledger.used)
+        self.bytes_since = 0
+        self.error = None
+        self._chunks = chunks
+        self._used = frozenset(contents.ledger.used)
         return contents
 
     def _decode(self, chunks: list[bytes]) -> Generator[None, None, Contents[_State]]:
-        codec, blocks = self._application.checkpoints, from_chunks(chunks)
+        codec = self._application.checkpoints
+        blocks = from_chunks(chunks)
         header = decode_header(next(blocks))
         self._application.check_supports(header.ledger.used)
         remote_calls = RemoteCalls(self._seconds, self._store.tuning)
@@ -285,11 +292,9 @@ class Checkpointer(Generic[_State]):
             # Releases up to 0.5.0 list their fields, but store no inventory.
             schema = self._application.manifest.state
             lost = dropped_fields(header.fields_in_use, loaded)
-            lost, altered, advice = (
-                lost or [*lost_fields(header.fields, schema)],
-                [],
-                "",
-            )
+            lost = lost or [*lost_fields(header.fields, schema)]
+            altered = []
+            advice = ""
         else:
             paths = changes(header.report, loaded)
             lost = [path for path in paths if path not in loaded.checksums]

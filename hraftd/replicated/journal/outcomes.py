@@ -27,7 +27,10 @@ if TYPE_CHECKING:
 
     from hraftd.replicated.classes import Application, Command, Outcome
 
-RESULT, EXCEPTION = b"R", b"E"
+#: The first byte of an outcome if the command returned.
+RESULT = b"R"
+#: The first byte if it raised an exception.
+EXCEPTION = b"E"
 
 #: The limit for the JSON of a result.
 MAX_RESULT_BYTES = 8 << 20
@@ -43,7 +46,8 @@ _MOMENTS = frozenset({"datetime", "time"})
 def result_type(command: Command) -> Any:
     """Return the type that a method's result has once it has been sent."""
     hint = get_type_hints(command.method, include_extras=True).get("return", Any)
-    origin, arguments = get_origin(hint) or hint, get_args(hint) or (Any, Any)
+    origin = get_origin(hint) or hint
+    arguments = get_args(hint) or (Any, Any)
     if origin is abc.ItemsView:
         return list[tuple[arguments]]  # type: ignore[valid-type]
     return list[arguments[0]] if origin in _VIEWS else hint  # type: ignore[valid-type]

@@ -38,7 +38,10 @@ if TYPE_CHECKING:
 #: Larger outcomes are discarded first, so that a few cannot displace all the others.
 _LARGE_BYTES = 64 << 10
 
-_KEY_BYTES, _DIGEST_BYTES = 16, 8
+#: The size of the hash of a call's idempotency key.
+_KEY_BYTES = 16
+#: The size of the hash of the call itself.
+_DIGEST_BYTES = 8
 TAG_BYTES = _KEY_BYTES + _DIGEST_BYTES
 
 _SEGMENT = Decoder(dict[bytes, bytes])
@@ -136,13 +139,16 @@ class RemoteCalls:
             segments.append(_Segment())
         if len(segments) > self._max_segments:
             oldest = segments.popleft()
-            self._forgotten_ran_by, self._forgotten_index = oldest.ran_by, oldest.index
+            self._forgotten_ran_by = oldest.ran_by
+            self._forgotten_index = oldest.index
             self._outcome_bytes -= oldest.outcome_bytes
             for key in oldest.records:
                 del self._by_key[key]
-        key, segment = tag[:_KEY_BYTES], segments[-1]
+        key = tag[:_KEY_BYTES]
+        segment = segments[-1]
         self._by_key[key] = segment
-        segment.ran_by, segment.index = self._seconds(), inf
+        segment.ran_by = self._seconds()
+        segment.index = inf
         segment.records[key] = tag[_KEY_BYTES:] + outcome
         self._resize(segment, len(outcome))
         if self._outcome_bytes > self._max_outcome_bytes:

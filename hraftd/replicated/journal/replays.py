@@ -66,7 +66,8 @@ class Replay:
         self.end = journal.end
         self._application = application
         self._versions = versions
-        self._start, self._entries = journal.start, journal.entries[:]
+        self._start = journal.start
+        self._entries = journal.entries[:]
         #: The last report of this member or a former one, unless it was contradicted.
         self._expected: Report | None = None
         self._reporter = versions.member
@@ -81,7 +82,8 @@ class Replay:
         entries, self._entries = self._entries, []
         own: Report | None = None
         reports: list[Report] = []
-        others, has_reported = self._versions.others, False
+        others = self._versions.others
+        has_reported = False
         while entries and (own is None or self._start + len(entries) > own.position):
             batch = decode_batch(entries.pop())
             is_restored = batch.epoch not in (None, self._epoch)
@@ -90,7 +92,8 @@ class Replay:
                 has_reported |= not is_restored
                 reports.append(batch.report)
                 if own is None and batch.member not in others:
-                    own, self._reporter = batch.report, batch.member
+                    own = batch.report
+                    self._reporter = batch.member
             yield
         if own is not None and not any(
             other.position == own.position and differences(own, other)
@@ -146,7 +149,8 @@ class Replay:
 
         :param report: the checksums of the object, if it has just been encoded.
         """
-        expected, name = self._expected, self._application.name
+        expected = self._expected
+        name = self._application.name
         if report and expected and report.position == expected.position:
             self._expected = None
             # A member that goes back to its old data is not bound by the change.

@@ -273,7 +273,8 @@ class Replica(Generic[_State]):
 
     def _confirm(self) -> None:
         """Make this member the source of its copy, if the others have confirmed it."""
-        contents, versions = self._contents, self._versions
+        contents = self._contents
+        versions = self._versions
         if contents.source != versions.member and self._comparisons.confirms(
             contents.loaded, versions.others, versions.voters()
         ):
@@ -325,6 +326,7 @@ class Replica(Generic[_State]):
     def _load(self, epoch: int, position: int, chunks: list[bytes]) -> Iterator[None]:
         """Replace this copy with a checkpoint. Readers see the old one until then."""
         self._contents = yield from self.checkpointer.load(chunks)
-        self.epoch, self.position = epoch, position
+        self.epoch = epoch
+        self.position = position
         self._replay = None
         self._comparisons.reset()

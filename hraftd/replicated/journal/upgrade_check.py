@@ -72,7 +72,8 @@ def check_upgrade(cls: type[_State], path: str | PathLike[str]) -> _State:
     :raises OSError: if the path cannot be read.
     :raises TypeError: if the class cannot be replicated.
     """
-    application, location = Application(cls), Path(path).expanduser()
+    application = Application(cls)
+    location = Path(path).expanduser()
     data = _read_directory(location) if is_dir(location) else _read_backup(location)
     journal = data.store.journal
     if journal.application is None:
@@ -104,7 +105,8 @@ def check_upgrade(cls: type[_State], path: str | PathLike[str]) -> _State:
 
 
 def _read_backup(path: Path) -> _Data:
-    store, reader = KeyValueStore(), BackupReader()
+    store = KeyValueStore()
+    reader = BackupReader()
     restoration = store.restore()
     with path.open("rb") as file:
         try:

@@ -53,7 +53,8 @@ class Versions:
     ) -> str | None:
         """Return an error message if another member must be upgraded to run a call."""
         own = self._application.manifest
-        name, given = invocation.name, invocation.arguments
+        name = invocation.name
+        given = invocation.arguments
         for member, offers in self._announced(ledger):
             if missing := needs - offers:
                 return _blame(member, f"does not have {min(missing)}")
@@ -83,7 +84,8 @@ class Versions:
 
         That is so if at least half of the voters share other code for the command.
         """
-        own, offers = self._application.manifest, ledger.offers
+        own = self._application.manifest
+        offers = ledger.offers
         others = [m for m in offers if m != self.member and own.line not in offers[m]]
         if not others:
             return {}
@@ -129,7 +131,8 @@ class Versions:
 
     def checkpoint_obstacle(self, header: CheckpointHeader) -> str | None:
         """Return a warning if another member could not load this one's checkpoint."""
-        own, stored = self._application.manifest, self._application.stored_version
+        own = self._application.manifest
+        stored = self._application.stored_version
         for member, offers in self._announced(header.ledger):
             if (theirs := manifest_in(offers)) is None:
                 continue
@@ -235,10 +238,8 @@ def _refusal(
 
     Differences in validators are ignored, because validators cannot be compared.
     """
-    fewest, most = (
-        writer.commands[name].required,
-        _used_parameters(ledger, name, writer),
-    )
+    fewest = writer.commands[name].required
+    most = _used_parameters(ledger, name, writer)
     conflicts = chain.from_iterable(
         writer.refusals(name, given, reader, ledger.used, validators=False)
         for given in (fewest, most)

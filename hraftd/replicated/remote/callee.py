@@ -59,7 +59,8 @@ class MemberCallee:
         self.name = interface.name
         self._interface = interface
         self._service = service
-        self._gateway, self._server = node.gateway, node.server
+        self._gateway = node.gateway
+        self._server = node.server
         self._rng = rng
         self._clock = clock
         self._time_slicer = TimeSlicer(clock, load_shedder=node.gateway.load_shedder)
@@ -205,7 +206,8 @@ class MemberCallee:
         return _result(outcome, None)
 
     def _run(self, method: RemoteMethod, invocation: Invocation) -> bytes:
-        command, state = method.command, self._service.current_state()
+        command = method.command
+        state = self._service.current_state()
         application = self._service.replica.application
         # Encoding the outcome runs the query's iterator, if it has returned one.
         with read_only(state):

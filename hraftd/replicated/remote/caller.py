@@ -114,9 +114,11 @@ class _BaseRemote(Generic[_State]):
         key: str | None,
         session: Session,
     ) -> Call[_Outcome]:
-        route, headers = "query", {}
+        route = "query"
+        headers = {}
         if kind is RequestKind.WRITE:
-            route, headers = "call", {"Idempotency-Key": key or session.random_hex(16)}
+            route = "call"
+            headers = {"Idempotency-Key": key or session.random_hex(16)}
         path = f"/{route}/{quote(method.command.name)}"
         parameters = {"class": self._interface.name}
         request = Request(
@@ -148,7 +150,8 @@ class _BaseRemote(Generic[_State]):
             raise InvalidResponse("the response has no result")
         try:
             content = reply.content
-            zones, is_lossy = content.get("zones"), content.get("lossy") is True
+            zones = content.get("zones")
+            is_lossy = content.get("lossy") is True
             return method.read_result(content["result"], zones, is_lossy=is_lossy), None
         except TypeError as error:
             return None, error

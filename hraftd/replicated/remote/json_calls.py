@@ -78,7 +78,8 @@ class RemoteMethod:
             changed on the way, or if no result could match the return annotation.
         :raises ValueError: if they are too large.
         """
-        command, _ = self.command, self._result_decoder
+        command = self.command
+        _ = self._result_decoder
         invocation = command.encode(args, kwargs)
         arguments = command.decode(invocation.arguments)
         pack = encode_zoned if invocation.is_zoned else self._pack
@@ -99,7 +100,8 @@ class RemoteMethod:
         return body
 
     def _write_zoned(self, invocation: Invocation, arguments: object) -> bytes:
-        in_utc, tree = invocation.in_utc, self._write_tree(arguments)
+        in_utc = invocation.in_utc
+        tree = self._write_tree(arguments)
         body: bytes = self._write(
             self.command.decode(in_utc.arguments) if in_utc else arguments
         )

@@ -48,7 +48,8 @@ class CallAttempts:
         self._advance()
 
     def _advance(self) -> None:
-        replica, applied = self._replica, self._gateway.applied_index
+        replica = self._replica
+        applied = self._gateway.applied_index
         index, target = self._next
         if replica.progress >= target:
             self._index = applied if replica.progress == replica.target else index
@@ -91,7 +92,8 @@ class CallAttempts:
         shared = self._gateway.tuning.shared
         if entries * DEFAULT_TUNING.batch_calls <= shared.remembered_calls:
             return
-        replica, journal = self._replica, self._replica.journal
+        replica = self._replica
+        journal = self._replica.journal
         if replica.epoch != journal.epoch or replica.position < journal.start:
             raise Overloaded("the leader is still loading its object; try again")
         entry = decode_command(command)

@@ -90,7 +90,8 @@ def _import_klein() -> None:
     """
     if _GLOBAL_REACTOR in sys.modules:
         return
-    namespace, stand_in = vars(twisted.internet), _LazyReactor()
+    namespace = vars(twisted.internet)
+    stand_in = _LazyReactor()
     namespace["reactor"] = stand_in
     try:
         import_module("klein")

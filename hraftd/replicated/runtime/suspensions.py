@@ -30,12 +30,15 @@ class SuspensionDetector:
         """:param seconds: a monotonic clock."""
         self._seconds = seconds
         self._polled_at = seconds()
-        #: Until the second time, a request may have been waiting since the first.
-        self._backlog_since, self._backlog_until = -inf, -inf
+        #: The time since which a request may have been waiting.
+        self._backlog_since = -inf
+        #: Until when that holds.
+        self._backlog_until = -inf
 
     def poll(self) -> None:
         """Record that the process is running."""
-        before, now = self._polled_at, self._seconds()
+        before = self._polled_at
+        now = self._seconds()
         self._polled_at = now
         if now - before >= _SUSPENSION_SECONDS:
             if before >= self._backlog_until:

@@ -70,12 +70,14 @@ class Manifest(msgspec.Struct, frozen=True, dict=True):
         :param needs: the layout that the call uses.
         :param validators: whether a difference in validators is a reason.
         """
-        ours, theirs = self.commands[name], reader.commands[name]
+        ours = self.commands[name]
+        theirs = reader.commands[name]
         for parameter in theirs.required:
             if parameter not in given:
                 yield f"requires {name}({parameter})"
         for parameter in given:
-            written, read = ours.parameters[parameter], theirs.parameters.get(parameter)
+            written = ours.parameters[parameter]
+            read = theirs.parameters.get(parameter)
             if written != read:
                 written = without_unset(written, read or {}, needs)
                 yield from value_conflicts(written, read or {}, validators=validators)
@@ -84,9 +86,11 @@ class Manifest(msgspec.Struct, frozen=True, dict=True):
         self, name: str, given: Collection[str], reader: Manifest
     ) -> Iterator[tuple[str, str]]:
         """Yield each parameter that another version would misread, and what in it."""
-        ours, theirs = self.commands[name].parameters, reader.commands[name].parameters
+        ours = self.commands[name].parameters
+        theirs = reader.commands[name].parameters
         for parameter in given:
-            written, read = ours.get(parameter, {}), theirs.get(parameter, {})
+            written = ours.get(parameter, {})
+            read = theirs.get(parameter, {})
             if written != read:
                 for moved in moved_fields(written, read):
                     yield f"{name}({parameter})", moved

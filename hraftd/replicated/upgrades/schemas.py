@@ -224,7 +224,8 @@ class TypeDescription:
             )
         is_tuple = isinstance(info, types.NamedTupleType)
         is_array = is_tuple or getattr(info, "array_like", False)
-        kind, inner = "array class" if is_array else "class", path
+        kind = "array class" if is_array else "class"
+        inner = path
         if getattr(info, "tag", None) is not None:
             kind += f" with {info.tag_field}={info.tag!r}"
             inner += f"<{info.tag!r}>"
@@ -235,7 +236,8 @@ class TypeDescription:
         option = self._put(path, plain, kind, info)
         option.is_closed = is_tuple or getattr(info, "forbid_unknown_fields", False)
         option.validators = _validators_of(cls)
-        outer, owner = self._within, dict if issubclass(cls, dict) else cls
+        outer = self._within
+        owner = dict if issubclass(cls, dict) else cls
         has_required = any(field.required for field in info.fields)
         for number, field in enumerate(info.fields):
             label = _label(field, number if is_array else None)
@@ -351,7 +353,8 @@ def value_conflicts(
     """
     for path, options in writer.items():
         for kind, written in options.items():
-            read, where = reader.get(path, {}).get(kind), path.removeprefix(".")
+            read = reader.get(path, {}).get(kind)
+            where = path.removeprefix(".")
             if read is None:
                 yield f"does not have {where}: {kind}"
                 continue
@@ -372,7 +375,8 @@ def without_unset(writer: Schema, reader: Schema, needs: Iterable[str]) -> Schem
     ignored: list[str] = []
     for path, options in writer.items():
         for kind in options.keys() & reader.get(path, {}).keys():
-            read, tag = reader[path][kind], kind.partition("=")[2]
+            read = reader[path][kind]
+            tag = kind.partition("=")[2]
             for label in {*options[kind].fields} - {*read.fields}:
                 field = f"{path}<{tag}>.{label}" if tag else f"{path}.{label}"
                 plain = _inside(_TAG_OR_PLACE.sub("", field))

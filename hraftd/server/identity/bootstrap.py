@@ -65,9 +65,10 @@ UNDECIDED = ""
 #: Seconds for which nodes that could form a cluster wait for a silent address.
 GRACE_SECONDS = 10.0
 
-#: Seconds between a recovered node's attempts to reach its ``--join`` addresses, and
-#: for which a new node listens for such an attempt before it applies the rules.
-ANNOUNCE_SECONDS, LISTEN_SECONDS = 0.5, 0.75
+#: Seconds between a recovered node's attempts to reach its ``--join`` addresses.
+ANNOUNCE_SECONDS = 0.5
+#: Seconds for which a new node listens for such an attempt before it applies the rules.
+LISTEN_SECONDS = 0.75
 
 
 def node_of(promise: str) -> str:

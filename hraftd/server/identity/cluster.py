@@ -54,7 +54,8 @@ class ClusterIdentity:
         log: Log,
         spelling: Spelling = NATIVE,
     ) -> None:
-        self._server_id, self.spelling = server_id, spelling
+        self._server_id = server_id
+        self.spelling = spelling
         parts = ClusterId.parse(cluster_id or "")
         self.pending = (
             PendingRecovery(server_id, parts, log) if parts.is_pending else None
@@ -101,7 +102,8 @@ class ClusterIdentity:
         :raises WrongCluster: if this server must not join that cluster. The message
             says why and, after a recovery, what to do.
         """
-        me, ours = self._server_id, self.cluster_id
+        me = self._server_id
+        ours = self.cluster_id
         if self.pending is not None:
             may_join = self.pending.accepts(cluster_id, sender)
             advice = self.pending.reason

@@ -29,7 +29,9 @@ class FloorRaiser:
     def __init__(
         self, core: ConsensusModule, table: FloorTable, wake: Callable[[], object]
     ) -> None:
-        self._core, self._table, self._wake = core, table, wake
+        self._core = core
+        self._table = table
+        self._wake = wake
         #: The least that a member's next floor must be.
         self._targets: dict[str, Position] = {}
         self._raised_at = core.now
@@ -113,7 +115,8 @@ class FloorRaiser:
         return True
 
     def _raise_if_due(self) -> None:
-        core, floors = self._core, self._acknowledged()
+        core = self._core
+        floors = self._acknowledged()
         for name in floors:
             if core.match_index(name) == core.log.last_index:
                 self._append_target(name)

@@ -65,7 +65,9 @@ class FloorTable:
     def __init__(
         self, core: ConsensusModule, identity: ClusterIdentity, storage: IStorage
     ) -> None:
-        self._core, self._identity, self._storage = core, identity, storage
+        self._core = core
+        self._identity = identity
+        self._storage = storage
         self.floors: Mapping[str, Position] = {}
         self.lineage = Lineage()
         self._cluster_id = identity.cluster_id
@@ -103,20 +105,23 @@ class FloorTable:
         for name in former[:-MAX_FORMER]:
             del table[name]
         if table != self.floors:
-            self.floors, self._is_unsaved = table, True
+            self.floors = table
+            self._is_unsaved = True
             self._publish()
 
     def update_lineage(self, **fields: Any) -> None:
         self._forget_other_cluster()
         lineage = evolve(self.lineage, **fields)
         if lineage != self.lineage:
-            self.lineage, self._is_unsaved = lineage, True
+            self.lineage = lineage
+            self._is_unsaved = True
             self._publish()
 
     def _forget_other_cluster(self) -> None:
         if self._cluster_id != self._identity.cluster_id:
             self._cluster_id = self._identity.cluster_id
-            self.floors, self.lineage = {}, Lineage()
+            self.floors = {}
+            self.lineage = Lineage()
 
     def _publish(self) -> None:
         me = self._core.server_id

@@ -64,7 +64,8 @@ def is_another(ours: str, theirs: str) -> bool:
     """Whether two ids belong to separate clusters. An empty id belongs to none."""
     if not ours or theirs in ("", ours) or len(theirs) > _MAX_ID_LENGTH:
         return False
-    one, other = ClusterId.parse(ours), ClusterId.parse(theirs)
+    one = ClusterId.parse(ours)
+    other = ClusterId.parse(theirs)
     # A member of a joint recovery does not know its cluster's new id yet.
     is_undecided = one.is_pending or other.is_pending
     return one.original != other.original or not is_undecided

@@ -91,7 +91,8 @@ class Failover:
     def _check_fitness(self, leader: Leader, unfitness: Unfitness) -> bool:
         if unfitness is Unfitness.NONE or (successor := leader.successor) is None:
             return False
-        core, progress = self._core, leader.progress[successor]
+        core = self._core
+        progress = leader.progress[successor]
         reason, pause = _UNFIT[unfitness]
         term, tick = self._attempted
         if term == core.led_term and (core.now - tick) * TICK < pause:
@@ -169,7 +170,8 @@ class Failover:
         self._failed_in = term
 
     def _check_links(self, leader: Leader) -> bool:
-        core, configuration = self._core, self._core.configuration
+        core = self._core
+        configuration = self._core.configuration
         if not any(progress.is_stuck for progress in leader.progress.values()):
             return False
         others = self._responsive_voters(leader)

@@ -38,9 +38,11 @@ if TYPE_CHECKING:
 #: member is up to date and responding.
 HAND_OVER_SECONDS = 1.0
 
-#: The shortest and the longest wait for a successor to settle in. The latter is below
-#: the time after which followers of earlier releases give up on a former leader.
-_MIN_SETTLE_TICKS, _MAX_SETTLE_TICKS = 4, 12
+#: The shortest wait for a successor to settle in.
+_MIN_SETTLE_TICKS = 4
+#: The longest, which is below the time after which followers of earlier releases give
+#: up on a former leader.
+_MAX_SETTLE_TICKS = 12
 
 #: How many seconds a former leader may take to apply the commands that it has accepted,
 #: before its rank is changed. The change itself must fit into its timeout too.
@@ -74,7 +76,8 @@ class Handover:
         return running.addErrback(self._failed)
 
     async def _try_successors(self) -> None:
-        core, tried = self._core, set[str]()
+        core = self._core
+        tried = set[str]()
         error: Exception = CannotTransfer(
             "cannot transfer leadership: no other voter is responding"
         )

@@ -101,7 +101,8 @@ class Lease:
         if core.led_term is None:
             return
         if core.led_term != self._term:
-            self._term, self._until = core.led_term, -inf
+            self._term = core.led_term
+            self._until = -inf
             self._ticks.clear()
         self._ticks.append((self._seconds(), core.latest_round))
 

@@ -109,7 +109,8 @@ class Transfers:
 
     def start_if_confirmed(self) -> None:
         """Start the transfer once its target has answered the heartbeat, or fail it."""
-        transfer, core = self.current, self._core
+        transfer = self.current
+        core = self._core
         if transfer is None or transfer.heartbeat is None:
             return
         term, round_ = transfer.heartbeat
@@ -126,7 +127,8 @@ class Transfers:
 
     def poll(self) -> None:
         """Answer the client if the transfer has ended."""
-        transfer, core = self.current, self._core
+        transfer = self.current
+        core = self._core
         if transfer is None or transfer.heartbeat or core.transferring_to is not None:
             return
         if core.leader_id is None and core.now < transfer.due:

@@ -56,7 +56,8 @@ class Change:
 
         A request to add a voter is not complete while the server is still a learner.
         """
-        member, wanted = configuration.get(self.server_id), self.wanted
+        member = configuration.get(self.server_id)
+        wanted = self.wanted
         if member is None or wanted is None:
             return member is wanted
         is_nonvoter = wanted.suffrage is Suffrage.NONVOTER
@@ -70,7 +71,8 @@ class Change:
         for a learner to catch up and be promoted, so it is superseded if that learner
         is missing from the configuration or no longer matches the request.
         """
-        member, wanted = configuration.get(self.server_id), self.wanted
+        member = configuration.get(self.server_id)
+        wanted = self.wanted
         return wanted is not None and (
             member is None
             or not _has_addresses_of(member, wanted)
@@ -126,7 +128,8 @@ class MembershipChanges:
         requested, server = server, self.screen(server, applicant)
         before = core.configuration
         claim = core.exclusive_part(server)
-        known, rivals = before.get(server.id), before.rivals_of(claim)
+        known = before.get(server.id)
+        rivals = before.rivals_of(claim)
         if applicant is not None and known is not None:
             server = evolve(server, suffrage=known.suffrage)
         after = before.vacated_for(claim).with_server(
@@ -179,7 +182,8 @@ class MembershipChanges:
         this server is connected to it, or is too far behind to know it as a member. And
         after a recovery, a member accepts no leader until the source has reached it.
         """
-        known, peers = self._core.configuration.get(server.id), self._peers
+        known = self._core.configuration.get(server.id)
+        peers = self._peers
         is_missing = (
             known is not None
             and not peers.is_linked(server.id)

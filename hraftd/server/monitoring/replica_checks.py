@@ -131,7 +131,8 @@ class ReplicaChecks:
         :param is_witness: whether the state that it has loaded is a witness's.
         """
         self._checksums = checksums
-        self.is_outvoted, self.is_witness = is_outvoted, is_witness
+        self.is_outvoted = is_outvoted
+        self.is_witness = is_witness
         self._completed_at = self._clock.seconds()
 
     def stop(self) -> None:
@@ -169,7 +170,9 @@ class ReplicaChecks:
 
     def poll(self) -> None:
         """Begin a round if this server leads and one is due. Call this every tick."""
-        core, now, last = self._core, self._clock.seconds(), self._round
+        core = self._core
+        now = self._clock.seconds()
+        last = self._round
         if self._checksums is None or core.led_term is None or now < self._not_before:
             return
         term, number = last.id
@@ -186,7 +189,8 @@ class ReplicaChecks:
         self, server_id: str, request: AppendEntries, response: AppendEntriesResponse
     ) -> None:
         """Count the digest in a follower's response, if there is one."""
-        comparison, digest = request.comparison, response.own_digest
+        comparison = request.comparison
+        digest = response.own_digest
         if comparison is None or (request.term, comparison.number) != self._round.id:
             return
         if digest is not None:
@@ -276,7 +280,9 @@ class ReplicaChecks:
             self._was_undecided = True
         if self._next_step is not None:
             self._next_step.cancel()
-        self._round, self.index, self._next_step = new, index, None
+        self._round = new
+        self.index = index
+        self._next_step = None
         self.scan_if_reached()
 
     def scan_if_reached(self) -> None:

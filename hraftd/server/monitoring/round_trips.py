@@ -112,7 +112,8 @@ class RoundTripTimes:
         On the leader, this is the time it takes to hear back from a majority. On a
         follower, it is the round-trip time to the leader.
         """
-        core, configuration = self._core, self._core.configuration
+        core = self._core
+        configuration = self._core.configuration
         if core.led_term is None:
             return self.round_trip(core.leader_id or "") or 0.0
         leader = core.check_leader()

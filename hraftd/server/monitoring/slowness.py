@@ -184,7 +184,8 @@ class SlowParts:
     # Disks.
 
     def _own_disk(self) -> Iterator[SlowPart]:
-        core, seconds = self._core, self.sync_seconds
+        core = self._core
+        seconds = self.sync_seconds
         if core.is_stalled:
             yield self._hung_disk(core.server_id, core.ticks_saving * TICK)
         elif seconds is not None:
@@ -228,7 +229,8 @@ class SlowParts:
         self, leader: Leader, server_id: str, backlog: _Backlog | None
     ) -> Iterator[SlowPart]:
         """Yield any problems with a follower's disk or link."""
-        core, progress = self._core, leader.progress[server_id]
+        core = self._core
+        progress = leader.progress[server_id]
         if server_id in self._declined:
             first, _ = self._declined[server_id]
             seconds = self._since(first - core.timing.stall_timeout)
@@ -265,7 +267,8 @@ class SlowParts:
     def _backlogged_link(
         self, leader: Leader, server_id: str, backlog: _Backlog
     ) -> SlowPart:
-        me, progress = self._core.server_id, leader.progress[server_id]
+        me = self._core.server_id
+        progress = leader.progress[server_id]
         elapsed = self._since(backlog.tick)
         lag = max(elapsed, (leader.ticks_behind(server_id) or 0) * TICK)
         received = progress.answered_bytes - backlog.answered_bytes
@@ -288,7 +291,8 @@ class SlowParts:
         )
 
     def _long_link(self, server_id: str) -> Iterator[SlowPart]:
-        core, seconds = self._core, self._round_trips.round_trip(server_id)
+        core = self._core
+        seconds = self._round_trips.round_trip(server_id)
         timeout = core.timing.election_timeout * TICK
         if seconds is not None and seconds > _ROUND_TRIP_SHARE * timeout:
             yield SlowPart(

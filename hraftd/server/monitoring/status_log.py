@@ -54,7 +54,8 @@ class StatusLog:
         :return: whether the server has lost its leadership or become the leader of a
             new term.
         """
-        core, counts = self._core, self._counts
+        core = self._core
+        counts = self._counts
         now = core.current_term, core.role.__class__, core.leader_id
         if now != self._logged:
             is_new_term = core.current_term != self._logged[0]

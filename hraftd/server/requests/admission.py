@@ -90,7 +90,8 @@ class Admission:
             command too, or return the outcome of an earlier attempt.
         """
         self.allowed_when_full = allowed_when_full
-        self.check_command, self.admit_command = check, admit
+        self.check_command = check
+        self.admit_command = admit
 
     def stamp_with(self, stamp: Callable[[bytes], bytes | None]) -> None:
         """

@@ -23,7 +23,8 @@ class ErrorCode(Enum):
 
     def __new__(cls, value: str, *statuses: int) -> ErrorCode:
         code = object.__new__(cls)
-        code._value_, code.statuses = value, statuses
+        code._value_ = value
+        code.statuses = statuses
         return code
 
     INVALID_REQUEST = "invalid_request", 400

@@ -85,7 +85,8 @@ class ListedProposer:
     __slots__ = ("_outcomes", "_position")
 
     def __init__(self, outcomes: ListOutcomes, position: int) -> None:
-        self._outcomes, self._position = outcomes, position
+        self._outcomes = outcomes
+        self._position = position
 
     def applied(self, index: int, result: object) -> None:
         # A later entry may be a restore, which changes the offset.

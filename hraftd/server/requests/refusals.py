@@ -178,7 +178,8 @@ def refusal_of(error: BaseException | None) -> Refusal | None:
     for kind in type(error).__mro__:
         mapping = ERROR_MAPPINGS.get(kind)
         if mapping is not None:
-            code, message = mapping.code, mapping.message or str(error)
+            code = mapping.code
+            message = mapping.message or str(error)
             if kind is LeadershipLost:
                 # Programs may compare the documented message, so it stays the same.
                 return Refusal(code, message, reason=str(error))

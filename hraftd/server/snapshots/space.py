@@ -154,7 +154,8 @@ class SnapshotRoom:
 
         :param advice: what to do, if deleting keys would not be enough.
         """
-        self._log_room, self._advice = log_room, advice
+        self._log_room = log_room
+        self._advice = advice
 
     @property
     def _small_bytes(self) -> float:
@@ -236,7 +237,8 @@ class SnapshotRoom:
             raise DiskStalled(reason)
 
     def _measured(self, room: int) -> None:
-        self._room_to_receive, self._is_measuring = room, False
+        self._room_to_receive = room
+        self._is_measuring = False
 
     def taken(self) -> None:
         """Record that this server has taken a snapshot."""
@@ -244,7 +246,8 @@ class SnapshotRoom:
 
     def received(self) -> None:
         """Record that this server has stored a snapshot from the leader."""
-        self._has_refused_received, self._room_to_receive = False, inf
+        self._has_refused_received = False
+        self._room_to_receive = inf
 
     def _too_large(self, size: int, room: float) -> str:
         advice = self._advice or "delete more keys, or enlarge the disk"

@@ -154,7 +154,8 @@ class Cluster:
     def new_machine(self, node_id: str | None = None) -> Machine:
         """Return a machine without data, which is not a member yet."""
         name = f"s{self._next('machine')}"
-        volume, timeline = Volume(self.directory / name), self.history.timeline
+        volume = Volume(self.directory / name)
+        timeline = self.history.timeline
         machine = Machine(self, node_id or name, self.new_host(), volume, timeline)
         self.machines.append(machine)
         return machine

@@ -145,7 +145,8 @@ class Faults:
     def _strike_during_sync(self, moment: Moment, machine: Machine) -> None:
         if kinds := [kind for kind in self._plan.kinds if kind in _CRASHES]:
             self._strike(machine, kinds)
-        volume, transcript = machine.volume, self._cluster.transcript
+        volume = machine.volume
+        transcript = self._cluster.transcript
         if not volume.has_power:
             Situation.CUT_DURING_SYNC.count(transcript, machine.id)
         elif volume.is_frozen:
@@ -154,13 +155,16 @@ class Faults:
             Situation.CRASH_DURING_REWRITE.count(transcript, machine.id)
 
     def _strike(self, machine: Machine, kinds: Sequence[str] = ()) -> None:
-        cluster, rng, running = self._cluster, self._rng, machine.running
+        cluster = self._cluster
+        rng = self._rng
+        running = machine.running
         is_struck = any(trouble.machine is machine for trouble in self._active)
         if not self._remaining or running is None or is_struck:
             return
         if not cluster.can_spare_a_member and rng.random() > self._plan.outage_chance:
             return
-        kind, trouble = rng.choice(kinds or self._plan.kinds), Trouble(machine)
+        kind = rng.choice(kinds or self._plan.kinds)
+        trouble = Trouble(machine)
         role = " (the leader)" if running.leads else ""
         repair = getattr(self, f"_{kind.replace(' ', '_')}")(machine, running, trouble)
         if repair is None:
@@ -193,7 +197,8 @@ class Faults:
                 details = f"{machine.id} has not stopped within {seconds:g} s"
                 self._cluster.verdict.fail(Promise.CLEAN, details)
 
-        began, seconds = self._cluster.world.now, self._cluster.options.stop_seconds
+        began = self._cluster.world.now
+        seconds = self._cluster.options.stop_seconds
         machine.stop()
         self._cluster.world.after(seconds + 0.1, None, check)
         # If it has not finished by then, its supervisor loses patience.
@@ -214,7 +219,8 @@ class Faults:
 
     def _blackout(self, machine: Machine, _: object, trouble: Trouble) -> _Repair:
         """Cut the power of a majority or of all members, whether they run or not."""
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         others = [each for each in cluster.members if each is not machine]
         count = rng.choice((len(others), (len(others) + 1) // 2))
         repairs = [
@@ -261,7 +267,8 @@ class Faults:
         return lambda: None
 
     def _pause(self, _: Machine, running: RunningNode, __: Trouble) -> _Repair:
-        world, process = self._cluster.world, running.program.process
+        world = self._cluster.world
+        process = running.program.process
         world.pause(process)
         return lambda: world.resume(process)
 
@@ -271,7 +278,8 @@ class Faults:
             return None
         process = (cluster.renewing or self._rng.choice(cluster.clients)).process
         cluster.world.pause(process)
-        trouble.machine, cluster.availability.user_paused_until = None, inf
+        trouble.machine = None
+        cluster.availability.user_paused_until = inf
 
         def resume() -> None:
             cluster.world.resume(process)
@@ -280,7 +288,9 @@ class Faults:
         return resume
 
     def _partition(self, machine: Machine, _: object, trouble: Trouble) -> _Repair:
-        cluster, rng, host = self._cluster, self._rng, machine.host
+        cluster = self._cluster
+        rng = self._rng
+        host = machine.host
         others = [each.host for each in cluster.members if each is not machine]
         match rng.choice(("members", "everyone", "one member", "one way")):
             case "everyone":
@@ -307,7 +317,8 @@ class Faults:
         """Let a leader's last messages arrive, and then cut all members apart."""
         if (unblock := self._deaf_leader(machine, running, trouble)) is None:
             return None
-        world, repairs = self._cluster.world, [unblock]
+        world = self._cluster.world
+        repairs = [unblock]
         hosts = [each.host for each in self._cluster.members]
 
         def cut() -> None:
@@ -326,7 +337,8 @@ class Faults:
         """Keep a follower in a long command until it needs a snapshot and gets it."""
         if running.leads:
             return None
-        cluster, world = self._cluster, self._cluster.world
+        cluster = self._cluster
+        world = self._cluster.world
         others = [each.host for each in cluster.members if each is not machine]
         last_index = running.node.server.status().last_log_index
         undoing = [
@@ -394,7 +406,8 @@ class Faults:
         return release
 
     def _slow_link(self, machine: Machine, *_: object) -> _Repair:
-        cluster, delays = self._cluster, self._cluster.network.delays
+        cluster = self._cluster
+        delays = self._cluster.network.delays
         others = [each.host for each in cluster.members if each is not machine]
         if self._rng.random() < 0.5:
             others += [client.host for client in cluster.clients]
@@ -408,7 +421,8 @@ class Faults:
         return lambda: setattr(disk, "slowest", FAST)
 
     def _slow_cpu(self, _: Machine, running: RunningNode, __: Trouble) -> _Repair:
-        program, usual = running.program, running.program.cost
+        program = running.program
+        usual = running.program.cost
         program.cost = 0.001
         return lambda: setattr(program, "cost", usual)
 
@@ -417,7 +431,8 @@ class Faults:
         return [link for other in others for link in ((host, other), (other, host))]
 
     def _block(self, links: Iterable[Link]) -> _Repair:
-        network, blocked = self._cluster.network, list(links)
+        network = self._cluster.network
+        blocked = list(links)
         for link in blocked:
             network.block(link)
 

@@ -67,7 +67,8 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.system.volume import Volume
     from hraftd.testbed.trace import Transcript
 
-HTTP_PORT, RAFT_PORT = 11000, 12000
+HTTP_PORT = 11000
+RAFT_PORT = 12000
 
 #: The name that resolves to all members.
 ALL_MEMBERS = "all.test"
@@ -232,7 +233,8 @@ class Machine:
 
     @property
     def as_member(self) -> Server:
-        raft, http = self.raft_name or self.host, self.http_name or self.host
+        raft = self.raft_name or self.host
+        http = self.http_name or self.host
         return Server(self.id, f"{raft}:{self.raft_port}", f"{http}:{HTTP_PORT}")
 
     def time_of_day(self) -> float:
@@ -333,11 +335,15 @@ class Machine:
         self.volume.sync_all()
         self.durable.forget()
         self.move_to(self.cluster.history.timeline)
-        self.joins, self.expects, self.is_nonvoter = True, 0, False
+        self.joins = True
+        self.expects = 0
+        self.is_nonvoter = False
 
     def take_address_of(self, other: Machine) -> None:
-        self.host, self.raft_port = other.host, other.raft_port
-        self.raft_name, self.http_name = other.raft_name, other.http_name
+        self.host = other.host
+        self.raft_port = other.raft_port
+        self.raft_name = other.raft_name
+        self.http_name = other.http_name
 
     def tuning(self) -> Tuning:
         """Choose the internal limits for one run of a program on this machine."""
@@ -346,12 +352,16 @@ class Machine:
 
     def move_to(self, timeline: Timeline) -> None:
         """Record that the node's data was erased or recovered."""
-        self.timeline, self.applied, self.saved = timeline, None, 0
+        self.timeline = timeline
+        self.applied = None
+        self.saved = 0
         self.is_observed = True
 
     def stop_observing(self) -> None:
         """Let the node leave its timeline, until its data is erased or recovered."""
-        self.is_observed, self.applied, self.saved = False, None, 0
+        self.is_observed = False
+        self.applied = None
+        self.saved = 0
 
     def check_state(self) -> None:
         """Check the state that the node has loaded against the timeline."""
@@ -381,7 +391,8 @@ class Machine:
         return options
 
     def _own_options(self) -> Options:
-        member, shared = self.as_member, self.cluster.options
+        member = self.as_member
+        shared = self.cluster.options
         words = ["--id", self.id, "--haddr", member.http, "--raddr", member.raft]
         if self.joins:
             words += ["--join", self.joins_through or f"{ALL_MEMBERS}:{HTTP_PORT}"]
@@ -604,11 +615,14 @@ class RunningNode:
             self._cluster.announce(Moment.DEPOSITION, self._machine)
         elif server.leads and server.configuration != self._members:
             self._cluster.announce(Moment.MEMBERSHIP, self._machine)
-        self._leads, self._members = server.leads, server.configuration
+        self._leads = server.leads
+        self._members = server.configuration
 
     def _elected(self) -> None:
-        machine, core = self._machine, self.node.server.consensus
-        timeline, announce = machine.timeline, self._cluster.announce
+        machine = self._machine
+        core = self.node.server.consensus
+        timeline = machine.timeline
+        announce = self._cluster.announce
         timeline.latest_term = max(timeline.latest_term, core.current_term)
         before(
             core.check_leader(),
@@ -664,7 +678,8 @@ class _ObservedStore(KeyValueStore):
         return None if steps is None else observed(steps)
 
     def restore(self) -> Restoration:
-        machine, cluster = self._machine, self._machine.cluster
+        machine = self._machine
+        cluster = self._machine.cluster
         cluster.announce(Moment.SNAPSHOT, machine)
         on_finish = partial(cluster.network.world.after, 0, None, machine.check_state)
         return CheckedRestoration(super().restore(), self, self._fail, on_finish)
@@ -678,7 +693,8 @@ class _ObservedStore(KeyValueStore):
 
     def _step(self, index: int, cause: Cause, state: State, command: bytes) -> Step:
         now = self._machine.cluster.network.world.now
-        is_floor, is_fallback = FLOOR in command, ETCD.encode() in command
+        is_floor = FLOOR in command
+        is_fallback = ETCD.encode() in command
         return Step(index, now, cause, state, is_floor, is_fallback)
 
     def _record(
@@ -688,8 +704,11 @@ class _ObservedStore(KeyValueStore):
         machine = self._machine
         if not machine.is_observed:
             return
-        cluster, timeline = machine.cluster, machine.timeline
-        index, cause, latest = step.index, step.cause, timeline.latest
+        cluster = machine.cluster
+        timeline = machine.timeline
+        index = step.index
+        cause = step.cause
+        latest = timeline.latest
         known = timeline.add(log_index, step, number)
         machine.applied = known
         if index != known.index:

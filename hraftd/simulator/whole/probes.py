@@ -69,7 +69,9 @@ class Probes:
 
         :param leaders: returns the nodes that believe that they are the leader.
         """
-        self._name, self._transcript, self._leaders = name, transcript, leaders
+        self._name = name
+        self._transcript = transcript
+        self._leaders = leaders
         self._row_bytes = tuning.row_bytes
         self._is_in_long_command = False
         #: For each entry saved in this run, whether it shares a row with the previous.
@@ -137,7 +139,8 @@ class Probes:
     ) -> None:
         if not entries:
             return
-        first, shares_row = entries[0].index, self._shares_row
+        first = entries[0].index
+        shares_row = self._shares_row
         if first in shares_row:
             self._count(Situation.TRUNCATION)
             self._count(Situation.TRUNCATION_INSIDE_ROW, when=shares_row[first])

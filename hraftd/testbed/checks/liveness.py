@@ -57,7 +57,8 @@ class DegradedMinority:
 
         :raises InvariantViolated: if a write does not succeed in time.
         """
-        cluster, world = self._cluster, self._cluster.world
+        cluster = self._cluster
+        world = self._cluster.world
         for machine in cluster.running:
             assert machine.running is not None
             # Cancel any crash that is still waiting for this server's next write.
@@ -77,7 +78,8 @@ class DegradedMinority:
         minority = (len(voters) - 1) // 2
         if not minority:
             return
-        degraded, healthy = voters[:minority], voters[minority:]
+        degraded = voters[:minority]
+        healthy = voters[minority:]
         what = ", ".join(self._degrade(one, one is leader) for one in degraded)
         cluster.transcript.count("degraded minority", "*", what)
         ends = world.now + cluster.timing.stall_timeout * TICK + 2
@@ -85,7 +87,8 @@ class DegradedMinority:
             self._write(self._rng.choice(healthy), what)
         for machine in degraded:
             machine.disk.is_hung = False
-            machine.disk.fastest, machine.disk.slowest = FAST / 20, FAST
+            machine.disk.fastest = FAST / 20
+            machine.disk.slowest = FAST
         cluster.network.heal()
 
     def _wait_for_links(self) -> bool:
@@ -105,7 +108,8 @@ class DegradedMinority:
 
     def _degrade(self, machine: Machine, leads: bool) -> str:
         """Slow down a machine's disk or links, and return a description."""
-        name, disk = machine.server_id, machine.disk
+        name = machine.server_id
+        disk = machine.disk
         # Never throttle the leader's links: no majority that includes the leader would
         # then be healthy.
         match self._rng.randrange(2 if leads else 3):

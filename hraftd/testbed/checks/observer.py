@@ -194,7 +194,8 @@ class Observer(ObservedDisks):
 
         :return: the last index up to which the log has not changed.
         """
-        server, log = life.server, life.server.log
+        server = life.server
+        log = life.server.log
         new: list[Entry] = []
         kept = log.last_index
         while kept > log.memory_index:
@@ -231,7 +232,8 @@ class Observer(ObservedDisks):
         entry from its own term are committed. See dissertation 4.1, and Ongaro's 2015
         correction on the raft-dev mailing list.
         """
-        server, log = life.server, life.server.log
+        server = life.server
+        log = life.server.log
         index = log.configuration_index
         if index <= log.snapshot_index:
             expected = log.snapshot and log.snapshot.configuration
@@ -286,7 +288,8 @@ class Observer(ObservedDisks):
 
     def _check_committed(self, life: _ServerRun, kept: int) -> None:
         """Check State Machine Safety, and that the commit index never decreases."""
-        server, log = life.server, life.server.log
+        server = life.server
+        log = life.server.log
         commit_index = server.commit_index
         require(
             max(life.commit_index, log.snapshot_index)
@@ -353,7 +356,8 @@ class Observer(ObservedDisks):
 
     def _check_stable(self, life: _ServerRun, kept: int) -> None:
         """Check that the entries a server considers durable are on its disk."""
-        server, log = life.server, life.server.log
+        server = life.server
+        log = life.server.log
         disk = self._disks[server.server_id]
         first = max(min(disk.compared, kept), log.memory_index) + 1
         for entry in log.between(first, server.stable_index):
@@ -415,7 +419,8 @@ class Observer(ObservedDisks):
         Servers that have since moved to a later term, or were wiped, are assumed to
         have voted for it.
         """
-        term, leader_id = server.current_term, server.server_id
+        term = server.current_term
+        leader_id = server.server_id
         against = {
             server_id
             for server_id, disk in self._disks.items()

@@ -55,7 +55,8 @@ class VoteRules:
     def watch(self) -> None:
         """Start checking the server's promotions and demotions."""
         core = self._core
-        received, take_vote = core.response_received, core.take_vote
+        received = core.response_received
+        take_vote = core.take_vote
 
         def watched_received(call: Call, response: Response) -> None:
             self._poll()
@@ -116,10 +117,8 @@ class VoteRules:
         if not given:
             return
         for server_id in given:
-            has, needed = (
-                self._core.match_index(server_id),
-                self._required_index[server_id],
-            )
+            has = self._core.match_index(server_id)
+            needed = self._required_index[server_id]
             require(
                 has is not None and has >= needed,
                 f"{server_id} became a voter with only {has} of the required {needed} "

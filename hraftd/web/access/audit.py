@@ -152,7 +152,8 @@ class AuditLog:
             path = b"/" + b"/".join(path.split(b"/")[3:])
         if path.startswith(b"/key/"):
             key = unquote_to_bytes(path[5:]).decode("utf-8", "backslashreplace")
-            path, target = b"/key", _key_fields([key], 1)
+            path = b"/key"
+            target = _key_fields([key], 1)
         # Only unknown paths are long enough to be truncated.
         line = (b"%b %b" % (request.method, path))[:200]
         begin = _begin(
@@ -193,7 +194,8 @@ def _end(request: AnyRequest, code: int | None) -> str:
     if request.outcome is not None:
         index, ran_else = request.outcome
     elif changed := _CHANGED.match(request.answer_begins):
-        index, ran_else = int(changed[1]), bool(changed[2])
+        index = int(changed[1])
+        ran_else = bool(changed[2])
     error = request.error_code
     has_raised = error is ErrorCode.APPLICATION_ERROR
     outcome = "raised" if has_raised else _outcome(code, ran_else=ran_else)

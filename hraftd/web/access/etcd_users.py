@@ -154,7 +154,8 @@ class EtcdUsers:
             and request.path.startswith(b"/v3/")
         ):
             # The audit log would skip this status for a read.
-            request.as_user, request.only_reads = user, False
+            request.as_user = user
+            request.only_reads = False
             # etcd's clients log in after this error.
             message = "etcdserver: user name is empty"
             raise Refusal(ErrorCode.NOT_AUTHENTICATED, message, status=400)
@@ -163,7 +164,8 @@ class EtcdUsers:
     def find_again(self, request: AnyRequest) -> User | None:
         if not self.is_enforced or _is_exempt(request):
             return None
-        authorization, certificate = authorization_in(request), certificate_in(request)
+        authorization = authorization_in(request)
+        certificate = certificate_in(request)
         login = _login_in(authorization)
         if login is not None and self._passwords.is_verified(login):
             return self.directory.user(login.name)

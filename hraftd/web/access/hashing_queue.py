@@ -36,7 +36,8 @@ class HashingQueue:
             message = "too many passwords are being checked; try again"
             return fail(unavailable(ErrorCode.OVERLOADED, message))
         result: Deferred[_T] = Deferred()
-        reactor, pool = self._reactor, self._reactor.getThreadPool()
+        reactor = self._reactor
+        pool = self._reactor.getThreadPool()
         running = self._lock.run(deferToThreadPool, reactor, pool, function, *arguments)
         running.chainDeferred(result)
         return result

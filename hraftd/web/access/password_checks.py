@@ -56,7 +56,9 @@ class PasswordChecks:
         self, hash_of: Callable[[str], str], hashing: HashingQueue, clock: IReactorTime
     ) -> None:
         """:param hash_of: returns a user's current hash; empty if there is none."""
-        self._hash_of, self._hashing, self._clock = hash_of, hashing, clock
+        self._hash_of = hash_of
+        self._hashing = hashing
+        self._clock = clock
         self._throttle = LoginThrottle(clock)
         self._digest_key = token_bytes()
         #: For each user, a quick digest of the last correct password and its hash.
@@ -104,7 +106,8 @@ class PasswordChecks:
 
     def _must_wait(self, address: str, name: str) -> bool:
         """Return whether the throttle's verdict depends on pending attempts."""
-        pending, wait = self._pending[address], self._throttle.wait
+        pending = self._pending[address]
+        wait = self._throttle.wait
         return bool(
             pending and wait(address, name, pending) and not wait(address, name)
         )

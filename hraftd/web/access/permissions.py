@@ -211,7 +211,8 @@ class Permissions:
         :param wrong_login: describes the credentials in the request's body, if any.
         """
         address = request.address
-        user, authorization = request.as_user, authorization_in(request)
+        user = request.as_user
+        authorization = authorization_in(request)
         has_token = token_in(authorization) is not None
         if wrong_login:
             kind = "unknown password"

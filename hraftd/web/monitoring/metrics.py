@@ -240,7 +240,8 @@ class Metrics:
 def _server_metrics(
     server: RaftServer, gateway: Gateway, hosted: HostedApplication | None
 ) -> Iterator[Metric]:
-    status, counts = server.status(), server.counts
+    status = server.status()
+    counts = server.counts
     yield from _position(status)
     yield from _members(status)
     yield _slow_parts(status)

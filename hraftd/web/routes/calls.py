@@ -44,7 +44,8 @@ class CallAPI:
     def call(self, request: Request, segment: str) -> PendingResponse:
         """Run a command, with the arguments in the body."""
         callee = self._find(request, _CALL_PARAMETERS)
-        key, user = parse_idempotency_key(request), request.as_user
+        key = parse_idempotency_key(request)
+        user = request.as_user
         if key is not None and user is not None and user.is_known:
             # Keys have no spaces, so no other user's key can be the same.
             key = f"{user.name} {key}"
@@ -68,7 +69,8 @@ class CallAPI:
 
     def _find(self, request: Request, known: tuple[str, ...]) -> Callee:
         no_preconditions(request)
-        expected, callee = _parameters(request.query, known).cls, self._callee()
+        expected = _parameters(request.query, known).cls
+        callee = self._callee()
         if callee is None:
             message = "this node does not replicate a class"
             raise Refusal(ErrorCode.PATH_NOT_FOUND, message)

@@ -177,7 +177,8 @@ class ClusterEvents:
     def _state(self) -> dict[str, object]:
         status = self._server.status()
         has_leader_report = bool(self._leader.members)
-        ours, spelling = status.cluster_id, self._server.spelling
+        ours = status.cluster_id
+        spelling = self._server.spelling
         others = [other.describe(ours, spelling) for other in status.other_clusters]
         return {
             "kind": "status",
@@ -225,11 +226,13 @@ class ClusterEvents:
         last = status.last_log_index if is_me else member.match_index
         silent = _milliseconds(status.last_contact if is_me else member.last_contact)
         if reported is not None and not is_me:
-            last, silent = reported.match_index, reported.last_contact_ms
+            last = reported.match_index
+            silent = reported.last_contact_ms
         state = self._timeline.state_of(server.id) or "up"
         if not self._server.health.is_member:
             # A removed server receives no updates about the other members.
-            state, silent = "unknown", None
+            state = "unknown"
+            silent = None
         # "last" is 0 until a member has responded to its leader for the first time.
         return {
             "id": server.id,

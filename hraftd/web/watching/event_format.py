@@ -32,9 +32,11 @@ def change_event(change: Change, *, is_last: bool) -> bytes:
     """
     index, key, record, is_expiry = change
     if record is not None:
-        kind, value = "set", versioned(record).value
+        kind = "set"
+        value = versioned(record).value
     else:
-        kind, value = "expire" if is_expiry else "delete", None
+        kind = "expire" if is_expiry else "delete"
+        value = None
     data = {"key": key, "value": value, "index": index}
     return event_lines(kind, f"id: {index}\n" if is_last else "", data)
 

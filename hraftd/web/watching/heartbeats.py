@@ -86,7 +86,8 @@ class Heartbeats:
             self._due.clear()
 
     def _send_due(self) -> None:
-        now, due = self._clock.seconds(), self._due
+        now = self._clock.seconds()
+        due = self._due
         batch: list[HeartbeatWatcher] = []
         while due and len(batch) < _SENT_AT_ONCE and due[0][0] <= now + _EARLY_SECONDS:
             _, watcher = due.popleft()

@@ -95,7 +95,9 @@ class LeaderReport:
         def failed(_: Failure) -> None:
             # The page shows the details as unknown. The next attempt comes in a second,
             # with new credentials if this node has received any.
-            self.members, self.tolerates, self.slow = {}, None, ()
+            self.members = {}
+            self.tolerates = None
+            self.slow = ()
             self._close()
 
         def ended(_: None) -> None:
@@ -108,7 +110,9 @@ class LeaderReport:
 
     def forget(self) -> None:
         """Discard the report and cancel any request in flight."""
-        self.members, self.tolerates, self.slow = {}, None, ()
+        self.members = {}
+        self.tolerates = None
+        self.slow = ()
         if self._in_flight is not None:
             self._in_flight.cancel()
         self._close()

@@ -52,7 +52,8 @@ class SentCache:
 
     def add(self, key: Hashable, sent: Sent) -> None:
         """Record a result. The latest is kept however large it is."""
-        results, self.is_used = self.results, True
+        results = self.results
+        self.is_used = True
         if (replaced := results.pop(key, None)) is not None:
             self._bytes -= replaced.size + _OVERHEAD
         self._bytes += sent.size + _OVERHEAD
@@ -65,7 +66,8 @@ class SentCache:
         """Drop the results if they are unused, or if their headers name an old term."""
         if term != self._term or not self.is_used:
             self.clear()
-        self._term, self.is_used = term, False
+        self._term = term
+        self.is_used = False
 
     def clear(self) -> None:
         self.results.clear()

@@ -49,8 +49,10 @@ class Acknowledgements:
         acknowledged: Counter[tuple[str, int, str]],
         verdict: Verdict,
     ) -> None:
-        self._name, self._volume = name, volume
-        self._acknowledged, self._verdict = acknowledged, verdict
+        self._name = name
+        self._volume = volume
+        self._acknowledged = acknowledged
+        self._verdict = verdict
         can_read = hasattr(sqlite3.Connection, "deserialize")
         self._is_possible = can_read and can_intercept_sqlite()
         self._log = SyncedLog(volume, data_dir / "hraftd.sqlite3")
@@ -101,7 +103,9 @@ class Acknowledgements:
         self._entry = max(self._entry, (request.term, index, term))
 
     def _check(self) -> None:
-        log, vote, (term, index, entry_term) = self._log, self._vote, self._entry
+        log = self._log
+        vote = self._vote
+        term, index, entry_term = self._entry
         # A later term ends the vote, and its leader may replace the entries.
         if vote and log.term <= vote[0] and (log.term, log.vote) != vote:
             self._fail(f"would lose its vote for {vote[1]} in term {vote[0]}")
@@ -110,7 +114,8 @@ class Acknowledgements:
 
     def _committing(self, server: RaftServer, index: int) -> None:
         """Check that a leader counts only acknowledgements and its own synced log."""
-        term, me = server.consensus.led_term, self._name
+        term = server.consensus.led_term
+        me = self._name
         if term is None or index <= server.consensus.commit_index:
             return
         acknowledged = self._acknowledged

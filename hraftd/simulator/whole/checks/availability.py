@@ -29,9 +29,10 @@ SETTLING = 2.5
 _LONGEST_WAIT = 5.0
 
 #: A call that takes this many seconds in a settled cluster has waited for a bad node.
+_DELAY = 0.9
 #: This may happen to each client twice in a period, for example once for an address of
 #: a name and once for the leader's own. Calls that wait at the same time count as one.
-_DELAY, _DELAYS = 0.9, 2
+_DELAYS = 2
 
 #: A call may end this many seconds before or after its timeout.
 _TOLERANCE = 0.1

@@ -28,11 +28,13 @@ class ComparisonProgress:
     """Follows the comparisons that the members complete from now on."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._since = cluster, cluster.world.now
+        self._cluster = cluster
+        self._since = cluster.world.now
 
     def problem(self) -> str | None:
         """Name a member that has completed none; otherwise count them all."""
-        cluster, completed = self._cluster, 0
+        cluster = self._cluster
+        completed = 0
         for member in cluster.members:
             if member.node is None:
                 return f"{member.id} is not running"

@@ -23,9 +23,11 @@ _DAMAGES = "flip", "flip", "flip", "erase", "truncate", "empty", "blank", "delet
 
 
 def check_damage_is_noticed(machine: Machine, rng: Random) -> None:
-    how, is_log = rng.choice(_DAMAGES), rng.random() < 0.6
+    how = rng.choice(_DAMAGES)
+    is_log = rng.random() < 0.6
     # The files depend on the version of SQLite, so the result stays out of the trace.
-    place, bit = rng.random(), rng.randrange(8)
+    place = rng.random()
+    bit = rng.randrange(8)
     with TemporaryDirectory(dir=machine.volume.root.parent) as directory:
         copy_database(machine.data_dir, Path(directory))
         database = Database(Path(directory), machine.id)

@@ -51,7 +51,8 @@ class Flaws:
 
     def damage(self, machine: Machine) -> None:
         """Give one machine a new flaw, after all earlier ones are overwritten."""
-        self._flaws, self._until = {machine: next(self._numbers)}, inf
+        self._flaws = {machine: next(self._numbers)}
+        self._until = inf
         for received in self._received.values():
             received.clear()
         self.has_struck = True
@@ -99,7 +100,8 @@ class Flaws:
 
     def _judge_verdicts(self, machine: Machine, node: Node) -> None:
         server = node.server
-        scanned_flaw, was_outvoted = 0, server.health.is_outvoted
+        scanned_flaw = 0
+        was_outvoted = server.health.is_outvoted
 
         def with_flaw(checksums: Iterator[int]) -> Iterator[int]:
             nonlocal scanned_flaw

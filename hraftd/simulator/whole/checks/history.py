@@ -102,7 +102,8 @@ class Request(Operation):
         Until a command has shown otherwise, a leader assumes that a member that it has
         never reached runs an older release.
         """
-        command, timeline = self.command, self.start.timeline
+        command = self.command
+        timeline = self.start.timeline
         recorded = timeline.since(self.invoked)[0].state.version
         if timeline.is_replaced:
             recorded = FIRST_VERSION
@@ -175,7 +176,8 @@ class History:
         keys = step.state.keys.items()
         issued = {key: found.index for key, found in keys if key.startswith(TRACKED)}
         what = min(issued, key=issued.__getitem__, default="the cluster")
-        index, self._repetition = issued.get(what, step.index), None
+        index = issued.get(what, step.index)
+        self._repetition = None
         if index <= self._highest:
             self._repetition = (
                 f"a restore gave {what} the index {index}, but users have already "
@@ -222,7 +224,8 @@ class History:
 
     def record_revision(self, what: object, revision: int, start: Start) -> None:
         """Check the revision in the header of a linearizable etcd call."""
-        timeline, details = start.timeline, f"{what} got the revision {revision}"
+        timeline = start.timeline
+        details = f"{what} got the revision {revision}"
         if timeline is not self.timeline:
             return
         if revision < start.revision:
@@ -242,7 +245,8 @@ class History:
         previous: Request | None = None,
     ) -> Request:
         """Record a request that is about to be sent."""
-        start, number = self.start(), next(self._sequence)
+        start = self.start()
+        number = next(self._sequence)
         begun = Request(who, key, request, start.time, number, start=start)
         begun.previous = previous
         self.requests.append(begun)
@@ -259,7 +263,8 @@ class History:
         if request.start.timeline is not self.timeline:
             # There is no telling which cluster has responded.
             return
-        request.returned, request.returned_as = self._world.now, next(self._sequence)
+        request.returned = self._world.now
+        request.returned_as = next(self._sequence)
         if isinstance(outcome, Applied):
             self.timeline.acknowledged.append((self._world.now, outcome.index))
         match outcome:

@@ -27,7 +27,8 @@ class Evictions:
         recorded: dict[str, float] = {}
         lifetimes = []
         for before, step in timeline.transitions():
-            old, new = before.idempotency_keys, step.state.idempotency_keys
+            old = before.idempotency_keys
+            new = step.state.idempotency_keys
             recorded |= dict.fromkeys(new.keys() - old.keys(), step.time)
             if step.cause is not Cause.RESTORE:
                 forgotten = old.keys() - new.keys()
@@ -44,7 +45,8 @@ def check_idempotency_table(
 ) -> None:
     """Check that idempotency keys are forgotten only when there are too many."""
     for before, step in timeline.transitions():
-        old, new = before.idempotency_keys, step.state.idempotency_keys
+        old = before.idempotency_keys
+        new = step.state.idempotency_keys
         if step.cause is Cause.RESTORE or old.keys() <= new.keys():
             continue
         known = old.items() | new.items()

@@ -169,5 +169,6 @@ class Verdict:
 
     def fail(self, promise: Promise, details: str) -> None:
         if self.broken is None:
-            self.broken, self.time = BrokenPromise(promise, details), self._world.now
+            self.broken = BrokenPromise(promise, details)
+            self.time = self._world.now
             self._transcript.say("!", str(self.broken))

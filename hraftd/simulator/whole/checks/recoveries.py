@@ -36,7 +36,8 @@ if TYPE_CHECKING:
 
 def saved_state(machine: Machine) -> State:
     """Return the state at the end of a stopped node's log."""
-    cluster, now = machine.cluster, machine.cluster.network.world.now
+    cluster = machine.cluster
+    now = machine.cluster.network.world.now
     reached, chunks, entries = _read_disk(machine)
     tuning = machine.tuning()
     store = load(chunks, tuning) if chunks else KeyValueStore(tuning)

@@ -76,7 +76,9 @@ def _restored(backup: State, live: State, last: State, index: int, clock: int) -
 
     :param last: the observed result, which supplies the name and time of the restore.
     """
-    keys, deadlines, metadata = {}, {}, {}
+    keys = {}
+    deadlines = {}
+    metadata = {}
     for key in _unleased(evolve(backup, version=live.version)):
         old = backup.keys[key]
         keys[key] = Versioned(old.value, index)

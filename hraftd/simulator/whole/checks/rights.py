@@ -69,7 +69,8 @@ class RightsHistory:
     """The rights of one cluster over time."""
 
     def __init__(self, world: World, verdict: Verdict) -> None:
-        self._world, self._verdict = world, verdict
+        self._world = world
+        self._verdict = verdict
         self._eras = [_Era(Rights(), -inf)]
 
     @property

@@ -81,6 +81,7 @@ class SentRead:
         This bound relies on timers, which pauses and delays can defeat. So the result
         is minus infinity after a recent fault, or while something is slow.
         """
-        time, cluster = self._time - seconds - _GRACE, self._cluster
+        time = self._time - seconds - _GRACE
+        cluster = self._cluster
         is_timely = cluster.repaired_at < time - _LATE_MESSAGES
         return time if is_timely and not cluster.availability.current.is_slow else -inf

@@ -43,14 +43,16 @@ class _Model:
         if cluster_id is not None:
             self.cluster_id = cluster_id
         if snapshot is not None:
-            self.snapshot, self.log = snapshot, {}
+            self.snapshot = snapshot
+            self.log = {}
         while entries and self.log and next(reversed(self.log)) >= entries[0].index:
             self.log.popitem()
         self.log.update((entry.index, entry) for entry in entries)
 
     def difference(self, loaded: PersistentState, committed: int) -> str | None:
         """Describe how the loaded state differs, if it does."""
-        saved, found = self.hard_state, loaded.hard_state
+        saved = self.hard_state
+        found = loaded.hard_state
         # The storage may raise this field up to the commit index.
         least = saved.votes_from
         if least is not None and least < (found.votes_from or 0) <= committed:
@@ -103,13 +105,15 @@ class SavedData:
             self._fail(f"starts with {difference}")
         log = _whole_log(state)
         self._model = _Model(state.cluster_id, state.hard_state, state.snapshot, log)
-        self._saves, self._compactions = deque(), deque()
+        self._saves = deque()
+        self._compactions = deque()
         self._committed = state.committed
 
     def _possible(self, reported: _Model) -> list[_Model]:
         """Return the states that any of the unreported changes could have led to."""
         models = [reported]
-        saves, compactions = list(self._saves), list(self._compactions)
+        saves = list(self._saves)
+        compactions = list(self._compactions)
         for count in range(len(saves) + 1):
             earlier = saves[:count]
             for changes in (earlier, earlier + compactions, compactions + earlier):

@@ -18,8 +18,10 @@ if TYPE_CHECKING:
 
     from hraftd.simulator.whole.system.volume import Volume
 
-#: The sizes of the write-ahead log's header, and of a frame's.
-_HEADER, _FRAME_HEADER = 32, 24
+#: The size of the write-ahead log's header.
+_HEADER = 32
+#: The size of a frame's header.
+_FRAME_HEADER = 24
 _SALTS = slice(16, 24)
 
 _LOG_ROWS = 'SELECT "index", term, sizes FROM log ORDER BY 1'
@@ -39,7 +41,9 @@ class SyncedLog:
         self._volume = volume
         self._paths = database, database.with_name(f"{database.name}-wal")
         #: The database, with the write-ahead log's transactions up to an offset.
-        self._image, self._end = bytearray(), _HEADER
+        self._image = bytearray()
+        #: That offset.
+        self._end = _HEADER
         #: That log's salts; ``None`` if it may be torn, which only checksums show.
         self._salts: bytearray | None = None
         self.term = self._snapshot_index = 0
@@ -84,7 +88,9 @@ class SyncedLog:
         self._salts = None if is_torn else wal[_SALTS]
 
     def _copy_transactions(self, wal: bytearray) -> None:
-        image, page_size, pages = self._image, int.from_bytes(wal[8:12]), {}
+        image = self._image
+        page_size = int.from_bytes(wal[8:12])
+        pages = {}
         size = _FRAME_HEADER + page_size
         for start in range(self._end, len(wal) - size + 1, size):
             frame = wal[start : start + size]
@@ -96,13 +102,15 @@ class SyncedLog:
                 image += bytes(max(total - len(image), 0))
                 for number, page in pages.items():
                     image[(number - 1) * page_size : number * page_size] = page
-                self._end, pages = start + size, {}
+                self._end = start + size
+                pages = {}
 
     def _read(self, connection: sqlite3.Connection) -> None:
         self.term, self.vote, covered, is_whole = connection.execute(
             _ONE_ROW
         ).fetchone()
-        self._snapshot_index, self._terms = covered, []
+        self._snapshot_index = covered
+        self._terms = []
         if not is_whole:
             raise sqlite3.DatabaseError(f"the snapshot at {covered} is incomplete")
         for first, term, sizes in connection.execute(_LOG_ROWS):

@@ -44,7 +44,8 @@ class Cause(Enum):
 
 def cause_of(store: KeyValueStore) -> Callable[[], Cause]:
     """Return a function that says why a store has changed since this call."""
-    epoch, expired = store.history.epoch, store.expired
+    epoch = store.history.epoch
+    expired = store.expired
 
     def cause() -> Cause:
         if store.history.epoch != epoch:

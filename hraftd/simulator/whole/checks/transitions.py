@@ -124,7 +124,8 @@ def _leases_are_renewed_or_compensated(before: State, step: Step) -> Iterator[st
     """Check that a lease gets its whole TTL, or is extended by the outages since."""
     state = step.state
     for lease in (*state.values(LEASES), *before.values(LEASES)):
-        old, new = before.deadlines.get(lease), state.deadlines.get(lease)
+        old = before.deadlines.get(lease)
+        new = state.deadlines.get(lease)
         owed = _numbers(state, PAUSED)[0] - _numbers(before, lease)[1]
         compensated = None if old is None else old + max(owed, 0)
         renewed = state.clock + 1000 * _numbers(state, lease)[0]
@@ -143,7 +144,8 @@ def _locks_have_a_ttl(_: State, step: Step) -> Iterator[str]:
 
 def check_clock(timeline: Timeline, verdict: Verdict) -> None:
     """Check that the cluster's clock has not run faster than time."""
-    first, latest = timeline.steps[0], timeline.latest
+    first = timeline.steps[0]
+    latest = timeline.latest
     counted = (latest.state.clock - first.state.clock) / 1000
     if (ahead := counted - (latest.time - first.time)) > _CLOCK_SLACK:
         verdict.fail(Promise.EXPIRY, f"the cluster's clock is {ahead:.3f} s ahead")
@@ -155,7 +157,8 @@ def overdue_key(timeline: Timeline, since: float, now: float) -> str | None:
 
     :param since: the time since which the cluster has been settled.
     """
-    then, latest = timeline.since(since)[0].state, timeline.latest.state
+    then = timeline.since(since)[0].state
+    latest = timeline.latest.state
     for key, deadline in then.deadlines.items():
         late = now - since - max(deadline - then.clock, 0) / 1000
         if late > EXPIRY_DELAY and latest.deadlines.get(key) == deadline:

@@ -67,7 +67,8 @@ class _Effect:
     def of(cls, write: Request, before: State, step: Step) -> _Effect:
         assert not isinstance(write.request, ReadLevel)
         model = Model.of(before.keys)
-        model.clock, model.deadlines = step.state.clock, dict(before.deadlines)
+        model.clock = step.state.clock
+        model.deadlines = dict(before.deadlines)
         result = model.apply(step.index, write.request)
         after = State(model.state(), model.clock, model.deadlines)
         ttls = {
@@ -115,7 +116,9 @@ class _Replay:
         self._undone_at = self._timeline.steps[0].time
         for before, step in self._timeline.transitions():
             if step.cause is Cause.RESTORE:
-                self._undone_at, self._applied, self._lives_until = step.time, set(), {}
+                self._undone_at = step.time
+                self._applied = set()
+                self._lives_until = {}
             elif step.cause is Cause.EXPIRY:
                 self._check_expiry(before, step)
             else:

@@ -35,8 +35,11 @@ class AdviceFollower:
     """Follows one message after another until a recovery is complete."""
 
     def __init__(self, user: User, recovery: Recovery) -> None:
-        self._user, self._cluster, self._rng = user, user.cluster, user.rng
-        self._recovery, self._source = recovery, recovery.source
+        self._user = user
+        self._cluster = user.cluster
+        self._rng = user.rng
+        self._recovery = recovery
+        self._source = recovery.source
         #: The nodes by id and by HTTP address.
         self._machines = {
             name: each
@@ -104,7 +107,8 @@ class AdviceFollower:
     # Each reaction returns a name for what it has done, or None.
 
     def _waits(self, machine: Machine, message: str) -> str | None:
-        files, source = self._recovery.files, self._source
+        files = self._recovery.files
+        source = self._source
         file = files.get(machine, [machine])
         if (
             "must be recovered with the same file" in message
@@ -157,7 +161,8 @@ class AdviceFollower:
 
     def _recover(self, machine: Machine, file: list[Machine]) -> str | None:
         """Recover and start a node, and follow any refusal of ``hraftd recover``."""
-        recovery, done = self._recovery, "recover with the same file"
+        recovery = self._recovery
+        done = "recover with the same file"
         stopped = [machine]
         while refusal := recovery.recover(machine, file):
             if found := re.search(r"If (\w+) was .* by mistake, stop it", refusal):

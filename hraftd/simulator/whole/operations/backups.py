@@ -56,7 +56,8 @@ class Backups:
 
     async def take(self) -> bool:
         """Try to take a backup, and return whether that worked."""
-        user, file = self._user, BytesIO()
+        user = self._user
+        file = BytesIO()
         start = user.history.start()
         if not self._is_worth_saving():
             return False
@@ -89,7 +90,8 @@ class Backups:
 
     async def restore_into_new_cluster(self, members: list[Machine]) -> None:
         """Restore the latest backup, and again with a bump if a warning says so."""
-        history, clocks = self._user.history, self.clocks
+        history = self._user.history
+        clocks = self.clocks
         with clocks.sometimes_behind(members, self._index) as is_behind:
             history.awaits_warning = is_behind
             bumps = clocks.was_warned and not is_behind
@@ -107,16 +109,19 @@ class Backups:
             await self._user.sleep(0.3)
 
     async def _attempt(self, bump_index: int) -> Restored | None:
-        user, upload = self._user, _Upload(self._contents, self._user.now)
+        user = self._user
+        upload = _Upload(self._contents, self._user.now)
         assert self._file is not None
-        file, gap = BytesIO(self._file), user.rng.choice((0.0, 0.0, 0.2))
+        file = BytesIO(self._file)
+        gap = user.rng.choice((0.0, 0.0, 0.2))
 
         def read(_: int) -> Deferred[bytes]:
             chunk = file.read(len(file.getbuffer()) // 3 + 1)
             return user.sleep(gap).addCallback(lambda _: chunk)
 
         self._pending.append(upload)
-        timeline, began = user.history.timeline, user.now
+        timeline = user.history.timeline
+        began = user.now
         try:
             restored = await user.client.restore(
                 read, bump_index=bump_index, timeout=user.rng.choice(_TIMEOUTS)
@@ -128,7 +133,8 @@ class Backups:
             return None
         self.clocks.was_warned |= bool(restored.warnings)
         # If the last chunk was repeated, the index is that of the repetition.
-        step, steps = timeline.at(restored.index), timeline.since(began)[1:]
+        step = timeline.at(restored.index)
+        steps = timeline.since(began)[1:]
         is_done = any(
             each.cause is Cause.RESTORE and each.index <= step.index for each in steps
         )

@@ -44,7 +44,8 @@ class Clocks:
 
         No program can notice a clock that is wrong but still ahead of its data.
         """
-        user, error = self._user, 0.0
+        user = self._user
+        error = 0.0
         if user.rng.random() < _CHANCE:
             since_1970 = time_of_day(user.cluster.network)
             is_reset = index < _FROM_CLOCK or user.rng.random() < 0.5

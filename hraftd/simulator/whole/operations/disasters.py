@@ -38,8 +38,11 @@ if TYPE_CHECKING:
 
 class Disasters:
     def __init__(self, user: User, upkeep: Upkeep, backups: Backups) -> None:
-        self._user, self._cluster, self._rng = user, user.cluster, user.rng
-        self._upkeep, self._backups = upkeep, backups
+        self._user = user
+        self._cluster = user.cluster
+        self._rng = user.rng
+        self._upkeep = upkeep
+        self._backups = backups
         #: A stopped machine as it once was, with a copy of its data directory.
         self._copy: Machine | None = None
 
@@ -154,7 +157,8 @@ class Disasters:
 
     async def hurry_replacements(self) -> bool:
         """Replace several members, without waiting until the previous one votes."""
-        members, rng = self._cluster.members, self._rng
+        members = self._cluster.members
+        rng = self._rng
         if len(members) < 3:
             return False
         machines = rng.sample(members, rng.randint(2, 3))
@@ -211,7 +215,8 @@ class Disasters:
             old = self._copy
             machine = cluster.new_machine(old.id)
             shutil.copytree(old.data_dir, machine.data_dir)
-            machine.timeline, machine.saved = old.timeline, old.saved
+            machine.timeline = old.timeline
+            machine.saved = old.saved
             machine.volume.sync_all()
             self._run_recovery([machine])
             await self._rebuild([machine], members)
@@ -219,7 +224,9 @@ class Disasters:
 
     def _run_recovery(self, survivors: list[Machine]) -> str:
         """Run ``hraftd recover`` everywhere; return the first's former cluster id."""
-        cluster, states, former_ids = self._cluster, [], []
+        cluster = self._cluster
+        states = []
+        former_ids = []
         members = [machine.as_member for machine in survivors]
         check_members_file(self._user, members)
         for machine in survivors:
@@ -240,7 +247,8 @@ class Disasters:
 
     async def _rebuild(self, survivors: list[Machine], former: list[Machine]) -> None:
         """Start a recovered cluster, and let the former members join it."""
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         lost = [machine for machine in former if machine not in survivors]
         cluster.set_members(survivors)
         # Some of them boot again with their old data, out of the clients' reach.

@@ -24,13 +24,17 @@ _PAUSE = 0.2
 
 class Divergence:
     def __init__(self, user: User, upkeep: Upkeep, members: Members) -> None:
-        self._user, self._cluster, self._rng = user, user.cluster, user.rng
-        self._upkeep, self._members = upkeep, members
+        self._user = user
+        self._cluster = user.cluster
+        self._rng = user.rng
+        self._upkeep = upkeep
+        self._members = members
         self.flaws = Flaws(user.cluster)
 
     async def run(self) -> bool:
         """Damage a replica, wait until the nodes report it, and then correct it."""
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         async with self._upkeep.working_on(None):
             wrong, *others = rng.sample(cluster.members, len(cluster.members))
             most = len(others) // 2

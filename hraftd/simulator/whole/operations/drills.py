@@ -33,8 +33,10 @@ _KEY = "drill"
 #: Seconds for which a key lives. It outlasts the faults.
 _TTL = 40
 
-#: Seconds after which a disk counts as hung, and a margin for the node to notice.
-_HUNG, _MARGIN = 5.0, 1.0
+#: Seconds after which a disk counts as hung.
+_HUNG = 5.0
+#: Further seconds for the node to notice.
+_MARGIN = 1.0
 
 #: After this many status requests, a node has had time to notice a full disk.
 _DENIALS = 10
@@ -45,14 +47,18 @@ _LAST_BYTES = 2 << 20
 #: Seconds for which a member with such a disk may miss writes.
 _ABSENCE = 1.5
 
-#: How many values are written while a disk is exhausted, and their size. Together they
-#: are too large for a snapshot that is stored however full the disk is.
-_VALUES, _VALUE_BYTES = 8, 4000
+#: How many values are written while a disk is exhausted.
+_VALUES = 8
+#: Their size. Together they are too large for a snapshot that is stored however full
+#: the disk is.
+_VALUE_BYTES = 4000
 
 
 class Drills:
     def __init__(self, user: User, upkeep: Upkeep) -> None:
-        self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._user = user
+        self._cluster = user.cluster
+        self._rng = user.rng
         self._upkeep = upkeep
 
     def _fail(self, details: str) -> None:
@@ -119,7 +125,8 @@ class Drills:
 
     async def fill_disks(self) -> bool:
         """Fill every member's disk, renew and delete a key, and enlarge the disks."""
-        user, members = self._user, list(self._cluster.members)
+        user = self._user
+        members = list(self._cluster.members)
         async with self._upkeep.working_on(None):
             await self._until_done(lambda: user.client.set(_KEY, "before", ttl=_TTL))
             await self._fill(members)
@@ -138,7 +145,8 @@ class Drills:
 
     async def exhaust_disk(self) -> bool:
         """Leave one member without room, and check that it catches up afterwards."""
-        user, cluster = self._user, self._cluster
+        user = self._user
+        cluster = self._cluster
         if not cluster.can_spare_a_member:
             return False
         async with self._upkeep.working_on(None):
@@ -172,14 +180,16 @@ class Drills:
 
     async def hang_disk(self) -> bool:
         """Let one member's disk hang for a while."""
-        user, cluster = self._user, self._cluster
+        user = self._user
+        cluster = self._cluster
         leaders = [one for one in cluster.members if one.running and one.running.leads]
         machine = self._rng.choice(cluster.members + 3 * leaders)
         running = machine.running
         if running is None or not cluster.can_spare_a_member:
             return False
         async with self._upkeep.working_on(None):
-            period, disk = cluster.availability.current, running.storage.disk
+            period = cluster.availability.current
+            disk = running.storage.disk
             is_only_fault = not any(map(cluster.is_troubled, cluster.members))
             disk.hang()
             cluster.hung_until[machine.host] = inf

@@ -37,16 +37,20 @@ _ALREADY_DONE = b"already exists", b"not granted to", b"name not found"
 #: What a role may be granted: a key and the end of its range.
 _RANGES = ("r/a", ""), ("r/", "r0"), ("r/b", "s/b"), ("s/a", "\0")
 
-#: The chance that a member is isolated, and for how many seconds: before the first
-#: user, which is slow to add in that case, and before a later change.
-_FIRST_ISOLATION, _LATER_ISOLATION = (0.25, 9.0), (0.1, 3.0)
+#: The chance that a member is isolated before the first user is added, and for how many
+#: seconds. That user is slow to add in this case.
+_FIRST_ISOLATION = (0.25, 9.0)
+#: The same before a later change.
+_LATER_ISOLATION = (0.1, 3.0)
 
 
 class EtcdOperator:
     """Runs such a cluster from the machine of a user."""
 
     def __init__(self, user: User) -> None:
-        self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._user = user
+        self._cluster = user.cluster
+        self._rng = user.rng
         self._upkeep = Upkeep(user, expects=False)
         self._rights = RightsHistory(user.cluster.world, user.verdict)
         #: The access of each user's role to each range that it was granted.
@@ -56,7 +60,8 @@ class EtcdOperator:
 
     async def run(self, clients: Sequence[User]) -> None:
         """Create the cluster, and change it until the user is done."""
-        cluster, user = self._cluster, self._user
+        cluster = self._cluster
+        user = self._user
         cluster.set_members(cluster.new_machine() for _ in range(cluster.size))
         for machine in cluster.members:
             machine.joins = False
@@ -99,10 +104,8 @@ class EtcdOperator:
         """Let a member miss the next changes, and return whether one will."""
         if self._isolated or self._rng.random() >= chance:
             return False
-        network, hosts = (
-            self._cluster.network,
-            [it.host for it in self._cluster.machines],
-        )
+        network = self._cluster.network
+        hosts = [it.host for it in self._cluster.machines]
         host = self._isolated = self._rng.choice(self._cluster.members).host
         links = [it for it in permutations(hosts, 2) if host in it]
         self._user.say("ops", f"isolates {host}")
@@ -171,7 +174,8 @@ class EtcdOperator:
 
     async def _set_password(self) -> None:
         """Add a user again. Repeating ``passwd`` would end the new tokens too."""
-        name, password = self._rng.choice(NAMES), f"since {self._user.now}"
+        name = self._rng.choice(NAMES)
+        password = f"since {self._user.now}"
         others = {**self._rights.newest.passwords}
         del others[name]
         await self._change("user/delete", {"name": name}, passwords=others)
@@ -185,11 +189,14 @@ class EtcdOperator:
         await self._change("user/grant", {"user": name, "role": name}, granted=granted)
 
     async def _set_permission(self) -> None:
-        name, (key, end) = chosen = self._rng.choice(NAMES), self._rng.choice(_RANGES)
+        name = self._rng.choice(NAMES)
+        key, end = self._rng.choice(_RANGES)
+        chosen = name, (key, end)
         keys = {"key": base64(key), "range_end": base64(end)}
         fields: dict[str, object]
         if self._permissions.pop(chosen, None):
-            method, fields = "role/revoke", {"role": name, **keys}
+            method = "role/revoke"
+            fields = {"role": name, **keys}
         else:
             access = self._rng.choice(("READ", "WRITE", "READWRITE", "READWRITE"))
             self._permissions[chosen] = access

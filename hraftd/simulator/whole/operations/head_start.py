@@ -24,9 +24,11 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.cluster import Cluster
     from hraftd.simulator.whole.machines import Machine
 
-#: Where the log begins, and how far shared entries have put clients' indexes ahead of
-#: it. Both exceed the jump of a restore, and their sum is still behind the clock.
-_LOG_INDEX, _DRIFT = 2 * 10**12, 9 * 10**11
+#: Where the log begins.
+_LOG_INDEX = 2 * 10**12
+#: How far shared entries have put clients' indexes ahead of the log. Both numbers
+#: exceed the jump of a restore, and their sum is still behind the clock.
+_DRIFT = 9 * 10**11
 
 
 def give_head_start(cluster: Cluster, founder: Machine) -> None:

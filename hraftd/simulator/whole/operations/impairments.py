@@ -38,8 +38,10 @@ IMPAIRMENTS = {
     **dict.fromkeys(("isolated node", "deaf node", "mute node"), 15.0),
 }
 
-#: Seconds after which etcdctl gives up. A refusal has to leave time for another node.
-_TIMEOUT, _QUICK = 5.0, 4.0
+#: Seconds after which etcdctl gives up.
+_TIMEOUT = 5.0
+#: A refusal has to come within these seconds, to leave time for another node.
+_QUICK = 4.0
 
 #: The bytes that a full disk may have left, which is enough for small entries.
 _FEW_MEGABYTES = 3 << 20
@@ -49,8 +51,11 @@ def _base64(text: str) -> str:
     return b64encode(text.encode()).decode()
 
 
-_READ, _WRITTEN, _LEASE = "impaired/read", "impaired/written", 7
-_LINEARIZABLE, _PAIR = {"level": "linearizable"}, f'{{"{KEYS}{_WRITTEN}": ""}}'.encode()
+_READ = "impaired/read"
+_WRITTEN = "impaired/written"
+_LEASE = 7
+_LINEARIZABLE = {"level": "linearizable"}
+_PAIR = f'{{"{KEYS}{_WRITTEN}": ""}}'.encode()
 _CALLS = {
     "range": post("kv/range", key=_base64(_READ)),
     "GET": Request(RequestKind.READ, "GET", f"/key/{KEYS}{_READ}", _LINEARIZABLE),
@@ -60,16 +65,22 @@ _CALLS = {
     "delete": post("kv/deleterange", key=_base64(_WRITTEN)),
 }
 
-#: The calls that need no disk space, and those that need little.
-_READS, _SMALL_WRITES = ("range", "GET"), ("renewal", "delete")
+#: The calls that need no disk space.
+_READS = ("range", "GET")
+#: The calls that need little.
+_SMALL_WRITES = ("renewal", "delete")
 
 
 class Impairment:
     """One drill, in a cluster of at least three running members."""
 
     def __init__(self, user: User, kind: str, flaws: Flaws, leader: Machine) -> None:
-        self._user, self._cluster, self._rng = user, user.cluster, user.rng
-        self._kind, self._flaws, self._leader = kind, flaws, leader
+        self._user = user
+        self._cluster = user.cluster
+        self._rng = user.rng
+        self._kind = kind
+        self._flaws = flaws
+        self._leader = leader
         self._followers = [one for one in user.cluster.members if one is not leader]
         self._period = user.cluster.availability.current
         self._round = Round(user, "ops", user.rng, 0)
@@ -81,7 +92,8 @@ class Impairment:
 
     async def run(self) -> None:
         """Impair a node, let the cluster notice, call each node, and repair it."""
-        user, members = self._user, list(self._cluster.members)
+        user = self._user
+        members = list(self._cluster.members)
         has_room = self._kind != "full followers"
         await request_once(user, post("lease/grant", ID=_LEASE, TTL=40))
         await request_once(user, _CALLS["put"])
@@ -116,7 +128,9 @@ class Impairment:
 
     def _impair(self) -> list[Machine]:
         """Begin the impairment, and return the nodes that may refuse calls."""
-        cluster, rng, kind = self._cluster, self._rng, self._kind
+        cluster = self._cluster
+        rng = self._rng
+        kind = self._kind
         repair = self._round.resources.callback
         victim, peer = rng.sample((self._leader, rng.choice(self._followers)), 2)
         others = [one.host for one in cluster.members if one is not victim]
@@ -192,7 +206,8 @@ class Impairment:
     async def _check_call(self, machine: Machine, name: str, may_refuse: bool) -> None:
         began = self._user.now
         reply = await self._send(machine, _CALLS[name])
-        seconds, said = self._user.now - began, reply and (reply.status, reply.body)
+        seconds = self._user.now - began
+        said = reply and (reply.status, reply.body)
         if reply is not None and b"too many requests" in reply.body:
             # With small limits, other users' requests can fill even a healthy node.
             may_refuse |= self._cluster.options.limits.may_overload

@@ -29,7 +29,9 @@ _MAX_MEMBERS = 5
 
 class Members:
     def __init__(self, user: User, upkeep: Upkeep) -> None:
-        self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._user = user
+        self._cluster = user.cluster
+        self._rng = user.rng
         self._upkeep = upkeep
 
     async def add(self) -> bool:
@@ -66,7 +68,9 @@ class Members:
 
     async def overlap_work(self) -> bool:
         """Restart as many members at once as the majority allows, beside a transfer."""
-        cluster, upkeep, rng = self._cluster, self._upkeep, self._rng
+        cluster = self._cluster
+        upkeep = self._upkeep
+        rng = self._rng
         machines = rng.sample(cluster.members, len(cluster.members))
         if rng.random() < 0.8:
             machines.sort(key=lambda it: not (it.running and it.running.leads))
@@ -120,7 +124,8 @@ class Members:
         cluster = self._cluster
         if len(cluster.members) < 3:
             return False
-        old, new = self._rng.choice(cluster.members), cluster.new_machine()
+        old = self._rng.choice(cluster.members)
+        new = cluster.new_machine()
         async with self._upkeep.working_on(new):
             old.shut_down()
             cluster.members = [new if each is old else each for each in cluster.members]
@@ -228,7 +233,8 @@ class Members:
 
     async def _race_join(self, machine: Machine, *, is_voter: bool) -> None:
         """Start a node, and set its suffrage while its own request is under way."""
-        delays, delay = self._cluster.network.delays, self._rng.uniform(0, 0.4)
+        delays = self._cluster.network.delays
+        delay = self._rng.uniform(0, 0.4)
         links = [(machine.host, each.host) for each in self._cluster.members]
         for link in links:
             delays[link] += delay

@@ -23,7 +23,8 @@ _PATHS = "/readyz", "/status", "/healthz", "/leader", "/nodes"
 
 class Monitoring:
     def __init__(self, user: User) -> None:
-        self._user, self._cluster = user, user.cluster
+        self._user = user
+        self._cluster = user.cluster
         #: By cluster id: the highest index that a leader has applied, and each term's
         #: leader.
         self._applied: dict[str, int] = {}
@@ -32,12 +33,14 @@ class Monitoring:
         self.is_idle = False
 
     async def run(self) -> None:
-        user, cluster = self._user, self._cluster
+        user = self._user
+        cluster = self._cluster
         while not user.is_done:
             await user.sleep(user.rng.uniform(0, 3.0))
             if not cluster.members:
                 continue
-            machine, applied = user.rng.choice(cluster.members), dict(self._applied)
+            machine = user.rng.choice(cluster.members)
+            applied = dict(self._applied)
             period = cluster.availability.current
             was_calm = self.is_idle and cluster.availability.has_been_calm(_QUIET)
             replies = await get(user, machine, *_PATHS)
@@ -59,7 +62,8 @@ class Monitoring:
     ) -> Iterator[str]:
         """Yield what is wrong whatever the faults."""
         status = replies["/status"].content
-        name, commit_index = status["cluster"], status["commit_index"]
+        name = status["cluster"]
+        commit_index = status["commit_index"]
         if status["role"] == "leader":
             highest = self._applied.get(name, 0)
             self._applied[name] = max(highest, status["last_applied"])
@@ -74,7 +78,8 @@ class Monitoring:
         may_lead = status["role"] in ("leader", "removed")
         if status["failures_tolerated"] is not None and not may_lead:
             yield "reports the failures tolerated, but is not the leader"
-        leader, term = (status["leader"] or {}).get("id"), (name, status["term"])
+        leader = (status["leader"] or {}).get("id")
+        term = (name, status["term"])
         if leader and self._leaders.setdefault(term, leader) != leader:
             yield "reports a second leader of its term"
 
@@ -82,7 +87,8 @@ class Monitoring:
         self, machine: Machine, replies: Mapping[str, Reply]
     ) -> Iterator[str]:
         """Yield what is wrong for a healthy member of a settled cluster."""
-        cluster, status = self._cluster, replies["/status"].content
+        cluster = self._cluster
+        status = replies["/status"].content
         for path, reply in replies.items():
             if reply.status != 200:
                 yield f"responds to {path} with {reply.content}"

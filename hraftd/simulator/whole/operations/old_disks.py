@@ -27,10 +27,12 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.operations.upkeep import Upkeep
     from hraftd.simulator.whole.users.user import User
 
-#: Seconds without a fault after which every member knows that a copy is outdated: if
-#: the copied node has restarted since, and if it has only acknowledged a write. A more
-#: recent copy cannot be told from the member, so it is never started.
-_AFTER_RESTART, _AFTER_WRITE = 3.0, 14.0
+#: Seconds without a fault after which every member knows that a copy is outdated, if
+#: the copied node has restarted since.
+_AFTER_RESTART = 3.0
+#: The same if it has only acknowledged a write. A more recent copy cannot be told from
+#: the member, so it is never started.
+_AFTER_WRITE = 14.0
 
 #: Seconds that are enough for an old disk to connect, and for an election.
 _ELECTION = 4.0
@@ -41,7 +43,9 @@ _FreeName: TypeAlias = "Callable[[Machine, Machine], Awaitable[None]]"
 
 class OldDisks:
     def __init__(self, user: User, upkeep: Upkeep) -> None:
-        self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._user = user
+        self._cluster = user.cluster
+        self._rng = user.rng
         self._upkeep = upkeep
 
     # Ways to retire a disk.
@@ -66,7 +70,8 @@ class OldDisks:
 
         :param allows_sleeper: whether another member may be down all the while.
         """
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         if len(cluster.members) < 3:
             return False
         async with self._upkeep.working_on(None):
@@ -106,7 +111,8 @@ class OldDisks:
         return {"".join(one.get(field, "")): one["ID"] for one in listing["members"]}
 
     async def _call_etcd(self, call: str, **fields: object) -> Mapping[str, Any] | None:
-        path, body = f"/v3/cluster/member/{call}", in_json(fields)
+        path = f"/v3/cluster/member/{call}"
+        body = in_json(fields)
         request = Request(RequestKind.CHANGE, "POST", path, body=body)
         if (response := await request_once(self._user, request)) is None:
             await self._user.sleep(0.3)
@@ -114,7 +120,8 @@ class OldDisks:
 
     async def _await_demotion(self, old: Machine, _: Machine) -> None:
         """Wait for ``--dead-after``, which needs a stand-in if the voters are odd."""
-        members, stand_in = self._cluster.members, self._cluster.new_machine()
+        members = self._cluster.members
+        stand_in = self._cluster.new_machine()
         others = {each.id for each in members if each is not old}
         if len(members) % 2:
             stand_in.start()
@@ -139,7 +146,8 @@ class OldDisks:
 
     async def roll_back(self) -> bool:
         """Start a follower from an older copy of its disk; it must regain its vote."""
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         if len(cluster.members) < 3:
             return False
         member = rng.choice(cluster.members)
@@ -157,7 +165,8 @@ class OldDisks:
 
     async def _copy(self, member: Machine, *, is_running: bool) -> Machine:
         """Copy a member's disk, and wait until the copy is outdated."""
-        cluster, upkeep = self._cluster, self._upkeep
+        cluster = self._cluster
+        upkeep = self._upkeep
         async with upkeep.working_on(member):
             if not is_running:
                 await upkeep.stop(member)
@@ -199,7 +208,8 @@ class OldDisks:
 
     async def _visit(self, old: Machine) -> None:
         """Run an old disk beside the cluster, whose only faults are the random ones."""
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
 
         def interrupt(moment: Moment, _: Machine) -> None:
             """Sometimes stop the old disk while it catches up or regains the vote."""
@@ -220,7 +230,8 @@ class OldDisks:
 
     async def _strand(self, old: Machine, sleepers: Sequence[Machine]) -> None:
         """Let a minority miss a write, and then run it with only the old disk."""
-        members, rng = self._cluster.members, self._rng
+        members = self._cluster.members
+        rng = self._rng
         awake = [it for it in members if it.id != old.id and it not in sleepers]
         stale = [*sleepers, *rng.sample(awake, len(members) // 2 - len(sleepers))]
         self._halt(stale)
@@ -235,7 +246,8 @@ class OldDisks:
 
     def _boot(self, old: Machine) -> None:
         """Start an old disk at its own address, or at that of its stopped successor."""
-        cluster, successor = self._cluster, self._successor(old)
+        cluster = self._cluster
+        successor = self._successor(old)
         is_taken = any(each.host == old.host for each in cluster.members)
         if successor and not successor.is_enabled and self._rng.random() < 0.5:
             old.take_address_of(successor)
@@ -243,7 +255,9 @@ class OldDisks:
             # Its host names may lead elsewhere by now.
             old.raft_name = old.http_name = ""
             old.host = cluster.new_host() if is_taken else old.host
-        old.joins, old.expects, old.joins_through = self._rng.random() < 0.7, 0, ""
+        old.joins = self._rng.random() < 0.7
+        old.expects = 0
+        old.joins_through = ""
         how = "with" if old.joins else "without"
         self._user.say("ops", f"an old {old.id} starts at {old.host}, {how} --join")
         old.start()
@@ -288,7 +302,8 @@ class OldDisks:
 
     async def _write(self) -> bool:
         """Try to write a key, and return whether that was acknowledged."""
-        user, start = self._user, self._user.history.start()
+        user = self._user
+        start = self._user.history.start()
         with suppress(HraftdError):
             index = await user.client.set("old disks", f"{user.now}", timeout=_ELECTION)
             user.history.record_new_index("the operator's write", index, start)

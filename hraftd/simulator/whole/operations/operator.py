@@ -102,7 +102,9 @@ class Operator:
 
         :param expects: whether new clusters are created with ``--expect``.
         """
-        self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._user = user
+        self._cluster = user.cluster
+        self._rng = user.rng
         self._upkeep = Upkeep(user, expects=expects)
         self.members = Members(user, self._upkeep)
         self.backups = Backups(user)
@@ -124,7 +126,9 @@ class Operator:
         :param pause: the mean number of seconds between two actions.
         :param has_head_start: see :mod:`.head_start`.
         """
-        user, cluster, upkeep = self._user, self._cluster, self._upkeep
+        user = self._user
+        cluster = self._cluster
+        upkeep = self._upkeep
         user.start("ops.monitoring", self._monitoring.run())
         async with upkeep.working_on(None):
             machines = [cluster.new_machine() for _ in range(cluster.size)]
@@ -178,7 +182,8 @@ class Operator:
         return True
 
     async def impair(self, kind: str) -> bool:
-        members, period = self._cluster.members, self._cluster.availability.current
+        members = self._cluster.members
+        period = self._cluster.availability.current
         leaders = [one for one in members if one.running and one.running.leads]
         if len(members) < 3 or not leaders or period.impaired or not period.is_healthy:
             return False

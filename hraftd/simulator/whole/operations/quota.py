@@ -34,14 +34,20 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.operations.disasters import Disasters
     from hraftd.simulator.whole.users.user import User
 
-_KEY, _LOCK, _LEASE = "drill", "drill/lock", 77
-_JOB, _SEEN = "drill/job/", "drill/seen/"
+_KEY = "drill"
+_LOCK = "drill/lock"
+_LEASE = 77
+_JOB = "drill/job/"
+_SEEN = "drill/seen/"
 
 #: Each value takes half of the margin, so concurrent writers could overrun it.
-_PADDING, _WRITERS = "." * 10_000, 6
+_PADDING = "." * 10_000
+_WRITERS = 6
 
-#: In seconds: the pause before a retry, and a TTL that outlasts the faults.
-_PAUSE, _TTL = 0.3, 30
+#: Seconds before a retry.
+_PAUSE = 0.3
+#: A TTL that outlasts the faults, in seconds.
+_TTL = 30
 
 
 async def _concurrently(tasks: Iterable[Coroutine[Any, Any, None]]) -> None:
@@ -51,7 +57,8 @@ async def _concurrently(tasks: Iterable[Coroutine[Any, Any, None]]) -> None:
 
 class QuotaDrill:
     def __init__(self, user: User, backups: Backups, disasters: Disasters) -> None:
-        self._user, self._backups = user, backups
+        self._user = user
+        self._backups = backups
         #: What may happen to a full cluster. Elections come from the schedule's faults.
         self._interludes = [backups.restore, disasters.recover]
         if not user.cluster.quota.is_unequal:
@@ -61,7 +68,8 @@ class QuotaDrill:
 
     async def run(self) -> bool:
         """Fill the quota, use the cluster, and recover by deleting keys."""
-        user, client = self._user, self._user.client
+        user = self._user
+        client = self._user.client
         await self._until_done(lambda: client.set(_KEY, _PADDING), may_grow=True)
         await self._until_done(lambda: client.set(_JOB, _PADDING), may_grow=True)
         await self._until_done(partial(self._call_lease, "grant", TTL=_TTL))
@@ -132,7 +140,8 @@ class QuotaDrill:
 
     async def _insert(self, prefix: str) -> bool:
         """Try to add a key through the prefix's API; return whether it is stored."""
-        user, key = self._user, prefix + next(self._names)
+        user = self._user
+        key = prefix + next(self._names)
         if prefix == ETCD:
             put = Exchanges(user, self._actions).put(key)
             host = user.rng.choice(user.cluster.members).host
@@ -174,7 +183,8 @@ class QuotaDrill:
 
     async def _call_lease(self, method: str, **fields: int) -> None:
         """Send a request for the drill's lease; raise an error to have it repeated."""
-        reply, request = None, post(f"lease/{method}", ID=_LEASE, **fields)
+        reply = None
+        request = post(f"lease/{method}", ID=_LEASE, **fields)
         if connection := await Connection.open(self._user):
             with closing(connection):
                 reply = await connection.send(encode(request, self._user.rng))

@@ -30,9 +30,14 @@ if TYPE_CHECKING:
 
 _KEY = "volumes"
 
-#: Seconds in which nodes save their commit index, elect a leader, update their advice,
-#: and raise the floors.
-_SAVING, _ELECTION, _DIAGNOSIS, _RAISING = 1.5, 3.0, 7.0, 11.0
+#: Seconds in which nodes save their commit index.
+_SAVING = 1.5
+#: Seconds in which they elect a leader.
+_ELECTION = 3.0
+#: Seconds in which they update their advice.
+_DIAGNOSIS = 7.0
+#: Seconds in which they raise the floors.
+_RAISING = 11.0
 
 _RECOVER = re.compile(
     r"\(1\) stop all nodes, including non-voters; \(2\) copy the data directory of "
@@ -46,7 +51,9 @@ class RestoredVolumes:
     """One restore. Its nodes must have no other users."""
 
     def __init__(self, user: User, upkeep: Upkeep) -> None:
-        self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._user = user
+        self._cluster = user.cluster
+        self._rng = user.rng
         self._upkeep = upkeep
         #: The count on each member's disk after the restore, by id.
         self._counts: dict[str, int] = {}
@@ -77,7 +84,9 @@ class RestoredVolumes:
 
     async def _take_snapshots(self) -> dict[Machine, Machine]:
         """Count to 2, and return copies of some members' disks from along the way."""
-        cluster, rng, copies = self._cluster, self._rng, {}
+        cluster = self._cluster
+        rng = self._rng
+        copies = {}
         self._counts = {it.id: rng.choice((0, 0, 1, 2)) for it in cluster.members}
         if rng.random() < 0.3:
             # Nightly snapshots, whose copies accept each other, and one survivor.
@@ -106,7 +115,8 @@ class RestoredVolumes:
 
     async def _restore(self, copies: dict[Machine, Machine]) -> None:
         """Swap the disks, and perhaps let the older ones run alone for a while."""
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         self._user.say("ops", f"restores {[it.id for it in copies]}: {self._counts}")
         for member in copies:
             member.shut_down()

@@ -53,9 +53,12 @@ class Recovery:
     """
 
     def __init__(self, user: User, survivors: list[Machine], clocks: Clocks) -> None:
-        self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._user = user
+        self._cluster = user.cluster
+        self._rng = user.rng
         self._clocks = clocks
-        self.survivors, self.source = survivors, survivors[0]
+        self.survivors = survivors
+        self.source = survivors[0]
         self.files: dict[Machine, list[Machine]] = {}
         #: The source and the timeline of each cluster that a recovery has created.
         self._clusters: dict[str | None, tuple[Machine, Timeline]] = {}
@@ -96,20 +99,24 @@ class Recovery:
         """Stop a node, and do what ``hraftd recover`` does; return any refusal."""
         machine.shut_down()
         self._user.say("ops", f"recovers {machine.id} with {[one.id for one in file]}")
-        members, now = [one.as_member for one in file], self._user.now
+        members = [one.as_member for one in file]
+        now = self._user.now
         saved = saved_state(machine)
         try:
             with stopped_node(machine.data_dir, machine.tuning()) as node:
                 if not despite_leader:
                     node.check_leaderless(members, self._probe)
-                bump, clocks, time = 0, self._clocks, machine.time_of_day()
+                bump = 0
+                clocks = self._clocks
+                time = machine.time_of_day()
                 clocks.was_warned |= bool(node.index_warnings(members, time, bump))
                 if clocks.was_warned and machine is file[0]:
                     bump = clocks.sufficient_bump(node.client_index)
                 node.replace_members(members, time, self._rng, bump)
         except CannotRecover as error:
             return str(error)
-        state, self.files[machine] = recovered_state(machine, saved), file
+        state = recovered_state(machine, saved)
+        self.files[machine] = file
         machine.move_to(machine.timeline)
         if machine is self.source:
             self._wanted = self._wanted or state
@@ -182,11 +189,14 @@ class Slips:
     """Carries out the steps of a recovery with an operator's typical mistakes."""
 
     def __init__(self, user: User, recovery: Recovery) -> None:
-        self._user, self._rng, self._recovery = user, user.rng, recovery
+        self._user = user
+        self._rng = user.rng
+        self._recovery = recovery
 
     async def make(self) -> None:
         """Leave out some of the steps, add wrong ones, and then start all nodes."""
-        rng, recovery = self._rng, self._recovery
+        rng = self._rng
+        recovery = self._recovery
         survivors = recovery.survivors
         shuffled = rng.sample(survivors, len(survivors))
         forgotten = shuffled[: rng.choice((0, 0, 1, len(survivors) - 1))]
@@ -232,7 +242,8 @@ class Slips:
         self._recovery.recover(machine, self._recovery.survivors)
 
     async def _use_wrong_file(self, machine: Machine) -> None:
-        rng, recovery = self._rng, self._recovery
+        rng = self._rng
+        recovery = self._recovery
         others = [one for one in recovery.survivors if one is not machine]
         file = [machine, *rng.sample(others, rng.randint(0, len(others)))]
         rng.shuffle(file)

@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 
 class Upgrades:
     def __init__(self, user: User, upkeep: Upkeep) -> None:
-        self._user, self._cluster, self._upkeep = user, user.cluster, upkeep
+        self._user = user
+        self._cluster = user.cluster
+        self._upkeep = upkeep
 
     async def upgrade_class(self) -> bool:
         """Restart the members one at a time with the next version of the class."""
@@ -67,7 +69,8 @@ class Upgrades:
         return is_possible and self._user.rng.random() < chance
 
     async def _try_edits_on_backup(self) -> None:
-        backup, file = BytesIO(), self._cluster.directory / "backup"
+        backup = BytesIO()
+        file = self._cluster.directory / "backup"
         with suppress(HraftdError):
             await self._user.client.backup(
                 backup.write, level="linearizable", timeout=3

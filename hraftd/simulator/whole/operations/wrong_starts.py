@@ -34,12 +34,15 @@ class WrongStarts:
     """The operator's attempts on one new machine, which never becomes a member."""
 
     def __init__(self, user: User) -> None:
-        self._user, self._cluster = user, user.cluster
+        self._user = user
+        self._cluster = user.cluster
         self._machine = user.cluster.new_machine()
 
     async def make(self) -> bool:
-        right, data_dir = self._machine.settings(), self._machine.data_dir
-        alone, other = evolve(right, join=()), data_dir.with_name("other")
+        right = self._machine.settings()
+        data_dir = self._machine.data_dir
+        alone = evolve(right, join=())
+        other = data_dir.with_name("other")
         self._check_unreadable(data_dir, "a missing directory")
         nonvoter = evolve(right.me, suffrage=Suffrage.NONVOTER)
         await self._refuse(evolve(alone, me=nonvoter), "--nonvoter")

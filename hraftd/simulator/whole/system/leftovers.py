@@ -35,7 +35,8 @@ def _instances(kind: type[T]) -> set[T]:
 @contextmanager
 def disabling_leftovers() -> Iterator[None]:
     """When the block ends, pause its Deferreds for good, and detach its finalizers."""
-    deferreds, finalizers = _instances(Deferred), _instances(finalize)
+    deferreds = _instances(Deferred)
+    finalizers = _instances(finalize)
     try:
         yield
     finally:

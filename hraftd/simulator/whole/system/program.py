@@ -62,7 +62,8 @@ class Program:
 
     def spend_time(self) -> float:
         """Account for one system call, and return the time after it."""
-        now, earliest = self.now, self._world.now
+        now = self.now
+        earliest = self._world.now
         now = self.now = (now if now > earliest else earliest) + self.cost
         return now
 

@@ -165,7 +165,8 @@ class SimulatedReactor(PosixReactorBase):
         try:
             reason = selectable.doRead() if is_reading else None
             if not reason and event & WRITABLE and descriptor in self._writes:
-                is_reading, reason = False, selectable.doWrite()
+                reason = selectable.doWrite()
+                is_reading = False
         except Exception as error:
             _log.failure("serving a connection failed")
             reason = error
@@ -240,7 +241,8 @@ class _Port:
                 sock.close()
                 continue
             port: Any = self
-            number, reactor = accepted.descriptor, self._reactor
+            number = accepted.descriptor
+            reactor = self._reactor
             transport = tcp.Server(
                 sock, protocol, accepted.remote, port, number, reactor
             )

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.system.network import Link, Network, SocketAddress
 
 #: The events of ``poll``, with the values that they have on Linux.
-READABLE, WRITABLE = 0x01, 0x04
+READABLE = 0x01
+WRITABLE = 0x04
 
 #: The longest gap between two pieces of the same data, in seconds.
 _LONGEST_GAP = 0.001
@@ -98,17 +99,20 @@ class Endpoint:
         return self._backlog.popleft()
 
     def connect(self, address: SocketAddress) -> None:
-        self.remote, self.link = address, (self.local[0], address[0])
+        self.remote = address
+        self.link = (self.local[0], address[0])
         self._transmit(_Packet.CONNECT)
 
     def send(self, data: bytes | bytearray | memoryview) -> int:
-        network, rng = self._network, self._network.rng
+        network = self._network
+        rng = self._network.rng
         if self.error or self._has_finished:
             _fail(errno.EPIPE)
         if self.unread >= network.window:
             _fail(errno.EWOULDBLOCK)
         rest = bytes(data[: network.window - self.unread])
-        size, gap = len(rest), 0.0
+        size = len(rest)
+        gap = 0.0
         self.unread += size
         network.record(self.descriptor, self.program.now, size)
         if (rate := network.rates.get(self.link)) is not None:
@@ -120,7 +124,8 @@ class Endpoint:
         while len(rest) > 1 and rng.random() < network.fragmentation:
             cut = rng.randrange(1, len(rest))
             self._transmit(_Packet.DATA, rest[:cut], gap)
-            rest, gap = rest[cut:], rng.uniform(0, _LONGEST_GAP)
+            rest = rest[cut:]
+            gap = rng.uniform(0, _LONGEST_GAP)
         if rest:
             self._transmit(_Packet.DATA, rest, gap)
         return size
@@ -210,7 +215,8 @@ class Endpoint:
 
     def deliver(self) -> None:
         """Hand the packets that are due to the other end, unless the link is down."""
-        packets, now = self._in_transit, self._network.world.now
+        packets = self._in_transit
+        now = self._network.world.now
         if self._is_held:
             return
         if not self._network.admits(self.link, self.deliver):
@@ -243,8 +249,10 @@ class Endpoint:
     def _add_to_backlog(self, caller: Endpoint) -> None:
         assert self._backlog is not None
         accepted = caller.peer = Endpoint(self.program)
-        accepted.peer, accepted.local = caller, self.local
-        accepted.remote, accepted.link = caller.local, (self.local[0], caller.local[0])
+        accepted.peer = caller
+        accepted.local = self.local
+        accepted.remote = caller.local
+        accepted.link = (self.local[0], caller.local[0])
         accepted.is_connected = True
         accepted._transmit(_Packet.ACCEPT)
         self._backlog.append(accepted)

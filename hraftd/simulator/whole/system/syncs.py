@@ -45,8 +45,10 @@ _Open = CFUNCTYPE(c_int, c_void_p, c_void_p, c_void_p, c_int, c_void_p)
 _Write = CFUNCTYPE(c_int, c_void_p, c_void_p, c_int, c_int64)
 _Sync = CFUNCTYPE(c_int, c_void_p, c_int)
 
-#: ``SQLITE_OPEN_CREATE``, and the flags of a rollback journal or a write-ahead log.
-_CREATE, _JOURNAL = 0x4, 0x800 | 0x80000
+#: ``SQLITE_OPEN_CREATE``.
+_CREATE = 0x4
+#: The flags of a rollback journal and of a write-ahead log.
+_JOURNAL = 0x800 | 0x80000
 
 
 class _Vfs(Structure):
@@ -97,12 +99,14 @@ class _Shim:
 
     @contextmanager
     def installed(self, sync: Sync) -> Iterator[None]:
-        real, self._sync = self._vfs.open, sync
+        real = self._vfs.open
+        self._sync = sync
         self._vfs.open = cast(self._callbacks[0], c_void_p)
         try:
             yield
         finally:
-            self._vfs.open, self._sync = real, None
+            self._vfs.open = real
+            self._sync = None
 
     def _open(self, vfs: int, name: int, address: int, flags: int, result: int) -> int:
         code: int = self._real_open(vfs, name, address, flags, result)
@@ -137,7 +141,9 @@ class _Shim:
                 self._sync(os.stat(os.path.dirname(file.path)), EVERYTHING)
         except OSError:
             return sqlite3.SQLITE_IOERR_FSYNC
-        file.start, file.stop, file.syncs_directory = 0, 0, False
+        file.start = 0
+        file.stop = 0
+        file.syncs_directory = False
         return sqlite3.SQLITE_OK
 
 
@@ -147,7 +153,8 @@ def _shim() -> _Shim | None:
     find: Any = getattr(library, "sqlite3_vfs_find", None)
     if find is None:
         return None
-    find.argtypes, find.restype = [c_char_p], POINTER(_Vfs)
+    find.argtypes = [c_char_p]
+    find.restype = POINTER(_Vfs)
     return _Shim(find(None).contents)
 
 

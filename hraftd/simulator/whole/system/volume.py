@@ -127,7 +127,8 @@ class Volume:
         if inode.is_directory:
             inode.entries = self._entries(inode)
             return
-        content, size = inode.content, os.fstat(inode.descriptor).st_size
+        content = inode.content
+        size = os.fstat(inode.descriptor).st_size
         del content[size:]
         content += bytes(size - len(content))
         start, end = min(written.start, size), min(written.stop, size)
@@ -156,7 +157,8 @@ class Volume:
     def freeze(self) -> None:
         """Keep the files as they are now, because their program is being killed."""
         if not self.is_frozen:
-            self._at_kill, self.is_frozen = (self._scan(), _read(self.root)), True
+            self._at_kill = (self._scan(), _read(self.root))
+            self.is_frozen = True
 
     def cut_power(self, rng: Random) -> None:
         """
@@ -175,7 +177,8 @@ class Volume:
     def _survivors(self, inode: _Inode, rng: Random) -> _Image:
         if not inode.is_directory:
             return tear(bytes(inode.content), inode.read(), rng)
-        old, new = inode.entries, self._entries(inode)
+        old = inode.entries
+        new = self._entries(inode)
         # One choice for each file, because renaming it is atomic.
         is_new: dict[_Inode, bool] = {}
         image = {}
@@ -204,7 +207,9 @@ class Volume:
                 os.close(inode.descriptor)
                 inode.descriptor = os.open(path, os.O_RDONLY)
                 self._inodes[os.fstat(inode.descriptor).st_ino] = inode
-        self.is_frozen, self._remains, self._at_kill = False, None, None
+        self.is_frozen = False
+        self._remains = None
+        self._at_kill = None
 
 
 def allocate(descriptor: int, offset: int, size: int) -> None:

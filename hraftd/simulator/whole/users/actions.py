@@ -135,9 +135,11 @@ class Actions:
         )
 
     def list(self, level: ReadLevel | None = None) -> Action:
-        rng, level = self._user.rng, level or self._level()
+        rng = self._user.rng
+        level = level or self._level()
         prefix = rng.choice((OWN, OWN, SUBTREE))
-        after, limit = rng.choice((None, None, *KEYS)), rng.choice((1, 2, 100, 100))
+        after = rng.choice((None, None, *KEYS))
+        limit = rng.choice((1, 2, 100, 100))
         options = {"level": level.value, "after": after, "limit": limit}
         timeline = self._user.history.timeline
         is_loose = level is ReadLevel.NONE and timeline.is_recovered
@@ -181,10 +183,12 @@ class Actions:
         return Action(key, command, "set", (key, value), options, _applied)
 
     def set_all(self, size: int | None = None) -> Action:
-        rng, ttl = self._user.rng, self._ttl()
+        rng = self._user.rng
+        ttl = self._ttl()
         keys = rng.sample(KEYS, size or rng.choice((1, 1, 2, 4)))
         pairs = {key: self.new_value() for key in keys}
-        command, options = Set(tuple(pairs.items()), ttl), {"ttl": _seconds(ttl)}
+        command = Set(tuple(pairs.items()), ttl)
+        options = {"ttl": _seconds(ttl)}
         return Action(keys[0], command, "set_all", (pairs,), options, _applied)
 
     def delete_prefix(self, prefix: str = SUBTREE) -> Action:
@@ -201,14 +205,17 @@ class Actions:
         """Set, delete or expire one key, perhaps only if it is unchanged."""
         rng = self._user.rng
         key = rng.choice(KEYS)
-        operation, found = self._change(key), self.recent(key)
+        operation = self._change(key)
+        found = self.recent(key)
         conditions: tuple[Condition, ...] = ()
         options: dict[str, Any] = {}
         if found is not None and rng.random() < 0.6:
-            conditions, options = (ChangedAt(key, (found.index,)),), {}
+            conditions = (ChangedAt(key, (found.index,)),)
+            options = {}
             options["if_index"] = found.index
         elif isinstance(operation, Set) and rng.random() < 0.6:
-            conditions, options = (Absent(key),), {"if_absent": True}
+            conditions = (Absent(key),)
+            options = {"if_absent": True}
         action = partial(Action, key, Transaction(conditions, (operation,)))
 
         def held(result: Any) -> TransactionResult:
@@ -234,7 +241,8 @@ class Actions:
         )
 
     def _change(self, key: str) -> Operation:
-        value, ttl = self.new_value(), self._ttl()
+        value = self.new_value()
+        ttl = self._ttl()
         setting = Set(((key, value),), ttl)
         others = SetKeepingTTL(key, value), Expire(key, ttl), Delete(key)
         chosen: Operation = self._user.rng.choice((setting, setting, *others))
@@ -243,7 +251,8 @@ class Actions:
     def transact(self) -> Action:
         rng = self._user.rng
         conditions = tuple(map(self.condition, rng.sample(KEYS, rng.randint(0, 2))))
-        then, otherwise = self._branch(), self._branch()
+        then = self._branch()
+        otherwise = self._branch()
         arguments = (
             [_client_condition(each) for each in conditions],
             [_client_operation(each) for each in then],

@@ -44,9 +44,11 @@ if TYPE_CHECKING:
 #: The keys, by the names under which they are stored.
 _KEYS = f"{ETCD}a", f"{ETCD}b", f"{ETCD}c"
 
-#: The prefixes of the keys that are read at earlier revisions: those that only etcd's
-#: API writes, and those that hraftd's own API writes too.
-_PAST, _MIXED = f"{STORED}past/", f"{STORED}mixed/"
+#: The prefix of the keys that are read at earlier revisions, and that only etcd's API
+#: writes.
+_PAST = f"{STORED}past/"
+#: The same for those that hraftd's own API writes too.
+_MIXED = f"{STORED}mixed/"
 
 #: The limits beyond which a node forgets revisions.
 _HISTORY_LIMITS = frozenset(("history_changes", "history_bytes", "undo_bytes"))
@@ -98,7 +100,8 @@ async def use_etcd(user: User, who: str) -> None:
 
 async def use_etcd_in_crowds(user: User, who: str) -> None:
     """Send several writes to one node at once, which a follower forwards together."""
-    exchanges, rng = Exchanges(user, Actions(user, who)), user.rng
+    exchanges = Exchanges(user, Actions(user, who))
+    rng = user.rng
     while await user.continues():
         host = rng.choice(user.cluster.members).host
         calls = [
@@ -190,8 +193,10 @@ class Exchanges:
 
     def _swap(self, key: str) -> Exchange:
         """Compare and swap, or read the key if that fails."""
-        condition, value = self._actions.condition(key), self._actions.new_value()
-        name, timeline = _encoded(key), self._user.history.timeline
+        condition = self._actions.condition(key)
+        value = self._actions.new_value()
+        name = _encoded(key)
+        timeline = self._user.history.timeline
         http = post(
             "kv/txn",
             compare=[{"key": name, **_comparison(condition)}],
@@ -214,12 +219,14 @@ class Exchanges:
         put = {"key": _encoded(key), "value": _encoded(value)}
         leased = {"key": _encoded(f"{ETCD}leased"), "lease": 1}
         http = post("kv/txn", success=[{"request_put": put}, {"request_put": leased}])
-        command, http = Set(((key, value),)), evolve(http, expected=(404,))
+        command = Set(((key, value),))
+        http = evolve(http, expected=(404,))
         return Exchange("etcd txn", key, command, http, lambda it: invalid(it.message))
 
     def _compare(self, key: str) -> Exchange:
         """Read a key in a transaction that changes nothing."""
-        name, timeline = _encoded(key), self._user.history.timeline
+        name = _encoded(key)
+        timeline = self._user.history.timeline
         read = [{"request_range": {"key": name}}]
         compare = [{"key": name, **_comparison(self._actions.condition(key))}]
         http = post("kv/txn", compare=compare, success=read, failure=read)
@@ -269,7 +276,8 @@ def _comparison(condition: Condition) -> dict[str, object]:
 
 async def read_past(user: User, who: str) -> None:
     """Change some keys through both APIs, and read and watch earlier revisions."""
-    rng, actions = user.rng, Actions(user, who)
+    rng = user.rng
+    actions = Actions(user, who)
     seen: deque[tuple[Timeline, int]] = deque(maxlen=8)
     prefix = rng.choice((_PAST, _MIXED, _MIXED))
     memory = Memory(user) if prefix == _PAST else None
@@ -301,7 +309,8 @@ async def read_past(user: User, who: str) -> None:
 
 async def _watch_from_header(user: User, who: str, prefix: str) -> None:
     """Watch from a read's own revision, and try once more if that is cancelled."""
-    start, limits = user.history.start(), user.cluster.options.limits
+    start = user.history.start()
+    limits = user.cluster.options.limits
     for _ in range(2):
         read = await _call(user, "kv/range", key=_encoded(prefix))
         if read is None or user.history.is_undone_since(start):
@@ -334,7 +343,8 @@ class Memory:
     def check_forgotten(self, index: int, host: str) -> None:
         """Check that a node had a reason to refuse the changes after an index."""
         user = self._user
-        step, limits = user.history.timeline.at(index), user.cluster.options.limits
+        step = user.history.timeline.at(index)
+        limits = user.cluster.options.limits
         is_kept = step.time > self._forgotten_at and step.state.version >= VERSION_4
         is_kept &= index >= user.history.timeline.compacted
         # Such a write keeps no previous value.
@@ -352,7 +362,8 @@ class Memory:
 
         :return: the response, unless the revision is compacted or its cluster is gone.
         """
-        user, timeline = self._user, self._user.history.timeline
+        user = self._user
+        timeline = self._user.history.timeline
         request = post("kv/range", **_with_prefix(prefix), revision=revision)
         reply = await connection.send(encode(request, user.rng))
         if reply is None or timeline is not user.history.timeline:
@@ -379,7 +390,8 @@ def _check_past(
 def _change(rng: Random, prefix: str, value: str) -> Request:
     """Return a random write to one of the keys that :func:`read_past` reads."""
     key = prefix + rng.choice("abc")
-    path, forward = f"/key/{key}", {"forward": ""}
+    path = f"/key/{key}"
+    forward = {"forward": ""}
     writes = (
         post("kv/put", key=_encoded(key), value=_encoded(value)),
         post("kv/deleterange", key=_encoded(key)),
@@ -417,7 +429,8 @@ async def use_leases(user: User, who: str) -> None:
         granted = await _call(user, "lease/grant", TTL=_LEASE_TTL)
         if granted is None:
             continue
-        lease, safe_until = granted["ID"], start.time + _LEASE_TTL
+        lease = granted["ID"]
+        safe_until = start.time + _LEASE_TTL
         put = await _call(user, "kv/put", key=_encoded(key), value="", lease=lease)
         for _ in range(user.rng.randint(1, 4)):
             await user.sleep(user.rng.uniform(0.3, _LEASE_TTL))
@@ -477,7 +490,8 @@ class _Watch:
 
     async def run(self) -> None:
         """Watch until a node cancels the watch, or the cluster is replaced."""
-        user, watched = self._user, self._watched
+        user = self._user
+        watched = self._watched
         while not self.is_cancelled:
             connection = await Connection.open(user)
             # A client of etcd would notice by the cluster id in the responses.
@@ -491,7 +505,8 @@ class _Watch:
 
     async def sample(self) -> None:
         """Watch on one node for a moment, and check what it has replayed."""
-        user, watched = self._user, self._watched
+        user = self._user
+        watched = self._watched
         if (connection := await Connection.open(user)) is None:
             return
         if watched.timeline is user.history.timeline:
@@ -502,7 +517,8 @@ class _Watch:
             user.verdict.fail(Promise.WATCHES, mistake)
 
     def _check_cause(self, host: str, compact_revision: int) -> None:
-        user, watched = self._user, self._watched
+        user = self._user
+        watched = self._watched
         if watched.after + 1 < watched.timeline.compacted:
             return
         is_forgetful = "undo_bytes" in user.cluster.options.limits.names
@@ -537,7 +553,8 @@ class _Watch:
                 self.is_cancelled = True
                 connection.close()
             for event in message.get("events", ()):
-                found, is_put = event["kv"], event.get("type") != "DELETE"
+                found = event["kv"]
+                is_put = event.get("type") != "DELETE"
                 self._watched.changes.append(
                     Change(
                         int(found["mod_revision"]),

@@ -128,7 +128,8 @@ class Overbooked(Exception):
 
     def __init__(self, beds: dict[str, int], day: date) -> None:
         super().__init__()
-        self.beds, self.day = beds, day
+        self.beds = beds
+        self.day = day
 
     def __str__(self) -> str:
         return f"{self.day} has only {self.beds}"

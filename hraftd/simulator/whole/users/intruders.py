@@ -72,7 +72,9 @@ class Intruder:
     """One such client."""
 
     def __init__(self, user: User, rights: RightsHistory) -> None:
-        self._user, self._rights, self._rng = user, rights, user.rng
+        self._user = user
+        self._rights = rights
+        self._rng = user.rng
         #: The credentials that it has collected, each with its header.
         self._known: list[tuple[Credentials | None, str | None]] = [(None, None)]
 
@@ -105,16 +107,15 @@ class Intruder:
         self._rights.judge(what, began, credentials, need, is_served=is_served)
 
     async def _log_in(self, host: str) -> None:
-        name, began = self._rng.choice((*NAMES, *NAMES, "root")), self._user.now
+        name = self._rng.choice((*NAMES, *NAMES, "root"))
+        began = self._user.now
         if (password := self._rights.newest.passwords.get(name)) is None:
             return
         if self._rng.random() < 0.2:
             self._known.append((Credentials(name, password), basic(name, password)))
             return
-        line, fields = (
-            "POST /v3/auth/authenticate",
-            {"name": name, "password": password},
-        )
+        line = "POST /v3/auth/authenticate"
+        fields = {"name": name, "password": password}
         response = await ask(self._user, host, line, None, fields)
         if response is not None and response.status == 200:
             periods = frozenset(it.period for it in self._rights.possible_since(began))
@@ -122,7 +123,8 @@ class Intruder:
             self._known.append((credentials, response.content["token"]))
 
     async def _use_json(self, host: str) -> None:
-        (credentials, header), began = self._choose(), self._user.now
+        credentials, header = self._choose()
+        began = self._user.now
         key = self._rng.choice(KEYS)
         named = {"key": base64(key)}
         line, fields, need = self._rng.choice(
@@ -147,7 +149,8 @@ class Intruder:
 
     async def _use_grpc(self, host: str) -> None:
         """Repeat a call on one connection, since the first one takes no shortcut."""
-        user, (credentials, header) = self._user, self._choose()
+        user = self._user
+        credentials, header = self._choose()
         round_ = Round(user, user.name, self._rng, 0)
         with round_.resources, suppress(Inconclusive, ImportError):
             client = GrpcClient(round_, host)
@@ -155,24 +158,26 @@ class Intruder:
             await client.connect()
             kind = self._rng.choice(("range", "serializable", "serializable", "put"))
             for _ in range(_GRPC_CALLS):
-                key, began = self._rng.choice(KEYS), user.now
+                key = self._rng.choice(KEYS)
+                began = user.now
                 more: dict[str, object] = {"serializable": kind == "serializable"}
-                method, access = "range", "read"
+                method = "range"
+                access = "read"
                 if kind == "put":
-                    method, access, more = (
-                        "put",
-                        "write",
-                        {"value": repr(began).encode()},
-                    )
+                    method = "put"
+                    access = "write"
+                    more = {"value": repr(began).encode()}
                 stream = await client.complete(method, {"key": key.encode(), **more})
                 if stream.status is not None and stream.status[0] in (0, *_DENIALS):
-                    what, need = f"gRPC {method} {key} at {host}", (access, key)
+                    what = f"gRPC {method} {key} at {host}"
+                    need = (access, key)
                     self._judge(what, began, credentials, need, not stream.status[0])
                 await user.sleep(self._rng.uniform(0, 0.5))
 
     async def _watch(self, host: str) -> None:
         """Judge each event as a read that began together with the event's put."""
-        user, (credentials, header) = self._user, self._choose()
+        user = self._user
+        credentials, header = self._choose()
         if (connection := await Connection.open(user, host)) is None:
             return
         key = self._rng.choice(KEYS)

@@ -65,7 +65,8 @@ async def use_keys_in_crowds(user: User, who: str) -> None:
 
 async def perform(user: User, who: str, action: Action) -> None:
     """Make one call, or give it up after a moment, and record what came of it."""
-    rng, history = user.rng, user.history
+    rng = user.rng
+    history = user.history
     request = history.begin(who, action.key, action.request)
     is_impatient = rng.random() < user.impatience
     give_up_after = rng.choice(_SHORT_TIMEOUTS) if is_impatient else None
@@ -101,7 +102,8 @@ async def perform(user: User, who: str, action: Action) -> None:
 
 async def _update(user: User, who: str, actions: Actions) -> None:
     """Call ``update``, each of whose attempts is a conditional write."""
-    key, history = user.rng.choice(KEYS), user.history
+    key = user.rng.choice(KEYS)
+    history = user.history
     attempts: list[Request] = []
 
     def change(old: str | None) -> str:

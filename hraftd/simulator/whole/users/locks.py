@@ -22,8 +22,12 @@ if TYPE_CHECKING:
 #: The part of a wait that has not run out, even on a fast clock.
 _SURELY_WAITING = 0.9
 
-#: The semaphore, its limit, and how many slots a user asks for at once.
-_POOL, _LIMIT, _CLAIMS = "pool", 2, 3
+#: The name of the semaphore.
+_POOL = "pool"
+#: Its limit.
+_LIMIT = 2
+#: How many slots a user asks for at once.
+_CLAIMS = 3
 
 
 class Locks:
@@ -67,7 +71,8 @@ class Locks:
             # The requests of an object's earlier use may still be on their way.
             if lock is None or (not asks_again and rng.random() < 0.5):
                 name = LOCKS + rng.choice(("shared", "shared", who))
-                ttl, wait = rng.choice((2, 6)), rng.choice((0, 0, 2, 8))
+                ttl = rng.choice((2, 6))
+                wait = rng.choice((0, 0, 2, 8))
                 lock = user.client.lock(name, ttl, holder=who, wait=wait)
             start = user.history.start()
             is_repeat, asks_again = asks_again, False
@@ -88,7 +93,8 @@ class Locks:
 
     async def _claim_slot(self, user: User, who: str) -> None:
         await user.sleep(user.rng.choice((0, 0.3)))
-        ttl, wait = user.rng.choice((2, 6)), user.rng.choice((0, 2, 8))
+        ttl = user.rng.choice((2, 6))
+        wait = user.rng.choice((0, 2, 8))
         slot = user.client.semaphore(_POOL, _LIMIT, ttl, holder=who, wait=wait)
         start = user.history.start()
         try:
@@ -142,7 +148,8 @@ class Locks:
             user.verdict.fail(Promise.LOCK_ORDER, details)
 
     async def _hold(self, user: User, who: str, lock: Lock, start: Start) -> None:
-        history, key = user.history, lock.condition.key
+        history = user.history
+        key = lock.condition.key
         history.record_new_index(f"the lock of {who}", lock.token, start)
         if lock.condition in self._conditions:
             details = f"a late write of an earlier holder would pass for one by {who}"

@@ -45,7 +45,9 @@ class HostedMember(TwistedMember[Any]):
         thread: Any = _SameThread(self.reactor)
         node = self._node = running.node
         self._application, interface = interface_of(cls)
-        self._thread, self._process, self._waits = thread, os.getpid(), {}
+        self._thread = thread
+        self._process = os.getpid()
+        self._waits = {}
         self.service = self._service = ReplicatedService(
             self._application,
             node.server,

@@ -65,9 +65,11 @@ async def use_http(user: User, who: str) -> None:
 
 
 async def poll_key(user: User, who: str) -> None:
-    actions, rng = Actions(user, who), user.rng
+    actions = Actions(user, who)
+    rng = user.rng
     # Only a lease lets a node respond at once, and so from its cache.
-    key, levels = rng.choice(KEYS), (*FRESH, ReadLevel.LEASE)
+    key = rng.choice(KEYS)
+    levels = (*FRESH, ReadLevel.LEASE)
     await poll(
         user,
         who,
@@ -78,9 +80,11 @@ async def poll_key(user: User, who: str) -> None:
 
 async def poll(user: User, who: str, key: str, choose: Callable[[], Exchange]) -> None:
     """Write a key through the client, and keep sending a chosen read to one node."""
-    actions, rng = Actions(user, f"{who}.writes"), user.rng
+    actions = Actions(user, f"{who}.writes")
+    rng = user.rng
     while await user.continues():
-        exchange, connection = choose(), await Connection.open(user)
+        exchange = choose()
+        connection = await Connection.open(user)
         # Only identical requests can be answered from a cache.
         data = encode(exchange.http, rng)
         for _ in range(8):
@@ -128,7 +132,8 @@ def _exchange_for(user: User, action: Action) -> Exchange:
 
 async def pipeline(user: User, who: str, choose: Callable[[], Exchange]) -> None:
     """Send the chosen requests, up to a dozen at a time, until the user is done."""
-    rng, connection = user.rng, None
+    rng = user.rng
+    connection = None
     depth = rng.choice((1, 1, 4, 12))
     while await user.continues():
         if connection is not None and (connection.is_lost or rng.random() < 0.2):
@@ -183,7 +188,8 @@ class _Batch:
         return self._user.cluster.behind_since(self._connection.host)
 
     async def run(self, exchanges: list[Exchange]) -> None:
-        user, connection = self._user, self._connection
+        user = self._user
+        connection = self._connection
         gap = user.rng.choice((0, 0.0005, 0.002))
         sent: list[Any] = []
         request = None
@@ -214,7 +220,8 @@ class _Batch:
         self, reply: Reply | None, exchange: Exchange, request: Request
     ) -> Reply | None:
         """Record a response; return it if it says what came of the request."""
-        user, host = self._user, self._connection.host
+        user = self._user
+        host = self._connection.host
         status = None if reply is None else reply.status
         is_definite = status in (*exchange.http.expected, 412)
         content = reply and reply.content
@@ -271,7 +278,8 @@ class _Batch:
         self, exchange: Exchange, request: Request, first: Reply | None
     ) -> None:
         """Send a write again to any node, which must not carry it out again."""
-        user, is_undone = self._user, self._user.history.is_undone_since
+        user = self._user
+        is_undone = self._user.history.is_undone_since
         connection = None if request.has_failed else await Connection.open(user)
         if connection is None:
             return

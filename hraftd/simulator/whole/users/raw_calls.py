@@ -63,7 +63,9 @@ async def sign_with_retries(user: User, _: object, line: str) -> int:
     """Make a call, and repeat it with its age. All answers must be the same."""
     # A large body is checked in another way.
     body = json.dumps({"line": line}).encode() + b" " * user.rng.choice((0, 3000))
-    key, began, start = line.replace(" ", "-"), user.now, user.history.start()
+    key = line.replace(" ", "-")
+    began = user.now
+    start = user.history.start()
     positions: list[int] = []
     for attempt in range(3):
         # The first attempt may have been lost before it reached any member.

@@ -61,7 +61,8 @@ class Guests:
 
         :param user: supplies the random numbers, and says when to stop.
         """
-        self._user, self._cluster = user, user.cluster
+        self._user = user
+        self._cluster = user.cluster
         self._numbers = count()
         shared = user.cluster.options.limits.shared
         #: Whether the members remember more remote calls than a schedule makes.
@@ -121,7 +122,8 @@ class Guests:
                     await call_wrongly(user, member)
 
     async def _act(self, machine: Machine, member: HostedMember, what: str) -> None:
-        began, error = self._user.now, None
+        began = self._user.now
+        error = None
         try:
             if what == "read":
                 await self._read(member.read)
@@ -145,7 +147,8 @@ class Guests:
 
     async def _wait(self, machine: Machine, member: HostedMember) -> None:
         """Wait for a line while adding it, and for something that never happens."""
-        line, began = self._new_line("sign"), self._user.now
+        line = self._new_line("sign")
+        began = self._user.now
 
         async def wait(timeout: float, wanted: str) -> None:
             try:
@@ -217,7 +220,8 @@ class Guests:
 
     async def _repeat(self, book: TwistedRemote[Guestbook]) -> None:
         """Use an idempotency key again: for the same call, and then for another."""
-        line, history = self._new_line("sign"), self._user.history
+        line = self._new_line("sign")
+        history = self._user.history
         call: _Caller = partial(book.call_with_key, line.replace(" ", "-"))
         start = history.start()
         position = await self._sign(call, line)
@@ -240,7 +244,8 @@ class Guests:
         await self._sign(call, self._new_line(kind))
 
     async def _sign(self, call: _Caller, line: str) -> int:
-        start, earlier = self._user.history.start(), self._acknowledged()
+        start = self._user.history.start()
+        earlier = self._acknowledged()
         try:
             position = await self._run(call, line)
         except Failed:
@@ -282,7 +287,8 @@ class Guests:
         return position
 
     async def _arrive(self, call: _Caller, line: str) -> int:
-        cluster, given = self._cluster, arrival_for(line)
+        cluster = self._cluster
+        given = arrival_for(line)
         period = cluster.availability.current
         is_settled = cluster.availability.has_been_calm(1.0) and not period.impaired
         position: int
@@ -300,7 +306,8 @@ class Guests:
         return position
 
     async def _read(self, read: _Caller, *, is_remote: bool = False) -> None:
-        start, earlier = self._user.history.start(), self._acknowledged()
+        start = self._user.history.start()
+        earlier = self._acknowledged()
         book = await read(Guestbook.read)
         if not self._user.history.is_undone_since(start):
             self._check(book, earlier, is_remote=is_remote)

@@ -63,11 +63,15 @@ class User:
     """
 
     def __init__(self, cluster: Cluster, name: str, rng: Random) -> None:
-        self.cluster, self.name, self.rng = cluster, name, rng
-        self.history, self.verdict = cluster.history, cluster.verdict
+        self.cluster = cluster
+        self.name = name
+        self.rng = rng
+        self.history = cluster.history
+        self.verdict = cluster.verdict
         self.reactor = SimulatedReactor(cluster.network, name, cluster.new_host())
         cluster.clients.append(self.reactor.program)
-        self.pause, self.impatience = 1.0, 0.0
+        self.pause = 1.0
+        self.impatience = 0.0
         self.is_bursty = self.is_done = False
         self.tasks: dict[str, None] = {}
         self.lags: dict[str, Callable[[float], str | None]] = {}
@@ -84,7 +88,8 @@ class User:
         after(self.client, "_renew", self._renewing)
 
     def _renewing(self, renewal: Deferred[_T]) -> Deferred[_T]:
-        began, self.cluster.renewing = self.now, self.reactor.program
+        began = self.now
+        self.cluster.renewing = self.reactor.program
 
         def ended(result: Any) -> Any:
             self.cluster.renewing = None

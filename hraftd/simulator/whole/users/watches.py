@@ -40,7 +40,8 @@ async def watch_keys(user: User, who: str) -> None:
     history = user.history
     while True:
         await user.continues()
-        prefix, start = user.rng.choice((OWN, OWN, SUBTREE)), history.start()
+        prefix = user.rng.choice((OWN, OWN, SUBTREE))
+        start = history.start()
         watch = user.client.watch(prefix)
         try:
             with user.calling(who, "watch", may_wait=True):
@@ -94,7 +95,8 @@ async def _follow(user: User, watch: Watch, watched: Watched, start: Start) -> N
             user.cluster.transcript.seen["Watched a change"] += 1
             if rng.random() < restlessness and not user.is_done:
                 await watch.close()
-                index, cluster = watch.index, watch.cluster
+                index = watch.index
+                cluster = watch.cluster
                 if index is None:
                     details = f"{watched.who} has yielded {event}, but has no index"
                     user.verdict.fail(Promise.WATCHES, details)
@@ -139,7 +141,8 @@ def _check_contents(
 
 async def load_mirrors(user: User, who: str) -> None:
     """Load a mirror in several pages now and then, while writes change all of them."""
-    actions, check = Actions(user, who), partial(_check_contents, user, who, OWN)
+    actions = Actions(user, who)
+    check = partial(_check_contents, user, who, OWN)
     user.client._session.page_keys = 2
 
     async def write() -> None:
@@ -180,7 +183,8 @@ async def mirror_keys(user: User, who: str) -> None:
 
 async def _judge_claims(user: User, who: str, mirror: Mirror, prefix: str) -> None:
     """Check what a mirror says about being current, until the client is closed."""
-    history, started_at = user.history, user.now
+    history = user.history
+    started_at = user.now
     while True:
         await user.sleep(user.rng.uniform(0, 1))
         since = user.now - CURRENT_SECONDS

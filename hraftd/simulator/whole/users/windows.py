@@ -55,15 +55,19 @@ _LONG_WORK = {
     Moment.SNAPSHOT_CHUNK: Situation.REQUESTS_DURING_SNAPSHOT,
 }
 
-#: Seconds for which long work is held up, and the probability of that after a step.
-_HOLD, _CHANCE = 0.1, 0.2
+#: Seconds for which long work is held up.
+_HOLD = 0.1
+#: The probability of that after a step.
+_CHANCE = 0.2
 
 
 class Windows:
     def __init__(self, user: User) -> None:
-        self._user, self._who = user, f"{user.name}.windows"
+        self._user = user
+        self._who = f"{user.name}.windows"
         self._actions = Actions(user, self._who)
-        self._etcd, self._memory = Exchanges(user, self._actions), Memory(user)
+        self._etcd = Exchanges(user, self._actions)
+        self._memory = Memory(user)
         self._numbers = count()
         self._left = dict.fromkeys(_WINDOWS, _LIMIT) | dict.fromkeys(_LONG_WORK, 2)
         user.cluster.listeners.append(self._opened)
@@ -83,7 +87,8 @@ class Windows:
 
     async def _write(self, who: str, machine: Machine) -> None:
         """Write at a node, and then read at any other that believes that it leads."""
-        user, actions = self._user, self._actions
+        user = self._user
+        actions = self._actions
         await send_to(user, who, machine.host, [actions.write(user.rng.choice(KEYS))])
         for other in user.cluster.members:
             if other is not machine and other.running and other.running.leads:
@@ -91,7 +96,8 @@ class Windows:
 
     def _read(self, machine: Machine) -> None:
         """Read on several connections, because a read that waits holds up the next."""
-        user, rng = self._user, self._user.rng
+        user = self._user
+        rng = self._user.rng
         waiting = ([level] for level in rng.sample(_WAITING, 3))
         for levels in (rng.sample(_IMMEDIATE * 2, 3), *waiting):
             who = f"{self._who}.{next(self._numbers)}"
@@ -151,7 +157,9 @@ class Windows:
 
     async def _watch(self, call: Call, connection: Connection) -> None:
         """Watch until after one more write, which would reveal a missed change."""
-        user, stream, ended = self._user, bytearray(), list["Response | None"]()
+        user = self._user
+        stream = bytearray()
+        ended = list["Response | None"]()
         watched = Watched(call.who, user.history.timeline, OWN, self._recent_index())
         connection.on_chunk = stream.extend
         request = http_request("GET", f"/watch?prefix={OWN}&after={watched.after}")
@@ -175,7 +183,8 @@ class Windows:
             user.verdict.fail(Promise.WATCHES, mistake)
 
     async def _back_up(self, call: Call, connection: Connection) -> None:
-        user, start = self._user, self._user.history.start()
+        user = self._user
+        start = self._user.history.start()
         response = await connection.send(
             http_request("GET", "/backup?level=linearizable")
         )

@@ -64,11 +64,13 @@ def _operation(operation: Json) -> transactions.Operation:
 
 class _ClientKeys:
     def __init__(self, round_: Round) -> None:
-        self._round, self._model = round_, KeyModel(round_)
+        self._round = round_
+        self._model = KeyModel(round_)
         self._proxy: Proxy | None = None
         user = round_.user
         reactor: Any = user.reactor
-        endpoints, agent = user.cluster.endpoints, None
+        endpoints = user.cluster.endpoints
+        agent = None
         if round_.chance(0.4):
             self._proxy = Proxy(round_, round_.one_of("", "/hraftd"))
             endpoints = [self._proxy.url]
@@ -85,7 +87,9 @@ class _ClientKeys:
         round_.resources.callback(self._client.close)
 
     async def play(self) -> None:
-        round_, model, client = self._round, self._model, self._client
+        round_ = self._round
+        model = self._model
+        client = self._client
         if self._proxy is not None and self._proxy.path:
             for key in filter(_UNSAFE.search, list(model.names)):
                 round_.expect_error(ValueError, lambda: client.get(key))  # noqa: B023
@@ -127,7 +131,8 @@ class _ClientKeys:
 
     async def _be_refused(self, proxy: Proxy) -> None:
         """Check that a proxy's own refusal ends a call, and is not a missing key."""
-        round_, key = self._round, self._model.any_key()
+        round_ = self._round
+        key = self._model.any_key()
         proxy.refusal = round_.one_of(301, 404, 413)
         call = self._client.get(key) if round_.chance(0.5) else self._client.delete(key)
         error = await round_.expect_failure(api.Refused, call)
@@ -135,7 +140,9 @@ class _ClientKeys:
         proxy.refusal = None
 
     async def _get(self) -> None:
-        round_, model, key = self._round, self._model, self._model.any_key()
+        round_ = self._round
+        model = self._model
+        key = self._model.any_key()
         if round_.chance(0.4):
             expected = model.keys[key].value if key in model.keys else "default"
             round_.expect(key, await self._client.value(key, "default"), expected)
@@ -146,14 +153,17 @@ class _ClientKeys:
             model.check_ttl(key, found.ttl)
 
     async def _list(self) -> None:
-        round_, model, prefix = self._round, self._model, self._model.any_prefix()
+        round_ = self._round
+        model = self._model
+        prefix = self._model.any_prefix()
         if round_.chance(0.4):
             self._client._session.page_keys = round_.one_of(1, 2, 1000)
             items = [(one.key, one.value) async for one in self._client.items(prefix)]
             expected = [(key, model.keys[key].value) for key in model.listed(prefix)]
             round_.expect(f"the items of {prefix}", items, expected)
             return
-        after, limit = round_.one_of(None, model.any_key()), round_.one_of(1, 2, 100)
+        after = round_.one_of(None, model.any_key())
+        limit = round_.one_of(1, 2, 100)
         page = await self._client.list(prefix, after=after, limit=limit)
         round_.require(page.index >= model.index, f"{page} is before {model.index}")
         listed = model.listed(prefix, after or "")
@@ -163,7 +173,8 @@ class _ClientKeys:
         self, key: str, call: Callable[..., Awaitable[Any]], **given: Any
     ) -> Any:
         """Make a call, perhaps with a condition; return ``None`` if that fails."""
-        round_, model = self._round, self._model
+        round_ = self._round
+        model = self._model
         holds = not (given.get("if_absent") and key in model.keys)
         if not given.get("if_absent") and round_.chance(0.4):
             given["if_index"] = model.any_index(key)
@@ -179,8 +190,11 @@ class _ClientKeys:
         return result
 
     async def _set(self) -> None:
-        round_, model = self._round, self._model
-        key, value, ttl = model.any_key(), model.any_value(), model.any_ttl()
+        round_ = self._round
+        model = self._model
+        key = model.any_key()
+        value = model.any_value()
+        ttl = model.any_ttl()
         keeps = ttl is None and round_.chance(0.3)
         given = {"ttl": self._duration(ttl), "if_absent": round_.chance(0.2)}
         index = await self._if(
@@ -192,7 +206,8 @@ class _ClientKeys:
 
     async def _set_all(self) -> None:
         model = self._model
-        pairs, ttl = model.any_pairs(), model.any_ttl()
+        pairs = model.any_pairs()
+        ttl = model.any_ttl()
         model.begin_write()
         model.advance(await self._client.set_all(pairs, ttl=self._duration(ttl)))
         for key, value in pairs.items():
@@ -200,8 +215,12 @@ class _ClientKeys:
 
     async def _update(self) -> None:
         """Update a key, which another write may change in the meantime."""
-        round_, model = self._round, self._model
-        key, ttl, values, seen = model.any_key(), model.any_ttl(), [], []
+        round_ = self._round
+        model = self._model
+        key = model.any_key()
+        ttl = model.any_ttl()
+        values = []
+        seen = []
 
         async def change(old: str | None) -> str:
             round_.expect(f"updating {key}", old, model.found(key)["value"])
@@ -218,7 +237,8 @@ class _ClientKeys:
         model.run({"set": key, "value": values[-1], "ttl": ttl, "keep_ttl": not ttl})
 
     async def _delete(self) -> None:
-        model, key = self._model, self._model.any_key()
+        model = self._model
+        key = self._model.any_key()
         if (result := await self._if(key, self._client.delete)) is not None:
             model.advance(result.index)
             self._round.expect(
@@ -226,20 +246,23 @@ class _ClientKeys:
             )
 
     async def _delete_prefix(self, prefix: str | None = None) -> None:
-        model, prefix = self._model, prefix or self._model.any_prefix()
+        model = self._model
+        prefix = prefix or self._model.any_prefix()
         result = await self._client.delete_prefix(prefix)
         model.advance(result.index)
         self._round.expect(prefix, result.deleted, model.delete_prefix(prefix))
 
     async def _expire(self) -> None:
-        key, ttl = self._model.any_key(), self._round.one_of(*TTLS, None)
+        key = self._model.any_key()
+        ttl = self._round.one_of(*TTLS, None)
         exists = await self._if(key, self._client.expire, ttl=self._duration(ttl))
         if exists is not None:
             expected = self._model.run({"expire": key, "ttl": ttl})["exists"]
             self._round.expect(f"expiring {key}", exists, expected)
 
     async def _transact(self) -> None:
-        model, chosen = self._model, self._model.any_transaction()
+        model = self._model
+        chosen = self._model.any_transaction()
         ran = await self._client.transact(
             map(_condition, chosen["if"]),
             map(_operation, chosen["then"]),
@@ -260,7 +283,8 @@ class _ClientKeys:
 
     async def _misuse(self) -> None:
         """Pass invalid arguments, which must be noticed before anything is sent."""
-        round_, key = self._round, f"{self._round.prefix}a"
+        round_ = self._round
+        key = f"{self._round.prefix}a"
         client: Any = self._client
         ttl: Any = round_.one_of(0, -1, "soon", float("nan"), 315_360_001)
         values: tuple[Callable[[], object], ...] = (

@@ -20,7 +20,8 @@ class ModelMirror:
     """A mirror of some of a round's keys."""
 
     def __init__(self, round_: Round, model: KeyModel) -> None:
-        self._round, self._model = round_, model
+        self._round = round_
+        self._model = model
         self._prefix = round_.one_of(round_.prefix, model.any_prefix())
         self._mirror = round_.user.client.mirror(self._prefix, on_change=self._changed)
         self._reported: dict[str, str] = {}
@@ -40,7 +41,8 @@ class ModelMirror:
 
     async def check(self) -> None:
         """Check that the mirror has a write once it has been waited for."""
-        round_, model = self._round, self._model
+        round_ = self._round
+        model = self._model
         await self._mirror.wait_for(model.index)
         expected = {key: model.keys[key].value for key in model.listed(self._prefix)}
         round_.expect(f"a mirror at {model.index}", dict(self._mirror), expected)
@@ -59,7 +61,8 @@ async def check_watch(round_: Round, model: KeyModel) -> None:
     """Check a watch from an earlier index, or from an index of another cluster."""
     prefix = round_.one_of(round_.prefix, model.any_prefix())
     after = round_.rng.choice(model.events).at - round_.one_of(0, 1)
-    resyncs, is_foreign = round_.chance(0.6), round_.chance(0.3)
+    resyncs = round_.chance(0.6)
+    is_foreign = round_.chance(0.3)
     watch = round_.user.client.watch(
         prefix,
         after=after,

@@ -31,7 +31,8 @@ async def coordinate(round_: Round) -> None:
 
 class _Scene:
     def __init__(self, round_: Round) -> None:
-        self._round, self._client = round_, round_.user.client
+        self._round = round_
+        self._client = round_.user.client
         self._name = f"{round_.prefix}lock"
 
     def _own(self, lock: Lock) -> Lock:
@@ -54,10 +55,12 @@ class _Scene:
 
     async def queue(self) -> None:
         """Pass a lock along a queue that one waiter leaves, and its holder joins."""
-        round_, user = self._round, self._round.user
+        round_ = self._round
+        user = self._round.user
         first, *waiters = locks = [self._lock(name) for name in "abcd"]
         self._expect("a free lock", await first.acquire(blocking=False), True)
-        began, wait = user.now, round_.one_of(0, 0.2)
+        began = user.now
+        wait = round_.one_of(0, 0.2)
         self._expect("a held lock", await waiters[0].acquire(timeout=wait), False)
         waited = user.now - began
         round_.require_if_calm(wait - 0.01 <= waited < wait + 0.5, f"waited {waited} s")
@@ -71,7 +74,8 @@ class _Scene:
         round_.user.count(Situation.ABANDONED_WAIT)
         del waiters[quitter]
         await user.sleep(round_.one_of(0.05, 0.05, _TTL))
-        holder, asks_again = first, round_.one_of(True, False)
+        holder = first
+        asks_again = round_.one_of(True, False)
         while True:
             held = [lock.is_held for lock in locks]
             self._expect("is_held", held, [lock is holder for lock in locks])
@@ -97,7 +101,9 @@ class _Scene:
 
     async def lose(self) -> None:
         """Delete a holder's key. It must notice, and leave the next holder alone."""
-        round_, lock, other = self._round, self._lock("a"), self._lock("b")
+        round_ = self._round
+        lock = self._lock("a")
+        other = self._lock("b")
         await round_.expect_failure(RuntimeError, lock.release())
         await lock.acquire()
         cancelled: list[object] = []
@@ -124,7 +130,8 @@ class _Scene:
 
     async def share(self) -> None:
         """Check that tasks which share a lock object take turns."""
-        round_, lock = self._round, self._lock("a")
+        round_ = self._round
+        lock = self._lock("a")
         async with lock:
             token = lock.token
             error = await round_.expect_failure(
@@ -141,7 +148,9 @@ class _Scene:
 
     async def elect(self) -> None:
         """Check that an observer sees each leader once, despite its renewals."""
-        round_, client, seen = self._round, self._client, []
+        round_ = self._round
+        client = self._client
+        seen = []
         observer = client.election(self._name, "", _TTL)
 
         async def observe() -> None:
@@ -165,7 +174,9 @@ class _Scene:
 
     async def be_present(self) -> None:
         """Check that a presence key is kept alive, but yields to another value."""
-        round_, client, key = self._round, self._client, self._name
+        round_ = self._round
+        client = self._client
+        key = self._name
         fate = round_.one_of("renewed", "deleted", "replaced")
         async with client.present(key, "here", _TTL):
             found = await client.get(key, level="linearizable")
@@ -181,7 +192,8 @@ class _Scene:
 
     async def exclude(self) -> None:
         """Check that a decorated function runs under the lock, or not at all."""
-        round_, user = self._round, self._round.user
+        round_ = self._round
+        user = self._round.user
         exclusive: Any = self._client.exclusive(self._name, _TTL, wait=0)
         held: list[bool] = []
 

@@ -68,7 +68,9 @@ def _without_headers(value: Any) -> Any:
 
 class _EtcdKeys:
     def __init__(self, round_: Round, client: JsonClient | GrpcClient) -> None:
-        self._round, self._client, self._model = round_, client, EtcdModel()
+        self._round = round_
+        self._client = client
+        self._model = EtcdModel()
         self._prefix = round_.prefix.encode()
         self._names = [self._prefix + name for name in round_.rng.sample(_NAMES, 5)]
         if round_.chance(0.1):
@@ -80,7 +82,8 @@ class _EtcdKeys:
         self._renewed_at: dict[int, float] = {}
 
     async def play(self) -> None:
-        round_, model = self._round, self._model
+        round_ = self._round
+        model = self._model
         steps = {
             lambda: self._keys("put", self._any_put()): 5,
             lambda: self._keys("range", self._any_range()): 6,
@@ -115,7 +118,8 @@ class _EtcdKeys:
         return self._round.rng.choice(self._names)
 
     def _any_keys(self) -> Message:
-        key, one_of = self._any_key(), self._round.one_of
+        key = self._any_key()
+        one_of = self._round.one_of
         ends = self._any_key(), self._any_key() + b"\0", self._all["range_end"]
         return one_of(
             {"key": key},
@@ -177,10 +181,8 @@ class _EtcdKeys:
 
     def _any_compare(self) -> Message:
         one_of = self._round.one_of
-        keys, target = (
-            one_of({"key": self._any_key()}, self._any_keys()),
-            one_of(*_COMPARED),
-        )
+        keys = one_of({"key": self._any_key()}, self._any_keys())
+        target = one_of(*_COMPARED)
         value = field_of(self._model.keys.get(keys["key"], {}), target)
         if target == "VALUE":
             value = one_of(value, value, b"1")
@@ -224,9 +226,12 @@ class _EtcdKeys:
         self, method: str, request: Message, predict: Callable[[Message], Message]
     ) -> None:
         """Make a request, and compare its response with what ``predict`` returns."""
-        round_, model = self._round, self._model
-        latest, changes = model.revision, len(model.events)
-        start, timeline = round_.user.history.start(), round_.start.timeline
+        round_ = self._round
+        model = self._model
+        latest = model.revision
+        changes = len(model.events)
+        start = round_.user.history.start()
+        timeline = round_.start.timeline
         found: object
         try:
             response = await self._client.call(method, request)
@@ -236,7 +241,8 @@ class _EtcdKeys:
             is_old = refusal.args == COMPACTED and "'revision'" in repr(request)
             if is_old and not is_valid:
                 return
-            response, found = {}, refusal.args
+            response = {}
+            found = refusal.args
         else:
             # A renewal has the revision of its node, which may lag behind.
             if method != "keepalive":
@@ -266,14 +272,18 @@ class _EtcdKeys:
             await self._keys("txn", request)
 
     async def _grant(self) -> None:
-        round_, leases, now = self._round, self._model.leases, self._round.user.now
-        wanted, ttl = round_.one_of(0, *self._lease_ids), round_.one_of(*TTLS)
+        round_ = self._round
+        leases = self._model.leases
+        now = self._round.user.now
+        wanted = round_.one_of(0, *self._lease_ids)
+        ttl = round_.one_of(*TTLS)
 
         def predict(response: Message) -> Message:
             if wanted in leases:
                 raise Refused(FAILED_PRECONDITION, "lease already exists")
             lease = wanted or response.get("ID", 1)
-            leases[lease], self._renewed_at[lease] = ttl, now
+            leases[lease] = ttl
+            self._renewed_at[lease] = now
             round_.may_expire_at(now + ttl - 0.01)
             return {"ID": lease, "TTL": ttl}
 
@@ -286,13 +296,16 @@ class _EtcdKeys:
         await self._call("keepalive", {"ID": lease}, lambda _: expected)
 
     async def _time_to_live(self) -> None:
-        round_, model, lease = self._round, self._model, self._any_lease_or_negative()
+        round_ = self._round
+        model = self._model
+        lease = self._any_lease_or_negative()
         request = {"ID": lease} | self._flags(keys=0.7)
 
         def predict(response: Message) -> Message:
             if lease not in model.leases:
                 return {"ID": lease, "TTL": -1}
-            ttl, left = model.leases[lease], response.get("TTL", 0)
+            ttl = model.leases[lease]
+            left = response.get("TTL", 0)
             least = int(self._renewed_at[lease] + ttl - round_.user.now - 0.01)
             round_.require(least <= left <= ttl, f"{response} should have {least} s")
             keys = "keys" in request and model.attached(lease)

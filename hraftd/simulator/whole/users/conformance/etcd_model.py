@@ -13,7 +13,10 @@ from typing import Any, TypeAlias
 Message: TypeAlias = dict[str, Any]
 
 #: gRPC's status codes.
-INVALID_ARGUMENT, NOT_FOUND, FAILED_PRECONDITION, OUT_OF_RANGE = 3, 5, 9, 11
+INVALID_ARGUMENT = 3
+NOT_FOUND = 5
+FAILED_PRECONDITION = 9
+OUT_OF_RANGE = 11
 
 COMPACTED = OUT_OF_RANGE, "mvcc: required revision has been compacted"
 
@@ -43,7 +46,8 @@ def sparse(**fields: object) -> Message:
 
 def covers(request: Message, key: bytes) -> bool:
     """Return whether a request's key or range includes a key."""
-    first, end = request["key"], request.get("range_end")
+    first = request["key"]
+    end = request.get("range_end")
     return bool(first <= key and (end == b"\0" or key < end) if end else key == first)
 
 
@@ -177,21 +181,24 @@ class EtcdModel:
         return sparse(prev_kv=put.get("prev_kv") and old)
 
     def _delete(self, key: bytes) -> Message:
-        old, gone = self.keys.pop(key), {"key": key, "mod_revision": self.revision}
+        old = self.keys.pop(key)
+        gone = {"key": key, "mod_revision": self.revision}
         self.events.append({"type": "DELETE", "kv": gone, "prev_kv": old})
         return old
 
     def _range(self, request: Message) -> Message:
         keys = self.past[request["revision"]] if request.get("revision") else self.keys
         found = [keys[key] for key in sorted(keys) if covers(request, key)]
-        count, limit = len(found), request.get("limit") or len(found)
+        count = len(found)
+        limit = request.get("limit") or len(found)
         if request.get("count_only"):
             return sparse(count=count)
         bounds = {k: v for k, v in request.items() if k.startswith(("min_", "max_"))}
         for name, bound in bounds.items():
             holds = operator.ge if name.startswith("min_") else operator.le
             found = [each for each in found if holds(each[name[4:]], bound)]
-        order, target = request.get("sort_order"), request.get("sort_target", "KEY")
+        order = request.get("sort_order")
+        target = request.get("sort_target", "KEY")
         if order is None and not bounds:
             # etcd then sorts only the keys that it has fetched to fill the limit.
             found = found[: limit + 1]
@@ -218,7 +225,8 @@ def _branch(txn: Message, keys: dict[bytes, Message]) -> str:
     :param keys: the keys before any write, which even a nested transaction compares.
     """
     for compare in txn.get("compare", ()):
-        target, relation = compare["target"], _RELATIONS[compare["result"]]
+        target = compare["target"]
+        relation = _RELATIONS[compare["result"]]
         found = [each for key, each in keys.items() if covers(compare, key)]
         if not found and target == "VALUE":
             return "failure"

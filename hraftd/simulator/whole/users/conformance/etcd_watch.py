@@ -56,12 +56,15 @@ class EtcdWatches:
     def __init__(
         self, round_: Round, client: JsonClient | GrpcClient, model: EtcdModel
     ) -> None:
-        self._round, self._client, self._model = round_, client, model
+        self._round = round_
+        self._client = client
+        self._model = model
         self._watches: list[_Watch] = []
         self._cancelled: list[_Watch] = []
 
     async def add(self, keys: Message) -> None:
-        round_, watches = self._round, self._watches
+        round_ = self._round
+        watches = self._watches
         if b"\0" < keys.get("range_end", b"") <= keys["key"]:
             await self._be_refused(keys)
             return
@@ -125,8 +128,10 @@ class EtcdWatches:
         return is_small and any("too many watchers" in reason for reason in reasons)
 
     async def _check(self, watch: _Watch) -> None:
-        round_, request = self._round, watch.request
-        expected, is_cancelled = self._expected(request), watch in self._cancelled
+        round_ = self._round
+        request = watch.request
+        expected = self._expected(request)
+        is_cancelled = watch in self._cancelled
 
         def is_complete() -> bool:
             has_all = watch.messages() and len(watch.events()) >= len(expected)

@@ -112,7 +112,8 @@ def from_json(value: Any, name: str = "") -> Any:
 
 
 def _varint(number: int) -> bytes:
-    number, encoded = number % 2**64, bytearray()
+    number = number % 2**64
+    encoded = bytearray()
     while number > 0x7F:
         encoded.append(number & 0x7F | 0x80)
         number >>= 7
@@ -140,13 +141,16 @@ def _fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
         nonlocal position
         number = shift = 0
         while True:
-            byte, position = data[position], position + 1
-            number, shift = number | (byte & 0x7F) << shift, shift + 7
+            byte = data[position]
+            position = position + 1
+            number = number | (byte & 0x7F) << shift
+            shift = shift + 7
             if byte < 0x80:
                 return number
 
     while position < len(data):
-        tag, number = varint(), varint()
+        tag = varint()
+        number = varint()
         if tag & 7:
             position += number
             yield tag >> 3, data[position - number : position]

@@ -51,7 +51,8 @@ class _HttpKeys:
         self._writes = 0
 
     async def play(self) -> None:
-        round_, model = self._round, self._model
+        round_ = self._round
+        model = self._model
         steps = {
             self._get: 5,
             self._get_stale: 1,
@@ -66,7 +67,8 @@ class _HttpKeys:
             self._refuse: 4,
         }
         await self._post()
-        watch, watch_at = HttpWatch(round_, model), round_.rng.randrange(_STEPS)
+        watch = HttpWatch(round_, model)
+        watch_at = round_.rng.randrange(_STEPS)
         chosen = round_.rng.choices(list(steps), list(steps.values()), k=_STEPS)
         for number, step in enumerate(chosen):
             if number == watch_at:
@@ -81,7 +83,8 @@ class _HttpKeys:
     def _encode(
         self, method: str, target: str, headers: Json, body: bytes | None = None
     ) -> bytes:
-        round_, rng = self._round, self._round.rng
+        round_ = self._round
+        rng = self._round.rng
         headers = dict(rng.sample(_HARMLESS, round_.one_of(0, 0, 0, 1, 2))) | headers
         if body is None:
             headers.pop("Transfer-Encoding", None)
@@ -114,12 +117,16 @@ class _HttpKeys:
         :return: the headers, whether ``If-Match`` holds, and whether ``If-None-Match``
             holds. A missing header holds.
         """
-        round_, model = self._round, self._model
-        entry, headers, matches = model.keys.get(key), {}, {}
+        round_ = self._round
+        model = self._model
+        entry = model.keys.get(key)
+        headers = {}
+        matches = {}
         for name in ("If-Match", "If-None-Match"):
             if round_.chance(0.7):
                 continue
-            headers[name], matches[name] = "*", entry is not None
+            headers[name] = "*"
+            matches[name] = entry is not None
             if round_.chance(0.7):
                 count = round_.one_of(1, 1, 3)
                 tags = [f'"{model.any_index(key)}"' for _ in range(count)]
@@ -139,13 +146,16 @@ class _HttpKeys:
         return await self._round.send(data, may_repeat=True)
 
     async def _get(self) -> None:
-        round_, model = self._round, self._model
-        key, is_raw = model.any_key(), round_.chance(0.3)
+        round_ = self._round
+        model = self._model
+        key = model.any_key()
+        is_raw = round_.chance(0.3)
         headers, matches, differs = self._conditions(key)
         query = {"raw": round_.one_of("", "true")} if is_raw else {}
         method = "HEAD" if round_.chance(0.1) else "GET"
         response = await self._read(self._path(key), query, headers, method)
-        entry, what = model.keys.get(key), (method, key, query, headers)
+        entry = model.keys.get(key)
+        what = (method, key, query, headers)
         status = 412 if not matches else 404 if entry is None else 200
         status = status if differs or status != 200 else 304
         tag = None if entry is None else f'"{entry.changed_at}"'
@@ -170,7 +180,8 @@ class _HttpKeys:
 
     async def _get_stale(self) -> None:
         """Read at a level that may return any value that the key has had."""
-        round_, key = self._round, self._model.any_key()
+        round_ = self._round
+        key = self._model.any_key()
         query = round_.one_of(
             {"level": "auto"}, {"level": "weak"}, {"level": "local", "freshness": "1h"}
         )
@@ -181,7 +192,8 @@ class _HttpKeys:
             round_.require(found in past, f"{query} gave {found!r:.300}, which is new")
 
     async def _list(self, prefix: str | None = None) -> None:
-        round_, model = self._round, self._model
+        round_ = self._round
+        model = self._model
         query: Json = {"prefix": prefix or model.any_prefix()}
         if prefix is None and round_.chance(0.5):
             query["after"] = round_.one_of(
@@ -192,13 +204,12 @@ class _HttpKeys:
         await self._check_listing(query)
 
     async def _check_listing(self, query: Json) -> None:
-        round_, model = self._round, self._model
+        round_ = self._round
+        model = self._model
         response = await self._read("/key", query, {})
         round_.expect(query, response.status, 200)
-        page, listed = (
-            response.content,
-            model.listed(query["prefix"], query.get("after", "")),
-        )
+        page = response.content
+        listed = model.listed(query["prefix"], query.get("after", ""))
         round_.require(page["index"] >= model.index, f"{query} gave {page['index']}")
         model.check_page(listed, query.get("limit", 100), page["keys"], page["more"])
 
@@ -229,7 +240,8 @@ class _HttpKeys:
         if has_key and round_.chance(0.3):
             again = await send({"forward": ""})
             round_.user.count(Situation.RETRY_OF_APPLIED_WRITE)
-            found, first = (again.status, again.body), (response.status, response.body)
+            found = (again.status, again.body)
+            first = (response.status, response.body)
             round_.expect(f"repeating {method} {path}", found, first)
         if has_key and round_.chance(0.1):
             await self._reuse(headers["Idempotency-Key"])
@@ -243,7 +255,8 @@ class _HttpKeys:
         self._round.expect(data, found, (422, "idempotency_key_reused"))
 
     def _check_not_leader(self, target: str, policy: Json, response: Response) -> None:
-        round_, content = self._round, response.content
+        round_ = self._round
+        content = response.content
         status = 421 if policy is _REFUSE else 307 if "redirect" in policy else None
         if status == 307 and content["leader"]["http"] == "":
             status = 421
@@ -282,7 +295,9 @@ class _HttpKeys:
 
     async def _put(self) -> None:
         model = self._model
-        key, value, ttl = model.any_key(), model.any_value(), model.any_ttl()
+        key = model.any_key()
+        value = model.any_value()
+        ttl = model.any_ttl()
         keeps = ttl is None and self._round.chance(0.3)
         query = (
             {"keep_ttl": ""} if keeps else {"ttl": self._duration(ttl)} if ttl else {}
@@ -293,8 +308,10 @@ class _HttpKeys:
             self._round.expect(("PUT", key), response.headers.get("etag"), f'"{index}"')
 
     async def _patch(self) -> None:
-        model, ttl = self._model, self._round.one_of(*TTLS, None)
-        key, query = model.any_key(), {"ttl": self._duration(ttl) if ttl else "none"}
+        model = self._model
+        ttl = self._round.one_of(*TTLS, None)
+        key = model.any_key()
+        query = {"ttl": self._duration(ttl) if ttl else "none"}
         response = await self._write_key("PATCH", key, query)
         if response is not None and key in model.keys:
             self._advance(("PATCH", key), response)
@@ -313,7 +330,8 @@ class _HttpKeys:
 
     async def _post(self, pairs: dict[str, str] | None = None) -> None:
         model = self._model
-        pairs, ttl = pairs or model.any_pairs(), model.any_ttl()
+        pairs = pairs or model.any_pairs()
+        ttl = model.any_ttl()
         query = {"ttl": self._duration(ttl)} if ttl else {}
         response = await self._write("POST", "/key", query, {}, self._json(pairs))
         self._advance(("POST", pairs), response)
@@ -322,7 +340,8 @@ class _HttpKeys:
 
     async def _post_many(self) -> None:
         """Set more keys than a page has, in a body that is parsed in parts."""
-        round_, prefix = self._round, f"{self._round.prefix}many/"
+        round_ = self._round
+        prefix = f"{self._round.prefix}many/"
         value = round_.one_of("", '","', "\\", "\n", "é") + "." * round_.one_of(
             0, 700, 700
         )
@@ -341,7 +360,8 @@ class _HttpKeys:
         self._round.expect(("DELETE", query), response.content, expected)
 
     async def _transact(self) -> None:
-        round_, model = self._round, self._model
+        round_ = self._round
+        model = self._model
         chosen = model.any_transaction()
         if round_.chance(0.04):
             # The last of many conditions decides.

@@ -55,7 +55,8 @@ def _too_long(round_: Round) -> str:
 
 
 def _queries(round_: Round, key: str) -> Iterator[tuple[int, bytes]]:
-    path, prefix = f"/key/{quote(key)}", quote(round_.prefix)
+    path = f"/key/{quote(key)}"
+    prefix = quote(round_.prefix)
     ttls = "0", "-1", "soon", "", "nan", "inf", "315360001", "1x", "none", "3&ttl=3"
     for query in (*(f"ttl={ttl}" for ttl in ttls), "ttl=3&keep_ttl", "level=local"):
         yield 400, http_request("PUT", f"{path}?forward&{query}", body=b"bad")
@@ -78,7 +79,8 @@ def _queries(round_: Round, key: str) -> Iterator[tuple[int, bytes]]:
 
 
 def _headers(round_: Round, key: str) -> Iterator[tuple[int, bytes]]:
-    path, pair = f"/key/{quote(key)}?forward", json.dumps({key: "bad"}).encode()
+    path = f"/key/{quote(key)}?forward"
+    pair = json.dumps({key: "bad"}).encode()
     refused = (
         *((400, "If-Match", tag) for tag in ("7", '"7', '"7" "8"', '*, "7"', "")),
         (400, "If-None-Match", "7"),
@@ -106,7 +108,8 @@ def _headers(round_: Round, key: str) -> Iterator[tuple[int, bytes]]:
 
 
 def _pairs(round_: Round, key: str) -> Iterator[tuple[int, bytes]]:
-    good, other = f'{json.dumps(key)}: "bad"', json.dumps(f"{round_.prefix}other")
+    good = f'{json.dumps(key)}: "bad"'
+    other = json.dumps(f"{round_.prefix}other")
     # Large bodies are parsed by other code.
     if round_.chance(0.3):
         good += f', "{round_.prefix}padding": "{"." * 70_000}"'

@@ -30,10 +30,12 @@ class HttpWatch:
     """A watch that begins at a random earlier index, and stays open to the end."""
 
     def __init__(self, round_: Round, model: KeyModel) -> None:
-        self._round, self._model = round_, model
+        self._round = round_
+        self._model = model
         self._prefix = round_.one_of(round_.prefix, model.any_prefix())
         self._stream = bytearray()
-        self._after, self._host = 0, ""
+        self._after = 0
+        self._host = ""
         #: Makes a client that has stopped reading continue.
         self._resume: Callable[[], object] = lambda: None
         #: Holds the response, once it has ended.
@@ -43,7 +45,8 @@ class HttpWatch:
         round_ = self._round
         index = round_.rng.choice(self._model.events).at
         self._after = after = index - round_.one_of(0, 1)
-        target, headers = f"/watch?prefix={quote(self._prefix)}", {}
+        target = f"/watch?prefix={quote(self._prefix)}"
+        headers = {}
         if round_.chance(0.5):
             # When a browser reconnects, its URL still has the original index.
             headers["Last-Event-ID"] = str(after)
@@ -53,7 +56,8 @@ class HttpWatch:
         if round_.chance(0.3):
             headers["Hraftd-Heartbeat"] = "true"
         connection = await round_.connect()
-        self._host, connection.on_chunk = connection.host, self._stream.extend
+        self._host = connection.host
+        connection.on_chunk = self._stream.extend
         response = connection.send(http_request("GET", target, headers))
         response.addCallback(self._ended.append)
         if round_.chance(0.3):
@@ -65,7 +69,9 @@ class HttpWatch:
         return max(map(int, ids), default=self._after)
 
     async def check(self) -> None:
-        round_, model, after = self._round, self._model, self._after
+        round_ = self._round
+        model = self._model
+        after = self._after
         indexes = (e.at for e in model.events if e.key.startswith(self._prefix))
         last = max(indexes, default=0)
         self._resume()
@@ -82,7 +88,8 @@ class HttpWatch:
                     first > after + 1, f"{after} is compacted, but not {first}"
                 )
         events: list[Event] = []
-        complete, reached = 0, after
+        complete = 0
+        reached = after
         for fields in server_sent_events(self._stream):
             if fields.get("event") in ("set", "delete", "expire"):
                 data = json.loads(fields["data"])
@@ -95,5 +102,6 @@ class HttpWatch:
                 round_.require(
                     int(fields["id"]) >= reached, f"{fields} after {reached}"
                 )
-                complete, reached = len(events), int(fields["id"])
+                complete = len(events)
+                reached = int(fields["id"])
         model.check_events(events[:complete], self._prefix, after, reached)

@@ -100,7 +100,8 @@ class KeyModel:
         return {"if": conditions, "then": then, "else": self._branch(0)}
 
     def _any_condition(self) -> Json:
-        key, one_of = self.any_key(), self._round.one_of
+        key = self.any_key()
+        one_of = self._round.one_of
         value = self.keys[key].value if key in self.keys else ""
         return {"key": key} | one_of(
             {"exists": key in self.keys},
@@ -110,7 +111,8 @@ class KeyModel:
         )
 
     def _branch(self, least: int) -> list[Json]:
-        rng, operations = self._round.rng, []
+        rng = self._round.rng
+        operations = []
         for key in rng.sample(self.names, rng.randint(least, 4)):
             ttl = self.any_ttl()
             choices: tuple[Json, ...] = (
@@ -208,7 +210,8 @@ class KeyModel:
         self, listed: list[str], limit: int, items: list[Json], more: object
     ) -> None:
         """Check a page of the keys in ``listed``."""
-        round_, count = self._round, min(limit, len(listed))
+        round_ = self._round
+        count = min(limit, len(listed))
         size = sum(len(json.dumps(item)) for item in items)
         if size >= round_.user.cluster.options.limits.least("listing_bytes"):
             count = min(count, len(items))

@@ -30,8 +30,10 @@ async def monitor(round_: Round) -> None:
 
 class _Node:
     def __init__(self, round_: Round, connection: Connection) -> None:
-        self._round, self._connection = round_, connection
-        self._client, self._key = round_.user.client, f"{round_.prefix}key"
+        self._round = round_
+        self._connection = connection
+        self._client = round_.user.client
+        self._key = f"{round_.prefix}key"
 
     async def _ask(
         self,
@@ -59,7 +61,8 @@ class _Node:
         members = self._round.user.cluster.members
         addresses = {each.id: each.as_member.http for each in members}
         own = [each.id for each in members if each.host == self._connection.host]
-        status, nodes = await self._json("GET /status"), await self._json("GET /nodes")
+        status = await self._json("GET /status")
+        nodes = await self._json("GET /nodes")
         self._expect("/status", [status["me"]["id"]], own)
         for listed in (
             status["members"],
@@ -74,7 +77,8 @@ class _Node:
         self._expect(
             "member/list", {one["name"]: one.get("clientURLs") for one in etcd}, urls
         )
-        leader, named = await self._client.leader(), await self._json("GET /leader")
+        leader = await self._client.leader()
+        named = await self._json("GET /leader")
         self._expect(
             "/leader", (named["leader"]["id"], named["term"]), (leader.id, leader.term)
         )
@@ -142,17 +146,16 @@ class _Node:
         )
         before = pattern.findall((await self._ask("GET /metrics")).body)
         await self._ask("GET /healthz")
-        role, text = (
-            (await self._json("GET /status"))["role"],
-            (await self._ask("GET /metrics")).body,
-        )
+        role = (await self._json("GET /status"))["role"]
+        text = (await self._ask("GET /metrics")).body
         has_risen = sum(map(float, pattern.findall(text))) > sum(map(float, before))
         self._round.require(has_risen, "/metrics has not counted a request")
         roles = re.findall(r'^hraftd_role{role="(.+)"} 1', text.decode(), re.M)
         self._expect("hraftd_role", roles, [role])
 
     async def page(self) -> None:
-        round_, html = self._round, {"Accept": "text/html"}
+        round_ = self._round
+        html = {"Accept": "text/html"}
         round_.expect("/ without Accept", (await self._ask("GET /")).status, 404)
         page = await self._ask("GET /", html)
         policy = page.headers.get("content-security-policy", "")
@@ -167,7 +170,8 @@ class _Node:
 
     async def events(self) -> None:
         """Check that the status page's stream keeps reporting the members."""
-        round_, stream = self._round, bytearray()
+        round_ = self._round
+        stream = bytearray()
         connection = await round_.connect()
         connection.on_chunk = stream.extend
         connection.send(http_request("GET", "/events"))
@@ -187,9 +191,11 @@ class _Node:
 
     async def other_origin(self) -> None:
         """Check that only a page from the allowed origin may read and write."""
-        round_, path = self._round, f"/key/{self._round.prefix}page?forward"
+        round_ = self._round
+        path = f"/key/{self._round.prefix}page?forward"
         origin = round_.one_of(ORIGIN, ORIGIN, f"{ORIGIN}0", "http://app.example.com")
-        headers, allowed = {"Origin": origin}, ORIGIN if origin == ORIGIN else None
+        headers = {"Origin": origin}
+        allowed = ORIGIN if origin == ORIGIN else None
         asking = headers | {"Access-Control-Request-Method": "PUT"}
         preflight = await self._ask(f"OPTIONS {path}", asking)
         read = await self._ask("GET /status", headers)

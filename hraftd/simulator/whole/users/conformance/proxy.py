@@ -35,12 +35,14 @@ class Proxy(Factory):
     noisy = False
 
     def __init__(self, round_: Round, path: str) -> None:
-        self.round, self.path = round_, path
+        self.round = round_
+        self.path = path
         self.etag = round_.one_of('"{}"', 'W/"{}"', '"{}-gzip"', None)
         self.server = round_.one_of("hraftd", "nginx")
         self.refusal: int | None = None
         self.has_just_failed = False
-        user, number = round_.user, 8000 + round_.number
+        user = round_.user
+        number = 8000 + round_.number
         port = user.reactor.listenTCP(number, self)
         round_.resources.callback(port.stopListening)
         self.url = f"http://{user.reactor.program.host}:{number}{path}"
@@ -53,7 +55,8 @@ class _Relay(Protocol):
     transport: Any
 
     def __init__(self, proxy: Proxy) -> None:
-        self._proxy, self._round = proxy, proxy.round
+        self._proxy = proxy
+        self._round = proxy.round
         self._received = b""
 
     def connectionMade(self) -> None:
@@ -68,7 +71,8 @@ class _Relay(Protocol):
             self._round.spawn(self._relay(request))
 
     async def _relay(self, request: bytes) -> None:
-        proxy, round_ = self._proxy, self._round
+        proxy = self._proxy
+        round_ = self._round
         fails = proxy.has_just_failed = not proxy.has_just_failed and round_.chance(
             0.15
         )

@@ -34,8 +34,10 @@ PRIVATE = "~private/"
 #: The TTLs of a round's keys, in seconds. A round normally ends long before them.
 TTLS = 3, 6, 9
 
-#: How often a request is sent before the round gives up, and the pause in between.
-ATTEMPTS, PAUSE = 5, 0.3
+#: How often a request is sent before the round gives up.
+ATTEMPTS = 5
+#: Seconds between those attempts.
+PAUSE = 0.3
 
 #: The longest pause between two rounds of a task, in seconds.
 _INTERVAL = 7.0
@@ -51,7 +53,8 @@ class Inconclusive(Exception):
 
 
 async def play_rounds(user: User, who: str, rng: Random, play: Play) -> None:
-    number, resume_at = 0, rng.uniform(0, _INTERVAL / 2)
+    number = 0
+    resume_at = rng.uniform(0, _INTERVAL / 2)
     while await user.continues():
         if user.now < resume_at:
             continue
@@ -88,7 +91,10 @@ class Round:
     """
 
     def __init__(self, user: User, who: str, rng: Random, number: int) -> None:
-        self.user, self.who, self.rng, self.number = user, who, rng, number
+        self.user = user
+        self.who = who
+        self.rng = rng
+        self.number = number
         self.prefix = f"{PRIVATE}{who}/{number:04}/"
         self.start = user.history.start()
         self.resources = ExitStack()
@@ -191,7 +197,9 @@ class Round:
         self.require_if_calm(is_done(), f"failed to {what} within {seconds:g} s")
 
     async def _poll(self, is_done: Callable[[], object], seconds: float) -> None:
-        user, end, pause = self.user, self.user.now + seconds, 0.005
+        user = self.user
+        end = self.user.now + seconds
+        pause = 0.005
         while not is_done() and user.now < end:
             await user.sleep(min(pause, end - user.now + 0.001))
             pause = min(2 * pause, 0.3)
@@ -228,7 +236,8 @@ class Round:
         :param may_repeat: whether it may be sent again if its outcome is unknown.
         """
         for _ in range(ATTEMPTS):
-            connection, began = await self.connection(), self.user.now
+            connection = await self.connection()
+            began = self.user.now
             response = await connection.send(data)
             said = response and (response.status, response.body)
             self.user.say(

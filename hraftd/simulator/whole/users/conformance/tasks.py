@@ -28,6 +28,7 @@ TASKS: dict[str, tuple[Play, float]] = {
 
 def start_conformance_tasks(user: User, rng: Random) -> None:
     for name, (play, share) in TASKS.items():
-        own_rng, who = Random(rng.getrandbits(64)), f"{user.name}.{name}"
+        own_rng = Random(rng.getrandbits(64))
+        who = f"{user.name}.{name}"
         if own_rng.random() < share:
             user.start(who, play_rounds(user, who, own_rng, play))
