@@ -61,6 +61,32 @@ def test_key_is_renewed_three_times_per_ttl_and_a_renewal_may_take_all_that_is_l
     assert timeouts == [TTL - 1 - TTL / 3] * 3
 
 
+@pytest.mark.parametrize(("ttl", "delay"), [(10, 1.75), (30, 3.75)])
+def test_slow_renewal_keeps_its_connection_if_there_is_no_other_node(ttl, delay):
+    """An overloaded node serves renewals first, but not the handshakes before them."""
+    world = Holder(ttl)
+    [connection] = world[A].open
+
+    def respond_late(_):
+        world.clock.callLater(delay, connection.say, RENEWED)
+        return SILENT
+
+    world[A].otherwise = respond_late
+    world.pass_time(3 * ttl, TICK)
+    assert world.lock.is_held
+    assert world[A].connections == [connection]
+
+
+@pytest.mark.parametrize(("ttl", "drops"), [(4, 1), (10, 2), (60, 2)])
+def test_key_is_kept_if_a_load_balancer_drops_the_renewals_connections(ttl, drops):
+    world = Holder(ttl)
+    world[A].script.extend([SILENT] * drops)
+    world.pass_time(ttl / 3 + min(ttl / 2, 7))
+    assert len(world[A].connections) == 1 + drops
+    world.pass_time(ttl)
+    assert world.lock.is_held
+
+
 def test_renewal_that_fails_at_once_is_repeated_after_a_pause():
     world, pauses = Holder(), 4
     failures = (fail(Unavailable("no node")) for _ in range(10 * pauses))

@@ -209,6 +209,13 @@ def test_renewal_leaves_time_for_another_ip_address() -> None:
     assert world.result_of(renewal, 0.6).succeeded
 
 
+def test_renewal_with_time_to_spare_leaves_a_frozen_node_like_any_other_call() -> None:
+    world = World(A, B)
+    world[B].otherwise = RENEWED
+    renewal = world.client._renew(Absent("k"), Set("k", "v"), timeout=60)
+    assert world.result_of(renewal, HEAD_TIMEOUT + 0.2).succeeded
+
+
 def test_ip_address_that_answers_only_probes_is_not_tried_first_again() -> None:
     """A leader that is cut off from its cluster behaves like this."""
     world = OneName(2)
