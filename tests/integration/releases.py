@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+import hraftd
 from tests.tools.nodes import ask_leader, leader_among
 from tests.tools.processes import ROOT, until
 
@@ -35,8 +36,8 @@ RELEASED = {
     "1.3.0": "f2377345",
 }
 
-#: The newest release.
-*_, PREVIOUS = RELEASED
+#: The newest release before this version, which may itself be a release.
+*_, PREVIOUS = (version for version in RELEASED if version != hraftd.__version__)
 
 #: The releases that predate wire version 4, which added batches, changes of a TTL,
 #: deletion by prefix, etcd commands and replicated classes. Then all later releases.
