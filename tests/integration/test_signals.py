@@ -101,7 +101,7 @@ def test_signal_during_startup_exits_without_a_traceback(
         node,
         "import time\n"
         "from hraftd.storage.database import Database\n"
-        "Database.open = lambda self: print('opening') or time.sleep(60)",
+        "Database.open = lambda self, **_: print('opening') or time.sleep(60)",
     )
     if is_in_container:
         assert node.line is not None
