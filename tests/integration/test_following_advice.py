@@ -298,6 +298,8 @@ def test_advice_about_formats_from_before_the_first_release(
     assert "run hraftd 0.1.0 and make a backup to convert it" in refusal(node)
     node.prefix = first
     until(node.start().leads, "it leads")
+    # Until it has applied a later entry, that release would reuse the old snapshot.
+    write([node], later="2")
     assert node.ask("GET", "/backup").status == 200
     node.stop()
 
