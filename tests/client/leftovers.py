@@ -1,12 +1,31 @@
 """Finds what a scenario leaves behind: unhandled errors, and frames in dead cycles."""
 
 import gc
+from inspect import currentframe
 from types import FrameType
 
 import pytest
 from twisted.logger import globalLogPublisher
 
 from tests.tools.cycles import source_of
+
+
+def _finished_frames_keep_their_callers():
+    def generator():
+        yield currentframe()
+
+    running = generator()
+    frame = next(running)
+    next(running, None)
+    return frame.f_back is not None
+
+
+#: For a scenario in which a coroutine catches an error from a Deferred, and then ends.
+#: Python 3.13.2 links its frame to Twisted's, which hold that error; 3.13.16 does not.
+needs_detached_frames = pytest.mark.skipif(
+    _finished_frames_keep_their_callers(),
+    reason="this Python links a finished coroutine's frame to its last caller's",
+)
 
 
 @pytest.fixture

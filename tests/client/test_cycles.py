@@ -15,6 +15,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from hraftd import AsyncClient, Client, LockLost, NotAcquired, Refused, Unavailable
+from tests.client.leftovers import needs_detached_frames
 from tests.client.real_world import RealWorld
 from tests.tools.ports import free_port
 from tests.tools.processes import until
@@ -169,7 +170,9 @@ def test_asyncio_task_that_ends_with_an_error(address, track, use, error):
     until(lambda: not track.survivors(), "everything is freed", 10)
 
 
-@pytest.mark.parametrize("ending", ["finishes", "is lost"])
+@pytest.mark.parametrize(
+    "ending", ["finishes", pytest.param("is lost", marks=needs_detached_frames)]
+)
 def test_twisted_guard(track, ending):
     world = RealWorld()
 

@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from tests.client import LOST, A, B
-from tests.client.leftovers import dead_frames, unhandled
+from tests.client.leftovers import dead_frames, needs_detached_frames, unhandled
 from tests.client.real_world import RealWorld, add_dead_waiter, distant_client, take
 
 __all__ = ["unhandled"]
@@ -39,7 +39,9 @@ def semaphore_with_a_queue(world, client):
 @pytest.mark.parametrize(
     "new_lock", [lock_behind_a_dead_waiter, semaphore_with_a_queue]
 )
-@pytest.mark.parametrize("closes", [False, True])
+@pytest.mark.parametrize(
+    "closes", [False, pytest.param(True, marks=needs_detached_frames)]
+)
 def test_request_is_ended_at_each_of_its_steps(world, new_lock, closes):
     for steps in range(7):
         client = distant_client(world, DELAY)
@@ -111,7 +113,7 @@ def release_a_lock(world):
         close_a_mirror,
         close_a_mirror_from_its_callback,
         close_a_mirrors_client,
-        close_a_watch,
+        pytest.param(close_a_watch, marks=needs_detached_frames),
         release_a_lock,
     ],
 )
