@@ -57,6 +57,9 @@ FOREIGN = {"self", "reactor"}
 #: For a page that quotes lines of a module, that module.
 QUOTED = {"hraftd/README.rst": declarations}
 
+#: The examples on this page are tests, whose tools need no type annotations.
+UNTYPED = "tests/README.rst"
+
 HEADER = """\
 # mypy: allow-untyped-defs, allow-incomplete-defs, allow-untyped-calls
 # mypy: no-warn-return-any
@@ -121,7 +124,8 @@ def modules_of(page: str) -> Iterator[tuple[str, str]]:
 
 def example_modules() -> dict[str, str]:
     """Return the source of all examples, by module name."""
-    modules = {name: source for page in PAGES for name, source in modules_of(page)}
+    pages = [page for page in PAGES if page != UNTYPED]
+    modules = {name: source for page in pages for name, source in modules_of(page)}
     for path in (ROOT / "docs" / "examples").glob("*.py"):
         [(client, typed)] = variants(path.read_text("utf-8"))
         header = HEADER.format(client=CLIENTS[client])
