@@ -300,13 +300,23 @@ EDGES = {
     second_slow_waiter_keeps_its_position: ("ab", [transfer], 1 - 0.1, 1 + 0.3),
 }
 
+#: How many forms of election one case tries. Each can take minutes of virtual time.
+FORMS_PER_CASE = 3
 
-@pytest.mark.parametrize("scenario", EDGES)
-def test_time_holds_on_both_sides_of_its_edge(tmp_path, scenario):
+CASES = [
+    (scenario, start)
+    for scenario, (_, forms, _, _) in EDGES.items()
+    for start in range(0, len(forms) + 1, FORMS_PER_CASE)
+]
+
+
+@pytest.mark.parametrize(("scenario", "start"), CASES)
+def test_time_holds_on_both_sides_of_its_edge(tmp_path, scenario, start):
     names, forms, less, more = EDGES[scenario]
     with running(tmp_path, names) as cluster:
         cluster.rng = rng = Random(SEED)
-        for form in rng.sample([None, *forms], len(forms) + 1):
+        shuffled = rng.sample([None, *forms], len(forms) + 1)
+        for form in shuffled[start : start + FORMS_PER_CASE]:
             for seconds in rng.sample([less, more], 2):
                 cluster.wait(rng.random())
                 is_in_time = scenario(cluster, seconds, Election(form, seconds == more))
