@@ -11,6 +11,7 @@ import time
 from importlib.metadata import version
 from pathlib import Path
 from statistics import median
+from tempfile import NamedTemporaryFile
 
 from benchmarks.processes import ROOT, run
 
@@ -33,16 +34,12 @@ def checkout_version(root: Path = ROOT) -> str:
 def sync_ms(folder: Path) -> float:
     """Return the median time to write and sync 4 kB, in milliseconds."""
     taken = []
-    file = os.open(folder / "probe", os.O_CREAT | os.O_WRONLY, 0o600)
-    try:
+    with NamedTemporaryFile(dir=folder) as file:
         for number in range(_SYNCS):
             start = time.perf_counter()
-            os.pwrite(file, bytes(4096), 4096 * number)
+            os.pwrite(file.fileno(), bytes(4096), 4096 * number)
             os.fdatasync(file)
             taken.append(time.perf_counter() - start)
-    finally:
-        os.close(file)
-        (folder / "probe").unlink()
     return median(taken) * 1000
 
 
