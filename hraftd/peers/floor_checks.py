@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from hraftd.common.releases import Feature
 from hraftd.errors import OutdatedServer
 from hraftd.peers.hello import FloorsRequest
+from hraftd.peers.outbound import NotConnected
 from hraftd.raft.messages import (
     NO_POSITION,
     AppendEntries,
@@ -26,6 +27,7 @@ from hraftd.raft.messages import (
     RequestVoteResponse,
 )
 from hraftd.server.identity.floors import describe_old_directory
+from hraftd.server.identity.lineage import FORKED
 
 if TYPE_CHECKING:
     from hraftd.peers.outbound import OutboundPeer
@@ -52,10 +54,11 @@ async def check_floor(
 
     :param leader_term: the term in which this server speaks as the leader, or 0.
     :raises OldDirectory: if the server is not the voter that it claims to be.
-    :raises NotConnected: if it does not respond.
+    :raises NotConnected: if it does not respond, or has another history.
     """
     peer.checked = floors.revision
     floor = floors.required_of(server.id)
+    is_forked = False
     try:
         has_floors = peer.version.supports(Feature.FLOORS)
         if has_floors and (leader_term or floor != NO_POSITION):
@@ -63,6 +66,8 @@ async def check_floor(
             starts = floors.lineage.starts_to_send()
             response = await peer.check_floor(FloorsRequest(sent, leader_term, starts))
             is_reached = response.has_floor or floor == NO_POSITION
+            # The peer has seen only this server's records, which may lack a term.
+            is_forked = floors.lineage.summary().contradicts(response.starts or ())
         else:
             is_reached = floor == NO_POSITION or await _ask_earlier_release(
                 peer, floors.core, floor
@@ -71,6 +76,8 @@ async def check_floor(
             raise OldDirectory(
                 describe_old_directory(server.id, f"the node at {server.raft}")
             )
+        if is_forked:
+            raise NotConnected(FORKED)
     except BaseException as error:
         peer.end(str(error))
         raise

@@ -227,6 +227,15 @@ class Log:
             self._terms[after][0] - 1 if after < len(self._terms) else self.last_index
         )
 
+    def term_edges(self, count: int) -> list[Position]:
+        """Return the first and last known entries of the latest ``count`` terms."""
+        edges: set[Position] = set()
+        last = self.last_index
+        for first, term in reversed(self._terms[-count:]):
+            edges.update((Position(term, first), Position(term, last)))
+            last = first - 1
+        return sorted(edges)
+
     # The entries themselves.
 
     def between(self, first: int, last: int) -> tuple[Entry, ...]:

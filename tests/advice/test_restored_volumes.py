@@ -195,6 +195,51 @@ def test_survivor_keeps_its_data_from_a_leader_that_lacks_it(
     follow_steps(hosts, c, recover)
 
 
+def fork_during_an_election(hosts: Hosts) -> None:
+    """Stop all nodes once c has a term's first entry; let copies reuse that entry."""
+    a, b, c = hosts.cluster()
+    let_pass(hosts, 2)
+    copies = copy_of(a), copy_of(b)
+    hosts.write(a, late="acknowledged")
+    core = c.node.server.consensus
+    term = core.current_term
+    a.begin("POST", "/leader", {"id": "b"})
+    while core.log.term_at(core.stable_index) == term:
+        let_pass(hosts, 1e-5)
+    assert c.node.server.lineage.summary().starts[-1].term == term
+    stop(a, b, c)
+    a.data_dir, b.data_dir = copies
+    a.start()
+    hosts.write(b.start(), since="the restore")
+    let_pass(hosts, 0.5)
+    assert a.node.server.consensus.log.end == core.log.end
+
+
+def test_survivor_that_has_no_record_of_its_last_term_keeps_its_data(
+    hosts: Hosts, recover: Callable[..., str]
+) -> None:
+    fork_during_an_election(hosts)
+    a, _, c = hosts.all
+    assert "lacks entries which c knows to be committed" in recover(c)
+    c.start().logs("entries that c knows to be committed are missing on a, b")
+    hosts.write(a, still="available")
+    follow_steps(hosts, c, recover)
+
+
+def test_survivor_that_has_no_record_of_its_last_term_cannot_lead_the_copies(
+    hosts: Hosts,
+) -> None:
+    fork_during_an_election(hosts)
+    a, b, c = hosts.all
+    stop(a, b)
+    # So c campaigns first, with a log that seems to be the same as that of a.
+    a.options = ["--election-timeout", "5"]
+    a.start()
+    c.start()
+    let_pass(hosts, 15)
+    assert [it.status()["leader"] for it in (a, c)] == [None, None]
+
+
 def test_replace_the_survivor_of_a_deliberate_rollback(hosts: Hosts) -> None:
     fork(hosts)
     a, b, c = hosts.all

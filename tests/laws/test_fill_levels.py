@@ -258,6 +258,7 @@ class Story:
         self.cluster.succeed("POST /snapshot")
         self.cluster.restart()
         self.has_forgotten = True
+        self.check_hash(min(self.hashes))
 
     # The checks.
 
@@ -297,8 +298,7 @@ class Story:
         revisions = list(self.hashes)
         return self.rng.choice(revisions[-self.rng.choice([2, 8, len(revisions)]) :])
 
-    def check_hash(self):
-        revision = self.past_revision()
+    def check_hash(self, revision):
         reply = self.hash_at(revision)
         self.probes.record("a forgotten hash", reply.status != 200)
         self.probes.record(
@@ -341,7 +341,7 @@ class Story:
         self.check_reads()
         for is_range in False, True:
             self.check_resumed_watch(is_range=is_range)
-        self.check_hash()
+        self.check_hash(self.past_revision())
 
         is_allowed = could_read and token is self.token and self.may_read()
         if self.rng.random() < 0.5 or not is_allowed:

@@ -115,6 +115,12 @@ def test_first_and_last_index_of_a_term_are_found() -> None:
     ]
 
 
+def test_edges_of_the_latest_terms_are_listed_once_each() -> None:
+    some = log(1, 1, 4, 4, 4, 6)
+    assert some.term_edges(2) == [(4, 3), (4, 5), (6, 6)]
+    assert compacted(2, 2, 3).term_edges(9) == [(2, 5), (2, 7), (3, 8)]
+
+
 def test_first_index_of_a_term_is_never_inside_the_snapshot() -> None:
     some = compacted(2, 2, 3)
     assert some.first_index_of_term(7) == 6

@@ -56,6 +56,14 @@ def test_log_lookups_agree_with_a_plain_list(
     for term in range(1, 9):
         of_term = [index for index, known in known_terms.items() if known == term]
         assert log.last_index_of_term(term) == max(of_term, default=None)
+    count = data.draw(st.integers(1, 9))
+    latest = sorted({*known_terms.values()})[-count:]
+    assert [edge for edge in log.term_edges(count) if edge.term] == [
+        (term, index)
+        for index, term in known_terms.items()
+        if term in latest
+        and not known_terms.get(index - 1) == term == known_terms.get(index + 1)
+    ]
     first = data.draw(st.integers(forgotten + 1, len(row) + 1))
     fit = data.draw(st.integers(0, 20))
     batch = log.batch(first, fit * (ENTRY_OVERHEAD + 1))

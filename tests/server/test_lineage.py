@@ -88,6 +88,35 @@ def test_logs_have_forked_exactly_if_neither_is_a_prefix_of_the_other() -> None:
             assert logs[ours].is_behind(logs[theirs]) == (len(ours) < len(theirs))
 
 
+def without_records(history: str, committed: int) -> LogSummary:
+    """Summarize a log that knows only this many of its entries to be committed."""
+    position = Position(terms_of(history)[committed], committed)
+    return LogSummary.of(Log(entries_of(history)), position, NO_POSITION, Lineage())
+
+
+def test_log_without_records_has_forked_exactly_if_raft_cannot_explain_it() -> None:
+    terms = product(["a", "aa"], *(["", letter, letter * 2] for letter in "bc"))
+    for ours, theirs in product([*map("".join, terms)], repeat=2):
+        # What each leader had committed when it made its record.
+        recorded = [theirs[: theirs.index(term) + 1] for term in sorted({*theirs})]
+        # That leader and all later ones have passed these entries on with their own.
+        lacks_entries = any(
+            ours[-1] >= it[-1] and not ours.startswith(it) for it in recorded
+        )
+        for committed in range(len(ours) + 1):
+            shorter, longer = sorted([ours[:committed], recorded[-1]], key=len)
+            has_forked = lacks_entries or not longer.startswith(shorter)
+            log = without_records(ours, committed)
+            is_noticed = are_apart(log, summary_of(theirs))
+            assert is_noticed == has_forked, (ours, committed, theirs)
+
+
+def test_survivor_without_records_is_best_although_the_copies_reuse_its_term() -> None:
+    logs = {"survivor": without_records("aab", 3), "copy": summary_of("abbb")}
+    assert best_of(logs) == "survivor"
+    assert Comparison(logs).at_risk("copy") == ["survivor"]
+
+
 @pytest.mark.parametrize(
     ("best", "others"),
     [
@@ -126,8 +155,8 @@ def test_survivor_is_best_whatever_either_side_has_done_since_the_fork() -> None
 def test_withdrawn_log_is_best_unless_another_provably_continues_it() -> None:
     ours, later = summary_of(OURS, is_withdrawn=True), summary_of("abbbc")
     assert best_of({"ours": ours, "later": later}) == "later"
-    without_records = LogSummary(later.end, later.committed)
-    assert best_of({"ours": ours, "later": without_records}) == "ours"
+    unrecorded = LogSummary(later.end, later.committed)
+    assert best_of({"ours": ours, "later": unrecorded}) == "ours"
 
 
 def test_summary_is_read_from_the_status_of_any_release() -> None:

@@ -110,6 +110,7 @@ class StatusTests(ScriptedServerTestCase):
                 "cluster_id": "",
                 "is_voter": False,
                 "recovered_from": [],
+                "unrecorded_edges": [],
             },
         }
 
