@@ -119,11 +119,14 @@ class Forecast:
     :ivar last_index: the last of them, or 0.
     :ivar batch_offset: what they add to the store's index offset.
     :ivar clock: the latest of their timestamps.
+    :ivar restore_index: the last of them that ends a restore, or 0. The backup decides
+        what later entries do, so each counts with the most that it could add.
     """
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
         self.size = self.last_index = self.batch_offset = self.clock = 0
+        self.restore_index = 0
         #: Each entry's index, growth and batch offset, and the keys that it changes.
         self._entries: deque[tuple[int, int, int, list[str]]] = deque()
         #: The latest change to each of those keys, with the index of its entry.
@@ -148,6 +151,8 @@ class Forecast:
         self.clock = evaluation.now
         if evaluation.expires_keys:
             self._expiry = index, self.clock
+        if evaluation.ends_restore:
+            self._expect_restore(index)
         if evaluation.deleted_prefix is not None:
             self._prefixes[index] = evaluation.deleted_prefix
         for key, item in evaluation.changes.items():
@@ -163,12 +168,24 @@ class Forecast:
         self.size += size
         self.last_index = index
 
+    def _expect_restore(self, index: int) -> None:
+        """Stop counting on what earlier entries free, since a restore undoes that."""
+        self.restore_index = index
+        self._entries = deque(
+            (at, max(size, 0), offset, keys) for at, size, offset, keys in self._entries
+        )
+        self.size = sum(size for _, size, _, _ in self._entries)
+
     def _evaluate(self, index: int, command: bytes) -> tuple[Growth, _Evaluation]:
         expected = _Evaluation(self, self._store, index, hides_removed=True)
         growth = expected.measure(command)
         if expected.has_seen_removed:
             if_late = _Evaluation(self, self._store, index, hides_removed=False)
             growth = max(growth, if_late.measure(command))
+        if self.restore_index and expected.depends_on_keys:
+            may_store = growth.purpose is not Purpose.DELETE
+            size = MAX_EXPANSION * len(command) if may_store else 0
+            growth = growth._replace(size=size)
         return growth, expected
 
     def forget_applied(self, applied: int) -> None:
@@ -178,6 +195,8 @@ class Forecast:
             self.batch_offset -= batch_offset
             self.size -= size
             self._prefixes.pop(index, None)
+            if self.restore_index == index:
+                self.restore_index = 0
             if self._expiry[0] == index:
                 self._expiry = 0, 0
             for key in keys:
@@ -242,6 +261,8 @@ class _Evaluation:
     :ivar deadlines: when the keys in ``changes`` expire.
     :ivar now: the cluster's clock after the command.
     :ivar expires_keys: whether it is a clock entry, which is not evaluated either.
+    :ivar ends_restore: whether it is the last chunk of a backup.
+    :ivar depends_on_keys: whether keys or idempotency keys can change its effect.
     :ivar has_seen_removed: whether it has read a key that such an entry removes first.
     """
 
@@ -255,6 +276,7 @@ class _Evaluation:
     ) -> None:
         self._hides_removed = hides_removed
         self.has_seen_removed = self.expires_keys = False
+        self.depends_on_keys = self.ends_restore = False
         self.now = max(before.clock, store.clock)
         self.deleted_prefix: str | None = None
         self._before = before
@@ -283,6 +305,7 @@ class _Evaluation:
         match part:
             case Idempotent(key) if self._store.knows_idempotency_key(key):
                 # A retry must get the first attempt's outcome, rather than a refusal.
+                self.depends_on_keys = True
                 return Growth(0, Purpose.LOCK)
             case Set() | Delete():
                 changes = self._run(Transaction((), (part,)))
@@ -307,6 +330,10 @@ class _Evaluation:
                 return self._of_etcd_batch(commands)
             case BackupChunk(chunk=chunk) if chunk == CANCEL:
                 return Growth(0, Purpose.DELETE)
+            case BackupChunk(chunk=b""):
+                # The restore has checked that the backup itself fits.
+                self.ends_restore = True
+                return Growth(0, Purpose.INSERT)
             case BackupChunk() | JournalEntry():
                 # These take up the disk, but add no keys.
                 return Growth(0, Purpose.INSERT)
@@ -345,10 +372,12 @@ class _Evaluation:
         return sum(ITEM_BYTES + len(it.key) + len(it.value) for it in puts)
 
     def _run(self, transaction: Transaction) -> Changes:
+        self.depends_on_keys = True
         _, changes = run(transaction, self._index, self._record)
         return dict(changes)
 
     def _run_etcd(self, command: EtcdCommand) -> Changes:
+        self.depends_on_keys = True
         index = self._index
         step = self._store.tuning.etcd_step_keys
         view = View(self, index - 1, index, MAX_EXAMINED_BY_WRITE, step)

@@ -10,7 +10,14 @@ from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.writes.outcomes import Written
 from hraftd.gateway.writes.quota import MARGIN
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BackupChunk, Delete, JournalEntry, Set, Transaction
+from hraftd.kv.commands import (
+    BackupChunk,
+    Delete,
+    Idempotent,
+    JournalEntry,
+    Set,
+    Transaction,
+)
 from hraftd.kv.conditions import Absent, Exists
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import refusal_of
@@ -177,6 +184,62 @@ class QuotaTests(BatchingTestCase):
             )
         assert self.size > 0.99 * QUOTA
         assert self.accepts(lock("after"))
+
+    def end_restore_before(self, backup, *writes, ahead=()):
+        """Propose writes right behind a backup's last chunk; return those refused."""
+        name = f"b{self.a.last_applied}"
+        for number, chunk in enumerate(backup):
+            self.group.settled(
+                self.requests["a"].write(BackupChunk(name, number, chunk))
+            )
+        commands = *ahead, BackupChunk(name, len(backup), b""), *writes
+        refused = []
+
+        def record(failure, command) -> None:
+            refused.append((command, refusal_of(failure.value).code))
+
+        for command in commands:
+            self.a.propose(encode_command(command)).addErrback(record, command)
+        self.group.ticks(10)
+        return refused
+
+    @pytest.mark.medium
+    def test_write_behind_a_restore_is_not_judged_by_the_old_keys(self) -> None:
+        store, value = self.group.stores["a"], "v" * (QUOTA // 5)
+        self.fill()
+        backup = [*store.snapshot()]
+        insert = put("only before", value)
+        retry = Idempotent("key", insert)
+        for write in insert, Transaction((Absent("only before"),), (insert,)), retry:
+            for number in range(8):
+                assert self.accepts(Delete(f"large{number}"))
+            self.group.settled(self.a.propose(encode_command(retry)))
+            refused = self.end_restore_before(backup, write, Delete("small0"))
+            assert refused == [(write, ErrorCode.NOT_READY)]
+            assert 0.99 * QUOTA < self.size <= QUOTA
+            assert self.outcome(insert).code == ErrorCode.QUOTA_EXCEEDED
+
+    @pytest.mark.medium
+    def test_write_behind_a_restore_needs_room_beside_the_backup(self) -> None:
+        store = self.group.stores["a"]
+        empty = [*store.snapshot()]
+        self.fill()
+        full = [*store.snapshot()]
+        assert self.end_restore_before(empty) == []
+        assert self.end_restore_before(empty, put("fits"), lock("lock")) == []
+        assert store.get("fits") is not None
+        write = put("new", VALUE)
+        call = JournalEntry("class", 0, VALUE.encode())
+        refused = self.end_restore_before(full, write, call)
+        assert refused == [(write, ErrorCode.NOT_READY)]
+
+    @pytest.mark.medium
+    def test_delete_that_a_restore_undoes_makes_no_room_behind_it(self) -> None:
+        self.fill()
+        backup, write = [*self.group.stores["a"].snapshot()], put("new")
+        deletes = [Delete(f"large{number}") for number in range(5)]
+        refused = self.end_restore_before(backup, write, ahead=deletes)
+        assert refused == [(write, ErrorCode.NOT_READY)]
 
     def error_at_the_election_after_a_restart(self, entries: int, deletes: int = 0):
         value, proposals = "v" * (QUOTA // entries - 200), []

@@ -117,17 +117,15 @@ class Quota:
             return
         exempt = self.exempt_bytes()
         used = self._store.data_bytes - exempt + self._measure_in_flight()
-        if self._epoch != self._store.history.epoch:
-            self._epoch = self._store.history.epoch
-            self._low_water = inf
         self._low_water = min(self._low_water, used) if used > limit else inf
         size = MAX_EXPANSION * len(command)
         if used + size > limit:
             size, purpose, prolonged = self._growth_of(command)
             needed = size + prolonged
             if needed > 0 and used + size > self._ceiling(limit, purpose):
-                if not self._server.is_established_leader:
-                    # The entries of earlier terms may yet delete data.
+                is_settled = self._server.is_established_leader
+                if not is_settled or self._forecast.restore_index:
+                    # A restore, or the entries of earlier terms, may yet delete data.
                     raise Overloaded("the leader is still applying its log; try again")
                 # Releases up to 0.7.0 derive the code disk_full from ", is full".
                 raise Overloaded(
@@ -161,8 +159,10 @@ class Quota:
         applied = self._server.last_applied
         self._forecast.forget_applied(applied)
         stored = self._store.data_bytes
-        if core.current_term != self._term:
+        epoch = self._store.history.epoch
+        if core.current_term != self._term or epoch != self._epoch:
             self._term = core.current_term
+            self._epoch = epoch
             self._low_water = inf
             self._credit = 0
             self._forecast = Forecast(self._store)
@@ -174,6 +174,8 @@ class Quota:
             if isinstance(entry.payload, bytes):
                 self._forecast.append(entry.index, entry.payload)
         self._projected_bytes = stored + self._forecast.size
+        if self._forecast.restore_index:
+            return self._forecast.size + max(self._store.staged_bytes - stored, 0)
         return self._forecast.size
 
     @property
