@@ -34,6 +34,7 @@ RELEASED = {
     "1.1.0": "0d847395",
     "1.2.0": "951d490b",
     "1.3.0": "f2377345",
+    "1.4.0": "bf526ada",
 }
 
 #: The newest release before this version, which may itself be a release.
