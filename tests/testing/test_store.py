@@ -46,6 +46,7 @@ def test_block_replaces_the_variables_and_leaves_other_stores_alone(
     before = dict(os.environ)
     with client.present("here", "1", ttl=1), client.mirror() as mirror:
         with TemporaryStore() as inner, Client.from_env() as own:
+            host = inner._controller._host._process
             # The other store's mirror never reaches this store's index.
             while own.set("a", "1") < client.list().index + 100:
                 pass
@@ -56,7 +57,9 @@ def test_block_replaces_the_variables_and_leaves_other_stores_alone(
         until(lambda: client.list().index >= index + 4, "the key is renewed")
         assert mirror == {"here": "1"}
     assert dict(os.environ) == before
-    assert not is_listening(inner.endpoint)
+    assert host.returncode is not None
+    # A host that is slow to exit is killed, and Wine may then never close its port.
+    assert os.name == "nt" or not is_listening(inner.endpoint)
     with pytest.raises(Unavailable):
         inner.clear()
 
