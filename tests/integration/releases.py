@@ -78,6 +78,7 @@ ROLLBACK_TARGETS = (
     "1.0.0",
     "1.1.0",
     "1.2.0",
+    "1.3.0",
     PREVIOUS,
 )
 
