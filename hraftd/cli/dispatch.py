@@ -33,6 +33,7 @@ from hraftd.client import (
     Unavailable,
     VersionedValue,
 )
+from hraftd.client.keys import OUTAGE_ADVICE
 from hraftd.client.messages.fallbacks import requires_tls
 from hraftd.client.responses import InvalidResponse
 from hraftd.client.transport.auth import certificate_options
@@ -167,6 +168,8 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
     """Return the exit status for an error, and a message with advice."""
     # Drop the node's "try again"; the cases below add their own advice.
     text = re.sub("[;,] try again", "", str(error))
+    if text.endswith(OUTAGE_ADVICE):
+        return UNAVAILABLE, text.removesuffix(OUTAGE_ADVICE) + _OUTAGE_ADVICE
     match error:
         case PreconditionFailed(found=VersionedValue(index=index)) if getattr(
             options, "if_absent", False
@@ -216,6 +219,10 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
         case _:
             return FAILED, str(error)
 
+
+_OUTAGE_ADVICE = (
+    ". Without a majority, --level local keeps working, but may return old values"
+)
 
 #: Advice on how to authenticate.
 _HOW_TO_AUTHENTICATE = (

@@ -372,11 +372,17 @@ def test_get_with_the_wait_option_leaves_a_node_that_is_cut_off() -> None:
     assert shell.ended(waiting) == Ran(0, "yes\n", "")
 
 
-def test_get_with_the_wait_option_needs_no_leader_if_the_node_has_the_key() -> None:
+@pytest.mark.parametrize("read", ["get a", "get a --wait 5s", "list", "ttl a"])
+def test_read_without_a_majority_fails_and_names_a_level_that_works(read: str) -> None:
     shell = Shell()
-    shell.run("set ready yes")
+    shell.run("set a 1")
+    shell.until(lambda: shell.run("get a --endpoint localhost:11002").status == 0)
     shell.group.cut("node2")
-    assert shell.run("get ready --wait 5s --endpoint localhost:11002").out == "yes\n"
+    failed = shell.run(f"{read} --endpoint localhost:11002")
+    assert (failed.status, failed.out) == (UNAVAILABLE, "")
+    assert "--level local keeps working" in failed.err
+    assert "mirror" not in failed.err
+    assert shell.run(f"{read} --level local --endpoint localhost:11002").status == 0
 
 
 @pytest.mark.medium
@@ -387,10 +393,12 @@ def test_level_variable_is_the_default_for_the_level_option(
     shell.run("set a old")
     shell.group.cut("node2")
     shell.run("set a new")
-    monkeypatch.setenv("HRAFTD_LEVEL", "linearizable")
     assert shell.run(f"get a {CUT_OFF_FIRST}") == Ran(0, "new\n", "")
     assert "new" in shell.run(f"list {CUT_OFF_FIRST}").out
-    assert shell.run(f"get a --level none {CUT_OFF_FIRST}").out == "old\n"
+    monkeypatch.setenv("HRAFTD_LEVEL", "none")
+    assert shell.run(f"get a {CUT_OFF_FIRST}") == Ran(0, "old\n", "")
+    assert "old" in shell.run(f"list {CUT_OFF_FIRST}").out
+    assert shell.run(f"get a --level lease {CUT_OFF_FIRST}").out == "new\n"
     monkeypatch.setenv("HRAFTD_LEVEL", "newest")
     refused = shell.run("get a")
     assert refused.status == USAGE

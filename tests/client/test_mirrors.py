@@ -284,8 +284,8 @@ def test_from_env_accepts_hraftd_endpoint_and_logs_misspelled_variables(
 def test_from_env_takes_the_default_read_level_from_the_environment(
     monkeypatch: Any,
 ) -> None:
-    monkeypatch.setenv("HRAFTD_LEVEL", "linearizable")
-    for given, level in (({}, "linearizable"), ({"level": "none"}, "none")):
+    monkeypatch.setenv("HRAFTD_LEVEL", "lease")
+    for given, level in (({}, "lease"), ({"level": "none"}, "none")):
         client = Client.from_env(reactor=World(A).clock, **given)
         assert client._session.level_of(None) == level
 

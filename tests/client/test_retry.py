@@ -391,12 +391,12 @@ def test_local_reads_go_to_the_nearest_node_and_other_reads_go_to_the_leader() -
     world[A].asked.clear()
     world[B].asked.clear()
     world.client._session.endpoints.record_success(A)
-    for level in ("none", None, "linearizable"):
+    for level in ("none", None, "lease"):
         world.result_of(world.client.get("k", level=level))
     assert [(asked.address, asked.target) for asked in world.asked] == [
         (A, "/key/k?level=none"),
-        (B, "/key/k"),
         (B, "/key/k?level=linearizable"),
+        (B, "/key/k?level=lease"),
     ]
 
 

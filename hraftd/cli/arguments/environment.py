@@ -73,7 +73,7 @@ def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
 
 
 def _add_level(options: Namespace, environment: Mapping[str, str]) -> None:
-    """Fill in ``--level``, if the command would otherwise let the node choose."""
+    """Fill in ``--level``, unless it is given or the command has its own default."""
     level = environment.get(LEVEL)
     if not level or "level" not in options or options.level is not None:
         return

@@ -1,10 +1,4 @@
-"""
-The commands that work with keys: get, set, delete, ttl, list and watch.
-
-``get --wait`` polls five times a second. Unless the user chooses a level, it polls with
-linearizable reads once it has missed the key, so a node that is cut off cannot hide the
-key.
-"""
+"""The commands that work with keys: get, set, delete, ttl, list and watch."""
 
 from __future__ import annotations
 
@@ -109,21 +103,17 @@ async def _wait_for_key(client: Client, options: Namespace) -> VersionedValue | 
     """
     clock = options.reactor
     end = clock.seconds() + options.wait
-    level = options.level
     while True:
         # Give the last read enough time to complete.
         timeout = min(options.timeout, max(end - clock.seconds(), 1.0))
         try:
-            found = await client.get(options.key, level=level, timeout=timeout)
+            found = await client.get(options.key, level=options.level, timeout=timeout)
         except Unavailable:
             if clock.seconds() >= end:
                 raise
         else:
             if found is not None or clock.seconds() >= end:
                 return found
-            # A node that is cut off would report the key as missing forever. It cannot
-            # serve a linearizable read, so the client moves on to another node.
-            level = options.level or "linearizable"
         await deferLater(clock, max(min(_POLL_SECONDS, end - clock.seconds()), 0))
 
 

@@ -21,7 +21,7 @@ from hraftd.cli.exit_codes import LOCK_LOST, NOT_ACQUIRED, USAGE, CommandError
 from hraftd.cli.programs.channel import now
 from hraftd.cli.programs.supervisor import Supervisor
 from hraftd.client import LockLost, NotAcquired, Semaphore
-from hraftd.common.environment import FENCING_TOKEN, FRESH_READS, LOCK, SLOT
+from hraftd.common.environment import FENCING_TOKEN, LOCK, SLOT
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -123,8 +123,7 @@ async def _run(lock: Lock, options: Namespace, screen: Screen) -> int:
     extend_deadline()
     lock._held.on_renewal = extend_deadline
     lock.lost().addCallback(kill_if_lost)
-    variables = {**os.environ, **FRESH_READS}
-    variables |= {FENCING_TOKEN: str(lock.token), LOCK: lock.name}
+    variables = {**os.environ, FENCING_TOKEN: str(lock.token), LOCK: lock.name}
     if isinstance(lock, Semaphore):
         variables[SLOT] = str(lock.slot)
     else:

@@ -17,7 +17,6 @@ from hraftd.cli.exit_codes import (
 )
 from hraftd.cli.programs.debounce import Debouncer
 from hraftd.cli.programs.supervisor import Supervisor
-from hraftd.common.environment import FRESH_READS
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -93,7 +92,7 @@ async def _run_once(options: Namespace, screen: Screen) -> None:
         keep_leftovers=True,
         report=lambda text: screen.error(f"hraftd watch: {text}"),
     )
-    outcome = await supervisor.start(options.command, {**os.environ, **FRESH_READS})
+    outcome = await supervisor.start(options.command, dict(os.environ))
     if outcome.status != DONE and options.signals.ending is None:
         reason = outcome.error or f"exited with status {outcome.status}"
         screen.error(f"hraftd watch: {options.command[0]}: {reason}")

@@ -192,7 +192,6 @@ class HeldKey:
 
     def _start_holding(self, sent: float) -> None:
         self.is_acquired = True
-        self._client._session.locks.add(self)
         self._client._session.held_values.add(self.value)
         if self._was_lost:
             self._was_lost = False
@@ -281,7 +280,6 @@ class HeldKey:
         self.is_acquired = False
         self.on_renewal = None
         self._target = None
-        self._client._session.locks.discard(self)
         self._stop_renewing()
         if self.loss() is None:
             self._end("released", None)

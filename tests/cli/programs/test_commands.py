@@ -61,7 +61,7 @@ def test_wrapped_command_does_not_inherit_the_lc_ctype_that_python_sets(
     line = real.command("lock", key, "--endpoint", address, "--", "/usr/bin/env")
     ran = real.run_line(line, env={})
     names = {variable.partition("=")[0] for variable in ran.stdout.splitlines()}
-    assert names == {"HRAFTD_FENCING_TOKEN", "HRAFTD_LEVEL", "HRAFTD_LOCK"}
+    assert names == {"HRAFTD_FENCING_TOKEN", "HRAFTD_LOCK"}
 
 
 @slow

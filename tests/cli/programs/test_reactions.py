@@ -136,7 +136,6 @@ def test_watch_runs_the_command_once_per_burst_of_changes(
 def test_program_reads_the_change_that_started_it_despite_a_cut_off_node(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("HRAFTD_LEVEL", "local")
     world.type("set app/x old")
     world.shell.group.cut("node2")
     world.begin("watch app/")
@@ -146,14 +145,6 @@ def test_program_reads_the_change_that_started_it_despite_a_cut_off_node(
             monkeypatch.setenv(name, value)
     read = world.shell.run("get app/x --endpoint localhost:11002,localhost:11000")
     assert read.out == "new\n"
-
-
-def test_program_under_a_lock_reads_what_earlier_holders_wrote(world: World) -> None:
-    running = world.shell.begin("lock job -- program")
-    world.settle()
-    world.end_program()
-    assert world.shell.ended(running).status == 0
-    assert world.programs[0].environment["HRAFTD_LEVEL"] == "linearizable"
 
 
 def test_run_waits_for_a_starting_cluster_until_its_timeout(world: World) -> None:
