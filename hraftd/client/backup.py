@@ -148,7 +148,13 @@ async def back_up(
 
 
 async def restore(
-    session: Session, address: str, read: Read, seconds: float, bump_index: int
+    session: Session,
+    address: str,
+    read: Read,
+    seconds: float,
+    bump_index: int,
+    *,
+    allow_other_cluster: bool = False,
 ) -> Restored:
     """
     Replace all keys and values with the contents of a backup.
@@ -157,12 +163,15 @@ async def restore(
     :param read: returns the backup, one chunk at a time.
     :param seconds: the timeout for each chunk, and for the response.
     :param bump_index: the least that the index must rise by.
+    :param allow_other_cluster: whether an unrelated backup may replace data.
     :raises OutcomeUnknown: if the whole backup was sent but no response arrived.
     :raises Unavailable: if the backup was not sent completely; nothing was changed.
     :raises Refused: if the data is not a valid backup.
     """
     # Older nodes reject the parameter, so they cannot ignore a bump.
     query = {"bump_index": str(bump_index)} if bump_index else {}
+    if allow_other_cluster:
+        query["allow_other_cluster"] = "true"
     upload = BackupUpload(session.reactor, read, seconds)
     opened = session.connections.open(
         address,

@@ -69,6 +69,8 @@ class Feature(Enum):
     ETCD_MEMBERS = PeerVersion(release="0.9.0")
     #: It accepts :mod:`hraftd.security.tokens`.
     OPAQUE_TOKENS = PeerVersion(release="1.0.0")
+    #: As the leader, it keeps locks across a restore (:mod:`hraftd.kv.locks`).
+    LOCK_REPAIRS = PeerVersion(release="2.0.0")
 
 
 #: A peer that has never been reached, and this node.

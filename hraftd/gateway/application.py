@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from twisted.internet.defer import Deferred
 
     from hraftd.gateway.pending import Pending
@@ -64,6 +66,16 @@ class HostedApplication(Protocol):
 
         :return: fails with a ``Refusal`` if the application has stopped.
         """
+
+    @property
+    def has_data(self) -> bool:
+        """Whether the object may differ from a new one."""
+
+    async def prepare_backup(self) -> None:
+        """Bring the journal's checkpoint up to date, if that is possible and safe."""
+
+    def checkpoint_redaction(self) -> Callable[[bytes], bytes]:
+        """Return a function that rewrites each chunk of one checkpoint for a backup."""
 
     def prepare_to_stop(self) -> Deferred[None]:
         """

@@ -41,7 +41,13 @@ from hraftd.encoding.entries import CodecError
 from hraftd.encoding.values import decode_value
 from hraftd.kv.commands import DIGEST_BYTES, is_idempotency_key
 from hraftd.kv.records import OrderedRecords
-from hraftd.kv.results import IdempotencyKeyReused, RecordedResult, write_result_of
+from hraftd.kv.results import (
+    IdempotencyKeyReused,
+    RecordedResult,
+    TransactionResult,
+    encode_result,
+    write_result_of,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -77,6 +83,17 @@ def scoped_idempotency_key(user: str, idempotency_key: str) -> str:
 def digest_of(command: bytes) -> bytes:
     """Return a digest that identifies an encoded command."""
     return blake2b(command, digest_size=DIGEST_BYTES).digest()
+
+
+def transaction_in(record: bytes) -> TransactionResult | None:
+    """Return the result in a record, if it is a transaction's."""
+    result = write_result_of(decode_value(record[_RESULT:]))
+    return result if isinstance(result, TransactionResult) else None
+
+
+def with_result(record: bytes, result: TransactionResult) -> bytes:
+    """Return a record with another result."""
+    return record[:_RESULT] + encode_result(result)
 
 
 def _index_in(record: bytes) -> int:

@@ -135,6 +135,15 @@ _FORMS = {
 }
 
 
+def withheld(found: Versioned) -> Versioned:
+    """
+    Return what a backup keeps of a value that a transaction read, once that is gone.
+
+    The mark is a negative index, which every release can decode.
+    """
+    return Versioned("", -abs(found.index))
+
+
 def plain(result: Result | list[Result]) -> PlainValue:
     """Convert a result, or a batch's list of results, to a JSON-compatible value."""
     value: PlainValue = msgspec.to_builtins(result)

@@ -236,7 +236,7 @@ def _read_plan(directory: Path) -> Plan | None:
 
 def _write_plan(directory: Path, plan: Plan) -> None:
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(0o700, parents=True, exist_ok=True)
         (directory / PLAN_FILE).write_text(json.dumps(asdict(plan)) + "\n", "utf-8")
     except OSError as error:
         raise _data_dir_error(directory, error) from error

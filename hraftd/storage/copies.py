@@ -41,6 +41,7 @@ def copy_database(data_dir: Path, target: Path) -> None:
     _check_stopped(database)
     for suffix in _SUFFIXES:
         if is_file(file := database.with_name(database.name + suffix)):
+            (target / file.name).touch(0o600)
             shutil.copyfile(file, target / file.name)
     _check_stopped(database)
 

@@ -45,6 +45,7 @@ def test_member_with_another_id_does_not_replay_a_backup_with_changed_code(
     a, backup = members.start(Account, "a"), tmp_path / "backup"
     # A checkpoint would leave the backup without a call to replay.
     a._service._is_checkpoint_due = lambda: False
+    a._service.replica.checkpointer.request = lambda: None
     a._service.replica._has_later_checkpoint = lambda: True
     a.call(Account.pay, 100)
     assert hraftd("backup", backup, "--endpoint", a.address).returncode == 0

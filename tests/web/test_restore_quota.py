@@ -128,7 +128,7 @@ def test_backup_of_a_larger_cluster_is_refused(quota: float, is_old: bool) -> No
     refused = node.restore(as_in_0_8(backup) if is_old else backup)
     assert (refused.code, refused.json["code"]) == (409, "quota_exceeded")
     assert (node.server.last_applied > index) == is_old
-    assert UPLOADED not in node.backup()
+    assert UPLOADED not in b"".join(node.store.snapshot())
 
 
 @pytest.mark.medium
@@ -166,7 +166,7 @@ def test_upload_is_dropped_if_its_client_leaves_while_a_chunk_is_in_flight(
     node.server.admission.check_command = leave
     channel = node.begin_upload(backup_of(180_000))
     node.wait(1)
-    assert UPLOADED not in node.backup()
+    assert UPLOADED not in b"".join(node.store.snapshot())
 
 
 def test_replaced_data_is_freed_without_further_writes() -> None:
@@ -192,9 +192,10 @@ def test_leader_drops_an_upload_that_stands_still() -> None:
     StaleUploads(node.gateway, node.clock).startService()
     node.begin_upload(backup_of(100_000))
     node.wait(11)
-    assert UPLOADED in node.backup()
-    node.wait(10)
+    assert node.store.is_restoring
     assert UPLOADED not in node.backup()
+    node.wait(10)
+    assert not node.store.is_restoring
 
 
 @pytest.mark.medium

@@ -281,6 +281,7 @@ async def restore(client: Client, options: Namespace, screen: Screen) -> int:
             restored = await client.restore(
                 lambda max_bytes: track(file.read(max_bytes)),
                 bump_index=options.bump_index,
+                allow_other_cluster=options.allow_other_cluster,
             )
     for warning in restored.warnings:
         screen.error(f"hraftd restore: warning: {warning}")

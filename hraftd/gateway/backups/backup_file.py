@@ -18,6 +18,7 @@ their length prefixes.
 from __future__ import annotations
 
 import json
+import re
 from hashlib import blake2b
 from struct import Struct
 
@@ -43,6 +44,8 @@ _MAX_INDEX = 10**17
 
 _LENGTH = Struct(">I")
 
+_ORIGIN = re.compile("[0-9a-f]{8}")
+
 
 class BackupDamaged(ValueError):
     """The data is not a backup, or is incomplete. The message is meant for users."""
@@ -64,6 +67,8 @@ class BackupHeader:
     #: the backup. Each is 0 if there is none, as in backups from 0.8.0 and earlier.
     data_bytes: int = 0
     quota_bytes: int = 0
+    #: See :mod:`hraftd.gateway.backups.origin`. Releases up to 1.4.0 ignore this.
+    origins: tuple[str, ...] = ()
 
     def encode(self) -> bytes:
         """Encode this header as the first two lines of a backup file."""
@@ -78,7 +83,7 @@ class BackupHeader:
         :raises BackupDamaged: if the line is not a valid header.
         """
         try:
-            match {"data_bytes": 0, "quota_bytes": 0} | json.loads(line):
+            match {"data_bytes": 0, "quota_bytes": 0, "origins": []} | json.loads(line):
                 case {
                     "cluster": str(cluster),
                     "index": int(index),
@@ -87,10 +92,12 @@ class BackupHeader:
                     "digest": str(digest),
                     "data_bytes": int(data_bytes),
                     "quota_bytes": int(quota_bytes),
+                    "origins": list(origins),
                 } if (
                     max(index, data_bytes) < _MAX_INDEX
                     and size > 0
                     and len(digest) == 2 * DIGEST_BYTES
+                    and all(map(_ORIGIN.fullmatch, origins))
                 ):
                     return cls(
                         cluster,
@@ -100,6 +107,7 @@ class BackupHeader:
                         bytes.fromhex(digest),
                         data_bytes,
                         quota_bytes,
+                        tuple(origins),
                     )
         except (ValueError, TypeError, RecursionError):
             pass

@@ -2,8 +2,8 @@
 Backing up and restoring the whole state of a cluster.
 
 A backup is a snapshot in the format of :mod:`hraftd.gateway.backups.backup_file`. This
-node takes it once its state is fresh enough for the requested read level. It omits the
-key of the users' tokens, so that a backup gives no access to the running cluster.
+node takes it once its state is fresh enough for the requested read level, and removes
+secrets and deleted values from it (:mod:`hraftd.gateway.backups.redaction`).
 
 A restore goes through the log: each chunk of the backup is a command. Clients see no
 effect until the last command replaces the whole state, at the same index on every node.
@@ -39,11 +39,15 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from hraftd.common.parsing import format_size
+from hraftd.common.releases import UNKNOWN, Feature
+from hraftd.common.steps import pause, run_in_steps
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.encoding.entries import CodecError
 from hraftd.gateway import availability
 from hraftd.gateway.availability import Need
 from hraftd.gateway.backups.backup_file import BackupHeader, frame
+from hraftd.gateway.backups.origin import has_lasting_keys, is_related, origins_after
+from hraftd.gateway.backups.redaction import Redaction
 from hraftd.gateway.backups.restore_quota import RestoreQuota
 from hraftd.gateway.client_requests import snapshot_refusal
 from hraftd.gateway.forwarding import OnFollower
@@ -57,8 +61,8 @@ from hraftd.kv.indexes import (
     index_warnings,
     seconds_ahead,
 )
-from hraftd.kv.results import BackupRejected
-from hraftd.kv.snapshot import accounts_in, without_token_key
+from hraftd.kv.results import BackupRejected, ChunkStaged
+from hraftd.kv.snapshot import accounts_in
 from hraftd.kv.snapshot_header import read_header, snapshot_version
 from hraftd.kv.staged_backup import CANCEL, encode_restore_name
 from hraftd.raft.snapshot_digest import DIGEST_BYTES
@@ -70,6 +74,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.gateway.application import HostedApplication
     from hraftd.gateway.client_requests import Gateway
     from hraftd.gateway.writes.outcomes import Written
     from hraftd.kv.commands import Command
@@ -104,36 +109,53 @@ _CANNOT_JUMP = (
 class Backup:
     """A backup that is being read. The caller must close it, even after an error."""
 
-    def __init__(self, header: BackupHeader, reading: SnapshotReading) -> None:
+    def __init__(
+        self,
+        header: BackupHeader,
+        reading: SnapshotReading,
+        hosted: HostedApplication | None,
+    ) -> None:
         self.header = header
         self._reading = reading
-        #: What to send in place of the snapshot's first chunk, until that is read.
-        self._first_chunk = b""
+        self._redaction = Redaction(hosted)
+        self._is_at_start = True
 
-    async def prepare(self) -> None:
-        """Complete the header from the snapshot's first chunk."""
-        original = await self._reading.read()
+    async def prepare(self, clock: IReactorTime) -> None:
+        """Complete the header, which takes two passes over the snapshot."""
+        first = await self._reading.read()
+        self._redaction.survey(first, is_first=True)
+        while chunk := await self._reading.read():
+            self._redaction.survey(chunk, is_first=False)
+            await pause(clock.callLater)
+        self._rewind()
+        size = 0
+        digest = blake2b(digest_size=DIGEST_BYTES)
+        while chunk := await self._read_redacted():
+            size += len(chunk)
+            digest.update(chunk)
+            await pause(clock.callLater)
+        self._rewind()
         # The store's own offset may have grown since the snapshot.
-        batch_offset = read_header(original)[0].batch_offset
-        self.header = evolve(self.header, index=self.header.index + batch_offset)
-        await self._omit_token_key(original)
-        self._reading.rewind()
+        index = self.header.index + read_header(first)[0].batch_offset
+        self.header = evolve(
+            self.header, index=index, size=size, digest=digest.digest()
+        )
 
-    async def _omit_token_key(self, original: bytes) -> None:
-        """Remove that key, if any. The header's digest then needs a pass of its own."""
-        chunk = self._first_chunk = without_token_key(original)
-        if chunk != original:
-            size = self.header.size - len(original) + len(chunk)
-            digest = blake2b(chunk, digest_size=DIGEST_BYTES)
-            while chunk := await self._reading.read():
-                digest.update(chunk)
-            self.header = evolve(self.header, size=size, digest=digest.digest())
+    def _rewind(self) -> None:
+        self._reading.rewind()
+        self._is_at_start = True
+
+    async def _read_redacted(self) -> bytes:
+        while chunk := await self._reading.read():
+            chunk = self._redaction.redact(chunk, is_first=self._is_at_start)
+            self._is_at_start = False
+            if chunk:
+                break
+        return chunk
 
     async def read(self) -> bytes:
         """Return the next length-prefixed chunk, or empty bytes at the end."""
-        chunk = await self._reading.read()
-        if self._first_chunk:
-            chunk, self._first_chunk = self._first_chunk, b""
+        chunk = await self._read_redacted()
         return frame(chunk) if chunk else b""
 
     def close(self) -> None:
@@ -150,6 +172,7 @@ class Backups:
     clock: IReactorTime
     #: Returns whether this node identifies the user of every request.
     requires_users: Callable[[], bool] = lambda: False
+    hosted: Callable[[], HostedApplication | None] = lambda: None
 
     async def begin_backup(
         self, consistency: Consistency, *, is_default: bool
@@ -165,6 +188,8 @@ class Backups:
         await self.gateway.until_fresh(consistency)
         if is_default:
             availability.require(self.server, Need.DEFAULT_BACKUP)
+        if (hosted := self.hosted()) is not None:
+            await hosted.prepare_backup()
         store = self.gateway.store
         while True:
             restore_offset = store.restore_offset
@@ -183,27 +208,31 @@ class Backups:
             digest=snapshot.digest,
             data_bytes=store.snapshot_data_bytes,
             quota_bytes=int(quota) if quota < inf else 0,
+            origins=store.origins,
         )
-        backup = Backup(header, reading)
-        if self.gateway.accounts.exist or store.index_offset != restore_offset:
-            try:
-                await Deferred.fromCoroutine(backup.prepare()).addErrback(
-                    snapshot_refusal
-                )
-            except BaseException:
-                backup.close()
-                raise
+        backup = Backup(header, reading, hosted)
+        try:
+            preparing = Deferred.fromCoroutine(backup.prepare(self.clock))
+            await preparing.addErrback(snapshot_refusal)
+        except BaseException:
+            backup.close()
+            raise
         return backup
 
     def begin_restore(
-        self, on_follower: OnFollower | None, bump_index: int = 0
+        self,
+        on_follower: OnFollower | None,
+        bump_index: int = 0,
+        *,
+        allow_other_cluster: bool = False,
     ) -> RestoreUpload:
         """
         Prepare to replace the state of the cluster with a backup.
 
         :param bump_index: the least that the index must rise by.
+        :param allow_other_cluster: whether an unrelated backup may replace data.
         """
-        return RestoreUpload(self, on_follower, bump_index)
+        return RestoreUpload(self, on_follower, bump_index, allow_other_cluster)
 
 
 class RestoreUpload:
@@ -217,12 +246,18 @@ class RestoreUpload:
     _quota: RestoreQuota
 
     def __init__(
-        self, backups: Backups, on_follower: OnFollower | None, bump_index: int
+        self,
+        backups: Backups,
+        on_follower: OnFollower | None,
+        bump_index: int,
+        allow_other_cluster: bool,
     ) -> None:
         """Give the upload a unique name, to distinguish it from concurrent uploads."""
         self._backups = backups
         self._on_follower = on_follower
         self._bump_index = bump_index
+        self._allow_other_cluster = allow_other_cluster
+        self._origins: tuple[str, ...] = ()
         self.warnings: list[str] = []
         self._name = backups.gateway.rng.randbytes(16).hex()
         self._number = 0
@@ -233,9 +268,53 @@ class RestoreUpload:
         #: The index of the latest chunk's entry, as clients see it.
         self._uploaded_at = 0
 
+    async def check_origin(self, header: BackupHeader) -> None:
+        """
+        Check where a backup comes from. Call this first.
+
+        :raises Refusal: if it would replace the data of an unrelated cluster.
+        """
+        gateway = self._backups.gateway
+        gateway.check_write(self._on_follower)
+        await gateway.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
+        ours = self._backups.server.cluster_id or ""
+        self._origins = origins_after(header, ours, gateway.store)
+        if self._allow_other_cluster or is_related(header, ours, gateway.store):
+            return
+        hosted = self._backups.hosted()
+        if (hosted is not None and hosted.has_data) or await run_in_steps(
+            has_lasting_keys(gateway.store), self._backups.clock.callLater
+        ):
+            raise Refusal(
+                ErrorCode.RESTORE_CONFLICT,
+                f"the backup is from cluster {header.cluster[:99]!r}, but this is "
+                f"cluster {ours!r}, which has data of its own; nothing was changed, so "
+                "check the file and the address. To replace that data anyway, add "
+                "--allow-other-cluster (in Python, allow_other_cluster=True; over "
+                "HTTP, ?allow_other_cluster)",
+            )
+
+    async def check_leader(self) -> None:
+        """Raise ``Refusal`` if locks are in use, and the leader would not keep them."""
+        gateway = self._backups.gateway
+        server = self._backups.server
+        leader = server.consensus.leader_id or server.server_id
+        version = gateway.gate.member_version(leader)
+        if version == UNKNOWN or version.supports(Feature.LOCK_REPAIRS):
+            return
+        call_later = self._backups.clock.callLater
+        if await run_in_steps(gateway.store.find_locks(), call_later):
+            raise Refusal(
+                ErrorCode.RESTORE_CONFLICT,
+                f"the leader, {leader}, runs an older version of hraftd, which would "
+                "give locks that are held to a second holder; nothing was changed, so "
+                f"run `hraftd transfer {server.server_id}`, or finish the upgrade, and "
+                "try again",
+            )
+
     async def check_fits(self, header: BackupHeader) -> None:
         """
-        Check a backup's header. Call this first.
+        Check the sizes in a backup's header.
 
         :raises Refusal: if the backup does not fit the quota or this node's disk.
         """
@@ -285,7 +364,7 @@ class RestoreUpload:
             ]
         for warning in self.warnings:
             _log.warn("restoring a backup: {warning}", warning=warning)
-        self._name = encode_restore_name(self._name, index_offset)
+        self._name = encode_restore_name(self._name, index_offset, self._origins)
 
     async def _choose_index(self, known: int) -> int:
         """Return the index to continue from, and record any warnings about it."""
@@ -325,16 +404,29 @@ class RestoreUpload:
             await self._require(ETCD_VERSION)
         if not chunk:
             await self._quota.check_leases(self._backups.clock)
+            await self.check_leader()
             self._check_jump()
         command = BackupChunk(self._name, self._number, chunk)
         self._has_sent = True
         applied = await self._write(command, is_last=not chunk)
+        if not chunk:
+            applied = await self._await_lock_repairs(command, applied)
         self._uploaded_at = applied.index
         self._number += 1
         # If leadership changes from here on, forward the remaining chunks.
         self._on_follower = OnFollower.FORWARD
         # The header of an older backup does not give the size.
         self._quota.check_size(gateway.store.staged_bytes)
+        return applied
+
+    async def _await_lock_repairs(self, last: BackupChunk, applied: Written) -> Written:
+        """Repeat the last chunk, which waits for any repairs and counts their keys."""
+        gateway = self._backups.gateway
+        with suppress(Refusal):
+            if not gateway.leads or gateway.store.lock_repairs:
+                repeated = await gateway.write(last, OnFollower.FORWARD)
+                if isinstance(repeated.result, ChunkStaged):
+                    return repeated
         return applied
 
     def _check_accounts(self, first_chunk: bytes) -> None:

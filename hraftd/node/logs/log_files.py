@@ -6,6 +6,7 @@ import errno
 import os
 import stat
 from contextlib import nullcontext, suppress
+from functools import partial
 from itertools import pairwise
 from threading import Event, Lock
 from typing import IO, TYPE_CHECKING
@@ -37,6 +38,11 @@ def write_all(file: IO[bytes], data: bytes) -> None:
             data = data[written:]
 
 
+def _append_to(path: Path) -> IO[bytes]:
+    """Open a log. A new one is private, since logs name keys and users."""
+    return open(path, "ab", buffering=0, opener=partial(os.open, mode=0o600))
+
+
 class RotatingFile:
     """
     A regular log file. Rotated files are kept as ``NAME.1``, ``NAME.2``, etc.
@@ -47,7 +53,7 @@ class RotatingFile:
     def __init__(self, path: Path, max_bytes: int) -> None:
         self._path = path
         self._max_bytes = max_bytes
-        self._file = path.open("ab", buffering=0)
+        self._file = _append_to(path)
 
     def write(self, data: str) -> None:
         """
@@ -83,7 +89,7 @@ class RotatingFile:
             old.rename(new)
         self._path.touch(mode)
         self._path.chmod(mode)
-        self._file = self._path.open("ab", buffering=0)
+        self._file = _append_to(self._path)
 
     def close(self) -> None:
         self._file.close()

@@ -59,6 +59,12 @@ def tag_of(key: str, call: bytes) -> bytes:
     )
 
 
+def without_outcomes(segment: bytes) -> bytes:
+    """Discard the outcomes in an encoded segment, but keep the keys."""
+    records = _SEGMENT.decode(segment)
+    return encode({key: record[:_DIGEST_BYTES] for key, record in records.items()})
+
+
 @define(eq=False)
 class _Segment:
     #: By the digest of each key: the digest of its call, followed by the outcome.

@@ -223,6 +223,12 @@ _PARAMETERS = {
         "Raise the cluster's index by at least this much.",
         {"type": "integer", "minimum": 0, "maximum": MAX_BUMPED_INDEX},
     ),
+    "allow_other_cluster": _parameter(
+        "query",
+        "allow_other_cluster",
+        "Accept the backup of an unrelated cluster, even if this cluster has data.",
+        _FLAG,
+    ),
     "last_event_id": _parameter(
         "header",
         "Last-Event-ID",
@@ -646,7 +652,7 @@ _PATHS: Json = {
             summary="Replace all of the cluster's data with a backup",
             response=_success("Restored"),
             errors=(409, *_BODY_ERRORS),
-            parameters=("bump_index", "forward", "redirect"),
+            parameters=("bump_index", "allow_other_cluster", "forward", "redirect"),
             body={"required": True, **_raw("A backup.", "application/octet-stream")},
         ),
     },

@@ -157,4 +157,7 @@ def value_and_index(found: Versioned | None) -> dict[str, object]:
     """Return a key's ``value`` and ``index`` fields, both null if the key is absent."""
     if found is None:
         return {"value": None, "index": None}
+    if found.index < 0:
+        # The response to a retry, from a backup that has withheld the value.
+        return {"index": -found.index}
     return {"value": found.value, "index": found.index}

@@ -32,6 +32,7 @@ from hraftd.web.parsing.target import (
     RESTORE,
     bump_index,
     consistency,
+    is_set,
     on_follower,
     query,
 )
@@ -182,7 +183,9 @@ class Upload:
         self._request = request
         parameters = query(request, RESTORE)
         self._restoring = backups.begin_restore(
-            on_follower(parameters), bump_index(parameters)
+            on_follower(parameters),
+            bump_index(parameters),
+            allow_other_cluster=is_set(parameters, "allow_other_cluster"),
         )
         self._reader = BackupReader()
         self._beginning = b""
@@ -239,6 +242,8 @@ class Upload:
                 if not is_begun:
                     header = self._reader.header
                     assert header is not None
+                    await self._restoring.check_origin(header)
+                    await self._restoring.check_leader()
                     await self._restoring.check_fits(header)
                     await self._restoring.continue_after(header.index)
                     is_begun = True

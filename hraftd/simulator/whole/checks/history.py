@@ -211,6 +211,10 @@ class History:
     def is_undone_since(self, start: Start) -> bool:
         return self.undone_at >= start.time
 
+    def is_replaced_since(self, start: Start) -> bool:
+        """Return whether a recovered or a new cluster has taken over since."""
+        return start.timeline is not self.timeline
+
     def record_new_index(self, what: object, index: int, start: Start) -> None:
         """Check an index or a token that was issued for a call."""
         if index <= start.highest and start.time > self._replacing_until:

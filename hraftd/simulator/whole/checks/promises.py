@@ -3,7 +3,7 @@ What users may expect, whatever the faults.
 
 For the keys of locks and leases, the checks apply general rules instead of explaining
 each request. Restores and recoveries undo writes on purpose, so a request that overlaps
-one may be carried out again, and a lock may then have a new holder.
+one may be carried out again. Only after a recovery may a lock have a second holder.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ class Promise(Enum):
     #: A key without a TTL never expires, and a leased key ends with its lease. In a
     #: settled cluster, expiry is at most 0.7 s late.
     EXPIRY = "keys and leases expire, but never early"
-    #: A backup holds exactly the state at its index. A restore brings back its keys,
-    #: remaining TTLs, idempotency keys and journal, and keeps the live leases. A
-    #: recovery keeps all that the surviving node had saved, and adds only what users
-    #: asked for.
+    #: A backup holds exactly the state at its index, less any values that are gone. A
+    #: restore brings back its keys, remaining TTLs, idempotency keys and journal, and
+    #: keeps the live leases. A recovery keeps all that the surviving node had saved,
+    #: and adds only what users asked for.
     BACKUPS = "a restore or a recovery brings back the data"
     #: After any crash, it starts with the term, the vote, the entries and the snapshot
     #: that its storage had reported as saved.

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
 
+from hraftd.encoding.values import decode_value
 from hraftd.kv.records import Versioned
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.states import (
@@ -32,9 +33,30 @@ def check_backup(file: bytes, start: Start, verdict: Verdict) -> tuple[int, Stat
     if index < (least := start.timeline.since(start.time)[0].index):
         details = f"a backup ends at {index}, but was begun after {least}"
         verdict.fail(Promise.BACKUPS, details)
+    if mistake := _results_mistake(found, expected):
+        verdict.fail(Promise.BACKUPS, f"the backup at {index} has {mistake}")
+    expected = evolve(expected, idempotency_keys=found.idempotency_keys, restores=())
     if difference := found.difference(expected):
         verdict.fail(Promise.BACKUPS, f"the backup at {index} has {difference}")
     return index, evolve(expected, journal_data=found.journal_data)
+
+
+def _results_mistake(backup: State, live: State) -> str | None:
+    """Check that a backup has every result, but only with values that keys have."""
+    if [*backup.idempotency_keys] != [*live.idempotency_keys]:
+        return "other idempotency keys"
+    values = {found.value for found in live.keys.values()}
+    for name, record in backup.idempotency_keys.items():
+        original = live.idempotency_keys[name]
+        # The index and the digest come first.
+        result: Any = decode_value(record[24:])
+        wanted: Any = decode_value(original[24:])
+        for read in wanted.get("results", ()) if isinstance(wanted, dict) else ():
+            if isinstance(read, list) and read[0] not in values:
+                read[:] = "", -abs(read[1])
+        if (record[:24], result) != (original[:24], wanted):
+            return f"the result {result!r:.200} instead of {wanted!r:.200}"
+    return None
 
 
 def restore_mistake(backup: State, steps: list[Step]) -> str | None:

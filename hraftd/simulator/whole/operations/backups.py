@@ -42,6 +42,8 @@ class Backups:
     #: The latest backup, its index, and the state that the cluster had at that index.
     _file: bytes | None = None
     _index: int = 0
+    #: How many clusters had been lost before it was taken.
+    _lost_before: int = 0
     _contents: State = field(init=False)
     #: The restores that may still take effect.
     _pending: list[_Upload] = field(factory=list)
@@ -68,8 +70,12 @@ class Backups:
             user.say("ops", f"the backup fails: {error}")
             return False
         self._file = file.getvalue()
+        self._lost_before = self._lost_clusters()
         self._index, self._contents = check_backup(self._file, start, user.verdict)
         return True
+
+    def _lost_clusters(self) -> int:
+        return sum(not it.is_recovered for it in self._user.history.timelines[1:])
 
     def _is_worth_saving(self) -> bool:
         """
@@ -124,7 +130,11 @@ class Backups:
         began = user.now
         try:
             restored = await user.client.restore(
-                read, bump_index=bump_index, timeout=user.rng.choice(_TIMEOUTS)
+                read,
+                bump_index=bump_index,
+                # Users may have written to a cluster that has replaced the backup's.
+                allow_other_cluster=self._lost_clusters() > self._lost_before,
+                timeout=user.rng.choice(_TIMEOUTS),
             )
         except HraftdError as error:
             user.say("ops", f"the restore fails: {error!r}")
@@ -152,7 +162,9 @@ class Backups:
         # Leased keys may be in the way, and a smaller node may lack the room.
         is_too_large = "the backup needs" in str(error)
         has_room = not self._user.cluster.quota.is_unequal
-        if (is_damaged and self._is_worth_saving()) or (is_too_large and has_room):
+        is_unrelated = "--allow-other-cluster" in str(error)
+        is_unfounded = is_unrelated or (is_too_large and has_room)
+        if (is_damaged and self._is_worth_saving()) or is_unfounded:
             self._user.verdict.fail(Promise.BACKUPS, f"a restore is refused: {error}")
         self._pending = remaining
 

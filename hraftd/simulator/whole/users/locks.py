@@ -11,7 +11,7 @@ from hraftd.client import Get
 from hraftd.client.errors import HraftdError, LockLost, NotAcquired
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.promises import Promise
-from hraftd.simulator.whole.checks.timeline import LOCKS
+from hraftd.simulator.whole.checks.timeline import LOCKS, Cause
 
 if TYPE_CHECKING:
     from hraftd.client.locks import Lock
@@ -47,18 +47,34 @@ class Locks:
         """Check that no program counts on its lock for longer than the key lives."""
         history = self._cluster.history
         step = history.timeline.latest
+        self._check_kept_by_restore()
+        if step.cause is Cause.RESTORE:
+            # No write can meet this state, as the check above shows.
+            return
         for name, (lock, start) in self._holders.items():
             left = 0.0
             if (deadline := step.state.deadlines.get(name)) is not None:
                 expiry = step.time + (deadline - step.state.clock) / 1000
                 left = max(expiry - self._cluster.world.now, 0.0)
             assumed = lock._held.seconds_left()
-            if assumed > left and not history.is_undone_since(start):
+            if assumed > left and not history.is_replaced_since(start):
                 details = (
                     f"the holder of {name} counts on it for {assumed:.3f} "
                     f"s more, but it may expire in {left:.3f} s"
                 )
                 self._cluster.verdict.fail(Promise.LOCKS, details)
+
+    def _check_kept_by_restore(self) -> None:
+        """Check that the entry after a restore has the locks from before it."""
+        steps = self._cluster.history.timeline.steps[-3:]
+        if len(steps) < 3 or steps[1].cause is not Cause.RESTORE:
+            return
+        before, restored, after = (
+            it.state.values((LOCKS, f"{_POOL}/")) for it in steps
+        )
+        if (before or restored) and after != before:
+            details = f"a restore has turned the locks {before} into {after}"
+            self._cluster.verdict.fail(Promise.LOCKS, details)
 
     async def use(self, user: User, who: str) -> None:
         rng = user.rng
@@ -116,7 +132,7 @@ class Locks:
 
     def _check_limit(self, user: User) -> None:
         holders = sum(
-            slot.is_held and not user.history.is_undone_since(start)
+            slot.is_held and not user.history.is_replaced_since(start)
             for slot, start in self._claims.items()
         )
         if holders > _LIMIT:
@@ -129,7 +145,7 @@ class Locks:
     ) -> None:
         steps = start.timeline.since(start.time)
         was_free = all(len(step.state.values(name)) < limit for step in steps)
-        if was_free and not user.history.is_undone_since(start):
+        if was_free and not user.history.is_replaced_since(start):
             details = f"{who} did not get {name}, although it was free"
             user.verdict.fail(Promise.LOCKS, details)
 
@@ -143,7 +159,7 @@ class Locks:
         passed = queues[0].intersection(*queues)
         most_free = limit - min(len(it.values(f"{lock.name}/slots/")) for it in states)
         has_jumped = passed and len(passed) >= most_free
-        if has_jumped and not user.history.is_undone_since(start):
+        if has_jumped and not user.history.is_replaced_since(start):
             details = f"{who} got {lock.name} ahead of {min(passed)}"
             user.verdict.fail(Promise.LOCK_ORDER, details)
 
@@ -155,9 +171,9 @@ class Locks:
             details = f"a late write of an earlier holder would pass for one by {who}"
             user.verdict.fail(Promise.LOCKS, details)
         self._conditions.add(lock.condition)
-        if lock.is_held and not history.is_undone_since(start):
+        if lock.is_held and not history.is_replaced_since(start):
             other, other_start = self._holders.get(key, (lock, start))
-            if other is not lock and not history.is_undone_since(other_start):
+            if other is not lock and not history.is_replaced_since(other_start):
                 self._check_successor(user, who, lock, other)
             self._holders[key] = lock, start
         acquired = user.now
@@ -167,7 +183,7 @@ class Locks:
             if (
                 lock.is_held
                 and not ran.succeeded
-                and not history.is_undone_since(start)
+                and not history.is_replaced_since(start)
             ):
                 details = f"{who} believes that it holds {lock.name}, but it is gone"
                 user.verdict.fail(Promise.LOCKS, details)
@@ -176,7 +192,7 @@ class Locks:
             await lock.__aexit__(None, None, None)
         except LockLost as lost:
             error = lost
-        if not history.is_undone_since(start):
+        if not history.is_replaced_since(start):
             user.judge(Call(who, "keep a lock", acquired, error, may_wait=True))
 
     @staticmethod

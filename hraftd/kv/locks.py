@@ -1,0 +1,88 @@
+"""
+Recognizes the keys of the Python client's locks, so that a restore can preserve them.
+
+To the store they are ordinary keys, which a restore replaces on every release alike. So
+the store also works out the *lock repairs*: ordinary transactions that put the live
+locks back with their deadlines, and delete those that came with the backup. The leader
+appends them before any other command (:mod:`hraftd.gateway.backups.lock_repair`).
+
+The forms of the keys are those of :mod:`hraftd.client.locking`, in every release.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Delete, Set, Timestamped, Transaction
+from hraftd.kv.records import INDEX_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+    from hraftd.kv.state import StoreState
+
+#: Begins the value of a lock, an election or a semaphore's slot.
+_HOLDER = re.compile(rb"[0-9a-f]{32} ")
+#: Ends the key of a waiter, or of a queue's flag.
+_QUEUE = re.compile(r"/waiting(/[0-9a-f]{8})?(/[0-9a-f]{16}-[0-9a-f]+|~)\Z")
+#: Begins the value of the key that has a semaphore's name and limit, but no TTL.
+_LIMIT = b"hraftd semaphore "
+
+#: A repair ends once it has this many bytes, so that it is quick to apply.
+_REPAIR_BYTES = 32 << 10
+
+
+def is_lock(key: str, record: bytes) -> bool:
+    """Return whether a key that has a TTL belongs to a holder or a waiter."""
+    is_holder = _HOLDER.match(record, INDEX_BYTES) is not None
+    return is_holder or ("/waiting" in key and _QUEUE.search(key) is not None)
+
+
+def is_limit(record: bytes) -> bool:
+    """Return whether a record holds the limit of a semaphore."""
+    return record.startswith(_LIMIT, INDEX_BYTES)
+
+
+def find_locks(state: StoreState) -> Generator[None, None, dict[str, bytes]]:
+    """Return the records of all holders and waiters, and the limits that they use."""
+    found = {}
+    expiring = state.ttl_table.deadlines.freeze().drain()
+    for number, (key, _) in enumerate(expiring, 1):
+        record = state.records.get(key)
+        if record is not None and is_lock(key, record):
+            found[key] = record
+            name, is_slot, _ = key.rpartition("/slots/")
+            if is_slot and is_limit(limit := state.records.get(name) or b""):
+                found[name] = limit
+        if number % state.tuning.step_keys == 0:
+            yield
+    return found
+
+
+def plan_repairs(
+    live: StoreState, restored: StoreState, now: int
+) -> Generator[None, None, list[bytes]]:
+    """Return the encoded repairs for a restore that completes at the time ``now``."""
+    held = yield from find_locks(live)
+    former = yield from find_locks(restored)
+    repairs = []
+    operations: list[Set | Delete] = []
+    size = 0
+    records = dict.fromkeys(former, b"") | held
+    for number, (key, record) in enumerate(records.items(), 1):
+        if record:
+            deadline = live.ttl_table.deadlines.get(key)
+            ttl = None if deadline is None else max(int.from_bytes(deadline) - now, 1)
+            operations.append(Set(((key, record[INDEX_BYTES:].decode()),), ttl))
+        else:
+            operations.append(Delete(key))
+        size += len(key) + len(record)
+        if size >= _REPAIR_BYTES or number == len(records):
+            repair = Timestamped(now, Transaction((), tuple(operations)))
+            repairs.append(encode_command(repair))
+            operations.clear()
+            size = 0
+            yield
+    return repairs
