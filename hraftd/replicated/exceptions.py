@@ -14,12 +14,15 @@ from contextlib import suppress
 from functools import cache
 from math import isfinite
 from types import MemberDescriptorType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from hraftd.client.errors import HraftdError
 from hraftd.replicated.encoding.values import explain
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 #: The limit for an exception's message, in characters.
 _MAX_MESSAGE = 1000
@@ -43,7 +46,7 @@ class RemoteError(Exception):
     type: str
 
 
-class Raised(msgspec.Struct, frozen=True):
+class Raised(msgspec.Struct, frozen=True, omit_defaults=True):
     """The description of an exception."""
 
     #: The name of its class.
@@ -54,6 +57,9 @@ class Raised(msgspec.Struct, frozen=True):
     classes: list[str]
     args: list[Any]
     attributes: dict[str, Any]
+    #: The path of each tuple in ``[args, attributes]``, inner tuples first. Releases up
+    #: to 1.4.0 omit this, and ignore it.
+    tuples: list[list[int | str]] = []
 
 
 # The member's side.
@@ -77,7 +83,8 @@ def encode_exception(error: BaseException, module: str) -> bytes:
         args = _arguments(error)
         attributes = {k: v for k, v in _attributes(error).items() if _is_plain(v)}
         plain = args if _is_plain(args) else [message]
-        raised = Raised(kind.__name__, message, classes, plain, attributes)
+        tuples = [*_tuples_in([plain, attributes], [])]
+        raised = Raised(kind.__name__, message, classes, plain, attributes, tuples)
         if len(encoded := msgspec.json.encode(raised)) <= _MAX_BYTES:
             return encoded
     return msgspec.json.encode(Raised(kind.__name__, message, classes, [message], {}))
@@ -114,6 +121,14 @@ def _is_plain(value: Any, depth: int = 0) -> bool:
     return isfinite(value) if cls is float else cls in (type(None), bool, int, str)
 
 
+def _tuples_in(value: Any, path: list[int | str]) -> Iterator[list[int | str]]:
+    if isinstance(value, list | tuple | dict):
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from _tuples_in(item, [*path, key])
+    if isinstance(value, tuple):
+        yield path
+
+
 # The caller's side.
 
 
@@ -123,6 +138,12 @@ def rebuild_exception(raised: Raised, module: str) -> Exception:
 
     :param module: the module that defines the replicated class in this program.
     """
+    with suppress(LookupError, TypeError, ValueError):
+        for *outer, last in raised.tuples:
+            parent: Any = [raised.args, raised.attributes]
+            for step in outer:
+                parent = parent[step]
+            parent[last] = tuple(parent[last])
     original = f"{raised.type}: {raised.message}"
     for name in raised.classes:
         kind: Any = _imported_class(name, module)

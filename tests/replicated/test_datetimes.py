@@ -344,7 +344,7 @@ class Diary:
 
     @query
     def describe(self, at: datetime) -> tuple[str, Any, datetime]:
-        return repr(at), at, at
+        return repr(at), at.isoformat(), at
 
 
 @pytest.mark.parametrize(

@@ -134,15 +134,12 @@ def test_result_is_refused_only_if_json_would_change_it(wrap):
 
 
 @pytest.mark.parametrize(
-    ("hint", "value", "expected"),
-    [
-        (typing.Any, Decimal(1), "1"),
-        (dict, {1: (2,)}, {"1": [2]}),
-        (abc.Iterable[abc.Hashable], ("a",), ["a"]),
-    ],
+    ("hint", "value"),
+    [(typing.Any, Decimal(1)), (dict, {1: 2}), (abc.Iterable[str], ("a",))],
 )
-def test_documented_conversion_is_accepted_beside_an_open_type(hint, value, expected):
-    assert received(tuple[abc.Hashable, hint], ("a", value)) == ("a", expected)
+def test_result_that_would_be_converted_is_refused(hint, value):
+    with pytest.raises(TypeError, match="has run, but its result would arrive changed"):
+        received(hint, value)
 
 
 def test_items_that_do_not_match_their_class_are_refused():

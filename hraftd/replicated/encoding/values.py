@@ -210,6 +210,8 @@ def check_types(original: Any, decoded: object, depth: int = 0) -> bool:
         is_container = isinstance(original, family) and isinstance(decoded, family)
         if not is_container:
             raise TypeError(type_change(before, after))
+    if after is float and isinstance(original, int) and original != decoded:
+        raise TypeError(f"{original} would be rounded to a float")
     if after in ATOMS:
         return True
     if depth >= MAX_DEPTH:

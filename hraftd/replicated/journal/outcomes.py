@@ -86,9 +86,10 @@ def encode_outcome(
             write, write_tree = _encoders_of(application, command)
             encoded = write(result)
             if len(encoded) <= MAX_RESULT_BYTES:
-                if is_lossy(result_type(command), result, encoded):
+                tree = write_tree(result) if write_tree else None
+                if is_lossy(result_type(command), result, encoded, tree):
                     encoded += b', "lossy": true'
-                if write_tree and (tree := write_tree(result)):
+                if tree:
                     encoded += b', "zones": ' + tree
                 return RESULT + encoded
             problem = f"it has {len(encoded)} bytes; the limit is {MAX_RESULT_BYTES}"

@@ -18,14 +18,14 @@ from msgspec import json
 
 from hraftd.common.parsing import quote_briefly
 from hraftd.replicated.classes import MAX_ARGUMENT_BYTES
-from hraftd.replicated.encoding.datetimes import encode_zoned
+from hraftd.replicated.encoding.fidelity import is_unchanged
 from hraftd.replicated.encoding.json_zones import (
     attach_tree,
     detach_tree,
     tree_writer,
     with_zones,
 )
-from hraftd.replicated.encoding.result_types import convert_abstract
+from hraftd.replicated.encoding.result_types import result_decoder
 from hraftd.replicated.encoding.values import ATOMS, encoder_for, field_names
 from hraftd.replicated.encoding.zones import UnknownZone
 from hraftd.replicated.journal.outcomes import result_type
@@ -40,6 +40,11 @@ MAX_BODY_BYTES = 6 * MAX_ARGUMENT_BYTES
 
 #: A member checks the arguments in one step, in the thread that sends heartbeats.
 MAX_VALUES = 10_000
+
+_ADVICE = (
+    "use an annotation that names the exact type of each part, such as tuple[int, str] "
+    "or dict[int, Decimal], and no infinity, NaN, or keys other than text and numbers"
+)
 
 _ARGUMENTS = json.Decoder(dict[str, msgspec.Raw])
 _STRING = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
@@ -60,7 +65,6 @@ class RemoteMethod:
         self._hints.pop("return", None)
         self._write = encoder_for(command.classes, json.encode)
         self._write_tree = tree_writer(command.classes)
-        self._pack = encoder_for(command.classes)
         try:
             self._decoders = {n: json.Decoder(hint) for n, hint in self._hints.items()}
         except TypeError as error:
@@ -82,20 +86,21 @@ class RemoteMethod:
         _ = self._result_decoder
         invocation = command.encode(args, kwargs)
         arguments = command.decode(invocation.arguments)
-        pack = encode_zoned if invocation.is_zoned else self._pack
         try:
             if invocation.is_zoned:
                 body = self._write_zoned(invocation, arguments)
             else:
                 body = self._write(arguments)
-            is_intact = pack(self.read_arguments(body)) == pack(arguments)
+            arrived = self.read_arguments(body)
+            is_intact = all(
+                is_unchanged(self._hints[name], value, arrived[name])
+                for name, value in command.bind(args, kwargs).items()
+            )
         except TypeError:
             is_intact = False
         if not is_intact:
             raise TypeError(
-                f"{self._where}: JSON cannot carry these arguments unchanged; it has "
-                "no infinity or NaN, no bytes where the annotation is Any, and no keys "
-                "other than text and numbers"
+                f"{self._where}: JSON cannot carry these arguments unchanged; {_ADVICE}"
             )
         return body
 
@@ -118,9 +123,7 @@ class RemoteMethod:
         """
         if is_lossy:
             raise TypeError(
-                f"{self._where} has run, but its result would arrive changed, because "
-                "the return annotation does not say what its JSON stands for; use a "
-                "concrete type"
+                f"{self._where} has run, but its result would arrive changed; {_ADVICE}"
             )
         try:
             value = self._result_decoder.decode(json.encode(result))
@@ -138,7 +141,7 @@ class RemoteMethod:
     @cached_property
     def _result_decoder(self) -> json.Decoder[Any]:
         try:
-            return json.Decoder(result_type(self.command), dec_hook=convert_abstract)
+            return result_decoder(result_type(self.command))
         except TypeError as error:
             raise TypeError(f"{self._where} cannot return its type: {error}") from None
 
