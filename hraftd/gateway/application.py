@@ -46,8 +46,10 @@ class Callee(Protocol):
         :param age: the most seconds that can have passed since the first attempt.
         """
 
-    def query(self, name: str, body: bytes) -> Pending[bytes]:
-        """Run a query on an object that reflects every completed call."""
+    def query(
+        self, name: str, body: bytes, *, is_local: bool = False
+    ) -> Pending[bytes]:
+        """Run a query. Unless it is local, it reflects every completed call."""
 
 
 class HostedApplication(Protocol):

@@ -190,19 +190,25 @@ class MemberCallee:
         _resolve(pending, *earlier)
         return pending
 
-    def query(self, name: str, body: bytes) -> Pending[bytes]:
+    def query(
+        self, name: str, body: bytes, *, is_local: bool = False
+    ) -> Pending[bytes]:
         self._check_served()
-        return Pending.run(self._query(name, body))
+        return Pending.run(self._query(name, body, is_local=is_local))
 
-    async def _query(self, name: str, body: bytes) -> bytes:
+    async def _query(self, name: str, body: bytes, *, is_local: bool) -> bytes:
         read = partial(self._read, self._interface.queries, "query", name, body)
         method, invocation = await self._in_time_slice(read)
-        self._check_available()
         try:
-            await self._service.until_fresh()
+            if is_local:
+                availability.require(self._server, Need.LOCAL_READ)
+            else:
+                self._check_available()
+                await self._service.until_fresh()
             outcome = await self._in_time_slice(partial(self._run, method, invocation))
         except Failed as error:
-            raise _refusal(error) from None
+            code = ErrorCode.STALE if is_local else ErrorCode.NO_LEADER
+            raise _refusal(error, code) from None
         return _result(outcome, None)
 
     def _run(self, method: RemoteMethod, invocation: Invocation) -> bytes:

@@ -15,11 +15,13 @@ from typing import (
     Any,
     Concatenate,
     Generic,
+    Literal,
     ParamSpec,
     Self,
     TypedDict,
     TypeVar,
     Unpack,
+    get_args,
 )
 from urllib.parse import quote
 
@@ -53,6 +55,13 @@ _T = TypeVar("_T")
 
 _LOCAL = ("localhost:11000",)
 
+_Level = Literal["linearizable", "local"]
+
+_OUTAGE_ADVICE = (
+    '; without a majority, a caller with level="local" keeps working, but its queries '
+    "may miss the latest calls"
+)
+
 #: A result and ``None``, or ``None`` and the exception for the caller.
 _Outcome = tuple[Any, Exception | None]
 
@@ -68,7 +77,12 @@ class _ClientOptions(TypedDict, total=False):
 class _BaseRemote(Generic[_State]):
     """Builds the requests of the three classes below."""
 
-    def __init__(self, cls: type[_State], options: Mapping[str, object]) -> None:
+    def __init__(
+        self, cls: type[_State], level: _Level, options: Mapping[str, object]
+    ) -> None:
+        if level not in get_args(_Level):
+            raise ValueError(f"level must be linearizable or local, not {level!r}")
+        self._level = level
         if unknown := options.keys() - _ClientOptions.__annotations__.keys():
             raise TypeError(f"unknown option {min(unknown)!r}")
         self._cls = cls
@@ -116,11 +130,16 @@ class _BaseRemote(Generic[_State]):
     ) -> Call[_Outcome]:
         route = "query"
         headers = {}
+        parameters = {"class": self._interface.name}
+        advice = ""
         if kind is RequestKind.WRITE:
             route = "call"
             headers = {"Idempotency-Key": key or session.random_hex(16)}
+        elif self._level == "local":
+            parameters["level"] = self._level
+        else:
+            advice = _OUTAGE_ADVICE
         path = f"/{route}/{quote(method.command.name)}"
-        parameters = {"class": self._interface.name}
         request = Request(
             kind,
             "POST",
@@ -134,7 +153,10 @@ class _BaseRemote(Generic[_State]):
             node_specific=(400, 404, 409),
         )
         read_reply = partial(self._outcome, method)
-        return Call(request, read_reply, None, late_retry=partial(_with_age, request))
+        late_retry = partial(_with_age, request)
+        return Call(
+            request, read_reply, None, late_retry=late_retry, outage_advice=advice
+        )
 
     def _outcome(self, method: RemoteMethod, reply: Reply) -> _Outcome:
         """
@@ -204,6 +226,8 @@ class Remote(_BaseRemote[_State]):
         self,
         cls: type[_State],
         endpoints: Iterable[str] | str = _LOCAL,
+        *,
+        level: _Level = "linearizable",
         **options: Unpack[_ClientOptions],
     ) -> None:
         """
@@ -211,11 +235,12 @@ class Remote(_BaseRemote[_State]):
 
         :param cls: the replicated class.
         :param endpoints: the HTTP addresses of the members.
+        :param level: with ``local``, queries need no majority, but may be stale.
         :param options: ``timeout``, ``wait_for_nodes``, ``ca``, ``user`` and
             ``secure``, as for :class:`hraftd.client.Client`.
         :raises TypeError: if the class does not accept remote calls.
         """
-        super().__init__(cls, options)
+        super().__init__(cls, level, options)
         self._client = blocking.Client(endpoints, **options)
 
     def call(
@@ -275,7 +300,8 @@ class Remote(_BaseRemote[_State]):
         """
         Run a ``@query`` on a member; return its result or raise its exception.
 
-        The result reflects every call that has completed.
+        The result reflects every call that has completed, unless the caller's ``level``
+        is ``local``.
 
         :raises Failed: if no member has run the query within the timeout.
         """
@@ -302,9 +328,11 @@ class AsyncRemote(_BaseRemote[_State]):
         self,
         cls: type[_State],
         endpoints: Iterable[str] | str = _LOCAL,
+        *,
+        level: _Level = "linearizable",
         **options: Unpack[_ClientOptions],
     ) -> None:
-        super().__init__(cls, options)
+        super().__init__(cls, level, options)
         self._client = aio.Client(endpoints, **options)
 
     async def call(
@@ -363,6 +391,7 @@ class TwistedRemote(AsyncRemote[_State]):
         cls: type[_State],
         endpoints: Iterable[str] | str = _LOCAL,
         *,
+        level: _Level = "linearizable",
         reactor: IReactorTime | None = None,
         rng: Random | None = None,
         **options: Unpack[_ClientOptions],
@@ -372,5 +401,5 @@ class TwistedRemote(AsyncRemote[_State]):
 
         ``reactor`` and ``rng`` are as for :class:`hraftd.client.Client`.
         """
-        _BaseRemote.__init__(self, cls, options)
+        _BaseRemote.__init__(self, cls, level, options)
         self._client = Client(endpoints, reactor=reactor, rng=rng, **options)

@@ -174,6 +174,12 @@ _PARAMETERS = {
     ),
     "verbose": _parameter("query", "verbose", "List the checks that pass.", _STRING),
     "level": _parameter("query", "level", "How fresh the result must be.", _LEVEL),
+    "query_level": _parameter(
+        "query",
+        "level",
+        "With local, the member needs no majority, but the result may be stale.",
+        {"type": "string", "enum": ["linearizable", "local"]},
+    ),
     "freshness": _parameter(
         "query",
         "freshness",
@@ -550,7 +556,7 @@ _PATHS: Json = {
             summary="Run a query of the replicated class",
             response=_success("Result"),
             errors=(404, 413, 415, 422, 503),
-            parameters=("class",),
+            parameters=("class", "query_level"),
             body=_json_body("Arguments", required=False),
         ),
     },

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 #: Every member forwards calls, but clients may add ``forward`` to any write.
 _CALL_PARAMETERS = "age", "class", "forward"
-_QUERY_PARAMETERS = ("class",)
+_QUERY_PARAMETERS = "class", "level"
 
 
 class CallAPI:
@@ -61,10 +61,12 @@ class CallAPI:
 
     @app.route("/query/<segment>", methods=["POST"])
     def query(self, request: Request, segment: str) -> PendingResponse:
-        """Run a query, with the arguments in the body. It is linearizable."""
+        """Run a query on the arguments in the body. It is linearizable by default."""
         request.only_reads = True
         callee = self._find(request, _QUERY_PARAMETERS)
-        pending = Pending.run(_query(request, callee, unquote(segment)))
+        is_local = _parameters(request.query, _QUERY_PARAMETERS).is_local
+        run = partial(callee.query, unquote(segment), request.body, is_local=is_local)
+        pending = Pending.run(_query(request, run))
         return PendingResponse(pending, _render)
 
     def _find(self, request: Request, known: tuple[str, ...]) -> Callee:
@@ -85,6 +87,7 @@ class CallAPI:
 class _Parameters(NamedTuple):
     cls: str | None
     age: float | None
+    is_local: bool
 
 
 @lru_cache(16)
@@ -92,7 +95,12 @@ def _parameters(query: bytes, known: tuple[str, ...]) -> _Parameters:
     parameters = parameters_in(query, known)
     on_follower(parameters)
     age = parameters.get("age")
-    return _Parameters(parameters.get("class"), None if age is None else _seconds(age))
+    seconds = None if age is None else _seconds(age)
+    level = parameters.get("level", "linearizable")
+    if level not in ("linearizable", "local"):
+        message = f"level must be linearizable or local, not {quote_briefly(level)}"
+        raise invalid(message)
+    return _Parameters(parameters.get("class"), seconds, level == "local")
 
 
 def _seconds(age: str) -> float:
@@ -103,19 +111,17 @@ def _seconds(age: str) -> float:
         raise invalid(message) from None
 
 
-async def _query(request: Request, callee: Callee, name: str) -> bytes:
+async def _query(request: Request, run: Callable[[], Pending[bytes]]) -> bytes:
     """Run a query; if there is no room for its result, run it again once there is."""
     channel = request.channel
-    result = await callee.query(name, request.body).as_deferred()
+    result = await run().as_deferred()
     size = len(result)
     budget = channel.site.output_budget
     if size <= budget.small_bytes or not budget.is_full:
         return result
     del result
     output: Output = channel.output
-    return await output.build(
-        size, lambda: callee.query(name, request.body).as_deferred()
-    )
+    return await output.build(size, lambda: run().as_deferred())
 
 
 def _render_call(callee: Callee, request: Request, result: bytes) -> bytes:
