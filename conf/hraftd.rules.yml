@@ -236,7 +236,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} reports that replicas differ, without a majority"
-          description: Nodes may give different answers. hraftd status says what to do.
+          description: Nodes refuse requests until you choose a copy. hraftd status says what to do.
 
       - alert: HraftdFilesRunOut
         # Watchers are refused from 65% of the descriptors, or from 50,000 connections.

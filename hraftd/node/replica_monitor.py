@@ -3,8 +3,8 @@ Tells the operator when replicas differ, and remembers this node's standing.
 
 :mod:`hraftd.server.monitoring.replica_checks` compares the replicas. A restart usually
 loads the same wrong data again, so a file in the data directory keeps the node outvoted
-until a comparison clears it. The file holds the cluster's id, because a recovery makes
-one node's data the truth for a cluster with a new id.
+or halted until a comparison clears it. The file holds the cluster's id, because a
+recovery makes one node's data the truth for a cluster with a new id.
 
 Another file names the snapshot with which the node is still a witness after a restart.
 It needs no sync: if it is lost or out of date, or an earlier release has replaced the
@@ -19,11 +19,14 @@ from typing import TYPE_CHECKING
 from twisted.logger import Logger
 
 from hraftd.common.markers import MarkerFile
+from hraftd.common.releases import CURRENT
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
+    from hraftd.common.markers import MarkerName
+    from hraftd.common.releases import PeerVersion
     from hraftd.kv.store import KeyValueStore
     from hraftd.raft.configuration import Server
     from hraftd.raft.messages import Snapshot
@@ -32,13 +35,19 @@ if TYPE_CHECKING:
 _log = Logger()
 
 _DISPUTED = (
-    "the replicas differ, and no majority of the voters agrees on the data, so nodes "
-    "may give different answers. Back up each node now, with `hraftd backup FILE "
-    "--endpoint ADDRESS`, because a node that falls behind is given the leader's data. "
-    "Then start any voter that is down, and replace any outvoted node. If this warning "
-    "stays, pass the backup that you trust to `hraftd restore`, which undoes all later "
-    "writes. If it still stays, etcd's leases differ: stop all nodes, and run `hraftd "
-    "recover` on the one that you trust"
+    "the replicas differ, and no majority of the voters agrees on the data so far. "
+    "Back up each node now, with `hraftd backup FILE --level none --endpoint ADDRESS`, "
+    "because a node that falls behind is given the leader's data. Then start any voter "
+    "that is down, replace any node that refuses requests, and finish any upgrade"
+)
+
+_HALTED = (
+    "the replicas differ, and no majority of the voters agrees on the data, so this "
+    "node refuses requests. Start any voter that is down, since it may decide the "
+    "matter. Otherwise choose a copy: compare the nodes with `hraftd list --level "
+    "none --endpoint ADDRESS`, stop all nodes, and run `hraftd recover DATA_DIR` on "
+    "the node that you trust. Start that node, move the others' data directories "
+    "aside, and start each of them with {joining}"
 )
 
 _UNCOUNTED = (
@@ -58,8 +67,7 @@ _WITHHOLDING = (
 
 def was_outvoted(data_dir: Path, cluster_id: str) -> bool:
     """Return whether a data directory is marked as outvoted in this cluster."""
-    # On a full disk, the file stays empty.
-    return MarkerFile(data_dir, "outvoted").read() in (b"", cluster_id.encode())
+    return MarkerFile(data_dir, "outvoted").holds(cluster_id)
 
 
 def _name_of(snapshot: Snapshot) -> bytes:
@@ -81,12 +89,16 @@ class ReplicaMonitor:
     """Makes a node take part in comparisons, and reports their outcome."""
 
     def __init__(
-        self, server: RaftServer, store: KeyValueStore, data_dir: Path | None
+        self,
+        server: RaftServer,
+        store: KeyValueStore,
+        data_dir: Path | None,
+        version_of: Callable[[str], PeerVersion],
     ) -> None:
         self._server = server
         self._data_dir = data_dir
         self._replica_checks = server.replica_checks
-        self._was_outvoted = self._was_disputed = False
+        self._was_outvoted = self._was_halted = self._was_disputed = False
         self._witness = MarkerFile(data_dir, "witness")
         #: The snapshot that the file names, if this run has had it.
         self._named = server.consensus.log.snapshot
@@ -94,7 +106,9 @@ class ReplicaMonitor:
             self._named = None
         self._replica_checks.start(
             store.checksums,
-            is_outvoted=self._is_marked(),
+            is_outvoted=self._is_marked("outvoted"),
+            is_halted=self._is_marked("halted"),
+            has_own_release=lambda peer: version_of(peer).release == CURRENT.release,
             is_witness=self._named is server.consensus.log.snapshot,
         )
         server.on_change(self._poll)
@@ -107,7 +121,9 @@ class ReplicaMonitor:
             found.append(_WITHHOLDING.format(", ".join(waiting)))
         if checks.is_outvoted:
             return [*found, self._advice()]
-        if checks.is_disputed:
+        if checks.is_halted:
+            found.append(self._halt_advice())
+        elif checks.is_disputed:
             found.append(_DISPUTED)
         if checks.is_uncounted:
             found.append(_UNCOUNTED)
@@ -125,18 +141,29 @@ class ReplicaMonitor:
             f"and start it with {self._server.spelling.joining(others)}"
         )
 
+    def _halt_advice(self) -> str:
+        joining = self._server.spelling.joining("ADDRESS_OF_THAT_NODE")
+        return _HALTED.format(joining=joining)
+
     def _poll(self) -> None:
         checks = self._replica_checks
         if checks.is_outvoted != self._was_outvoted:
             self._was_outvoted = checks.is_outvoted
-            self._set_mark(self._was_outvoted)
+            self._set_mark("outvoted", self._was_outvoted)
             if self._was_outvoted:
                 _log.error("{advice}", advice=self._advice())
             else:
                 _log.info("this node's data agrees with the majority's again")
+        if checks.is_halted != self._was_halted:
+            self._was_halted = checks.is_halted
+            self._set_mark("halted", self._was_halted)
+            if self._was_halted:
+                _log.error("{advice}", advice=self._halt_advice())
+            else:
+                _log.info("a majority agrees on the data again")
         if checks.is_disputed != self._was_disputed:
             self._was_disputed = checks.is_disputed
-            if self._was_disputed:
+            if self._was_disputed and not checks.is_halted:
                 _log.warn(_DISPUTED)
         if checks.is_witness:
             self._name_snapshot()
@@ -151,19 +178,14 @@ class ReplicaMonitor:
             with suppress(OSError):
                 self._witness.write(_name_of(snapshot))
 
-    def _is_marked(self) -> bool:
-        data_dir = self._data_dir
+    def _is_marked(self, name: MarkerName) -> bool:
         cluster_id = self._server.cluster_id
-        if data_dir and cluster_id and was_outvoted(data_dir, cluster_id):
+        if cluster_id and MarkerFile(self._data_dir, name).holds(cluster_id):
             return True
-        self._set_mark(False)
+        self._set_mark(name, False)
         return False
 
-    def _set_mark(self, is_outvoted: bool) -> None:
-        marker = MarkerFile(self._data_dir, "outvoted")
+    def _set_mark(self, name: MarkerName, is_set: bool) -> None:
         # Even without the file, a node is compared soon after it starts.
-        with suppress(OSError):
-            if is_outvoted:
-                marker.write((self._server.cluster_id or "").encode())
-            else:
-                marker.remove()
+        cluster_id = self._server.cluster_id or ""
+        MarkerFile(self._data_dir, name).try_to_set(cluster_id if is_set else None)

@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from attrs import evolve
 
+from hraftd.common.releases import CURRENT
 from hraftd.kv.records import record_of
 from hraftd.node.recovery import stopped_node
 from hraftd.node.replica_monitor import endpoints_of_others
-from hraftd.server.monitoring.replica_checks import OUTVOTED, ReplicaChecks
+from hraftd.peers.links import PeerLinks
+from hraftd.server.monitoring.replica_checks import HALTED, OUTVOTED, ReplicaChecks
 from hraftd.server.monitoring.slowness import LINK_SECONDS
 from tests.raft.one_server import member
 
@@ -52,6 +54,35 @@ def warnings_of(host: Host) -> str:
 
 def is_refusing(host: Host) -> bool:
     return host.ask("GET", "/key/kept").get("error") == OUTVOTED
+
+
+def is_halted(host: Host) -> bool:
+    return host.ask("GET", "/key/kept").get("error") == HALTED
+
+
+def dispute(hosts: Hosts, ids: str, options: tuple[str, ...] = ()) -> list[Host]:
+    """Return a halted cluster, each of whose nodes has another value."""
+    nodes = hosts.cluster(ids, options)
+    for node in nodes[1:]:
+        corrupt(hosts, node, node.id)
+    hosts.until(lambda: all(map(is_halted, nodes)), "all nodes halt")
+    return nodes
+
+
+def recover_from(hosts: Hosts, trusted: Host, nodes: list[Host]) -> None:
+    """Follow the advice of a halted node."""
+    advice = warnings_of(trusted)
+    assert "stop all nodes, and run `hraftd recover DATA_DIR` on the node" in advice
+    assert "start each of them with --join ADDRESS_OF_THAT_NODE" in advice
+    for node in nodes:
+        node.kill()
+    with stopped_node(trusted.data_dir) as stopped:
+        stopped.replace_members(stopped.as_only_member(), now=0)
+    trusted.start()
+    for node in nodes:
+        if node is not trusted:
+            node.join = [trusted]
+            node.empty().start()
 
 
 @pytest.mark.parametrize("position", [0, 2], ids=["leader", "follower"])
@@ -267,9 +298,9 @@ def test_copy_does_not_outvote_the_correct_node(hosts: Hosts, event: str) -> Non
     compare_twice(hosts)
     assert UNCOUNTED in warnings_of(copy)
     right.start()
-    hosts.until(lambda: right.ask("GET", "/key/kept") == {"kept": "1"}, "it serves")
+    hosts.until(lambda: is_halted(right), "it halts")
     if event == "own snapshot":
-        compact(hosts, copy)
+        copy.ask("POST", "/snapshot")
         wait(hosts, 1)
     if event in ("restart", "own snapshot"):
         copy.start()
@@ -280,7 +311,8 @@ def test_copy_does_not_outvote_the_correct_node(hosts: Hosts, event: str) -> Non
     assert all(DISPUTE in warnings_of(node) for node in nodes)
     assert [UNCOUNTED in warnings_of(node) for node in nodes] == [False, False, True]
 
-    hosts.write(right, kept="1")
+    recover_from(hosts, right, nodes)
+    hosts.until_healthy(*nodes)
     compare_twice(hosts)
     assert not any(DISPUTE in warnings_of(node) for node in nodes)
     assert UNCOUNTED not in warnings_of(copy)
@@ -340,16 +372,83 @@ def test_copy_is_no_witness_beside_release_0_8_0(
 
 @pytest.mark.parametrize("ids", ["ab", "abc"])
 def test_difference_without_a_majority_blames_nobody(hosts: Hosts, ids: str) -> None:
-    nodes = hosts.cluster(ids)
-    for node in nodes[1:]:
-        corrupt(hosts, node, node.id)
+    nodes = dispute(hosts, ids)
     for node in nodes:
-        node.reports(DISPUTE)
-        node.logs(DISPUTE)
-        assert "error" not in node.ask("GET", "/readyz")
-    hosts.write(nodes[0], kept="1")
-    hurry(hosts)
-    hosts.until(lambda: not any(DISPUTE in warnings_of(it) for it in nodes), "it ends")
+        node.logs("choose a copy")
+        assert node.ask("GET", "/key/kept?level=none")["kept"] in ("1", node.id)
+        assert "error" not in node.ask("GET", "/healthz")
+    recover_from(hosts, nodes[-1], nodes)
+    hosts.until_healthy(*nodes)
+    compare_twice(hosts)
+    assert not any("differ" in warnings_of(node) for node in nodes)
+
+
+def test_halted_nodes_serve_only_reads_at_level_none(hosts: Hosts) -> None:
+    reads = [f"/key/kept?level={level}" for level in LEVELS]
+    for node in dispute(hosts, "ab"):
+        for path in *reads, "/key?prefix=", "/watch", "/backup", "/readyz":
+            answer = node.ask("GET", path)
+            assert (answer["code"], answer["error"]) == ("stale", HALTED), path
+        assert node.ask("POST", "/key?forward", {"a": "1"})["error"] == HALTED
+        for path, fields in [
+            ("kv/range", {"key": "YQ=="}),
+            ("kv/range", {"key": "YQ==", "serializable": True}),
+            ("kv/put", {"key": "YQ=="}),
+            ("lease/grant", {"TTL": 5}),
+        ]:
+            assert node.ask("POST", f"/v3/{path}", fields)["message"] == HALTED, path
+        assert node.ask("GET", "/health")["reason"] == "ALARM CORRUPT"
+
+
+def test_halt_outlasts_snapshots_elections_and_restarts(hosts: Hosts) -> None:
+    first, second, _ = nodes = dispute(hosts, "abc", COMPACTING)
+    for node in nodes:
+        node.ask("POST", "/snapshot")
+    hosts.change(first, "POST", "/leader", {"id": second.id})
+    assert all(map(is_halted, nodes))
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        assert is_halted(node.start())
+    compare_twice(hosts)
+    assert all(map(is_halted, nodes))
+
+
+def test_halt_ends_when_the_other_voter_is_removed(hosts: Hosts) -> None:
+    first, second = dispute(hosts, "ab")
+    hosts.change(first, "DELETE", f"/nodes/{second.id}")
+    wait(hosts, 3)
+    assert first.ask("GET", "/key/kept") == {"kept": "1"}
+    assert not (first.data_dir / "hraftd.sqlite3-halted").exists()
+
+
+def test_voter_that_was_down_ends_a_halt(hosts: Hosts) -> None:
+    leader, odd, down = hosts.cluster()
+    down.kill()
+    compare_twice(hosts)
+    assert not is_halted(leader)
+    corrupt(hosts, odd)
+    hosts.until(lambda: is_halted(leader) and is_halted(odd), "they halt")
+    leader.reports("Start any voter that is down")
+    down.start()
+    odd.logs(ADVICE)
+    hosts.write(leader, after="1")
+    # The matter is decided, and stays so.
+    down.kill()
+    compare_twice(hosts)
+    hosts.write(leader, after="2")
+
+
+def test_difference_between_two_releases_halts_nobody(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    older = CURRENT._replace(release="1.4.0")
+    monkeypatch.setattr(PeerLinks, "last_version", lambda *_: older)
+    nodes = hosts.cluster("ab")
+    corrupt(hosts, nodes[1])
+    compare_twice(hosts)
+    assert all("finish any upgrade" in warnings_of(node) for node in nodes)
+    assert not any(map(is_halted, nodes))
 
 
 def test_voter_that_abstains_leaves_a_difference_disputed(hosts: Hosts) -> None:
@@ -360,7 +459,7 @@ def test_voter_that_abstains_leaves_a_difference_disputed(hosts: Hosts) -> None:
     assert DISPUTE not in warnings_of(leader)
     hurry(hosts)
     odd.reports(DISPUTE)
-    assert not is_refusing(odd)
+    assert not any(is_refusing(it) or is_halted(it) for it in (leader, odd))
     # As advised, a voter that takes part decides the matter.
     silent.start()
     odd.logs(ADVICE)
@@ -372,7 +471,8 @@ def test_sole_voter_does_not_outvote_a_nonvoter(hosts: Hosts) -> None:
     nonvoter = hosts.new("b", voter, options=["--nonvoter"]).start()
     corrupt(hosts, nonvoter)
     nonvoter.reports(DISPUTE)
-    assert not is_refusing(nonvoter)
+    assert is_halted(nonvoter)
+    hosts.write(voter, still="serving")
 
 
 def test_nonvoters_are_judged_but_do_not_outvote(hosts: Hosts) -> None:

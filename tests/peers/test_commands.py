@@ -59,6 +59,9 @@ def install(
         messages.AppendEntries(
             1, "n1", 0, 0, (), 0, messages.Comparison(2, 7, 0, True)
         ),
+        messages.AppendEntries(
+            1, "n1", 0, 0, (), 0, messages.Comparison(2, 7, None, True, ("n1", "é"))
+        ),
         install(),
         install(b"x" * (8 << 20), offset=1, size=MAX_COUNT, done=False),
         install(b"", members=Configuration()),

@@ -423,6 +423,26 @@ def test_call_waits_for_a_member_that_has_not_been_upgraded(members):
         assert shop.read(Shop.letters) == ["a", "b"]
 
 
+@pytest.mark.slow
+def test_only_local_reads_work_without_a_majority(members):
+    first = members.start(Shop, "a", timeout=2)
+    members.start(Shop, "b", first)
+    until(lambda: voters(first) == 2, "both are voters")
+    members.stop("b")
+    until(lambda: not first.leads, "the leader steps down")
+    shop = Remote(Shop, first.address, timeout=1)
+    with shop, pytest.raises(Unavailable, match='level="local" keeps working'):
+        shop.read(Shop.find)
+    with Remote(Shop, first.address, timeout=DEADLINE, level="local") as shop:
+        assert shop.read(Shop.find) == []
+    with pytest.raises(Unavailable, match=r"peek\(\) keeps working"):
+        first.read(Shop.find)
+    assert first.peek(Shop.find) == []
+    assert post(first, "/query/find?level=weak")[0] == 400
+    with pytest.raises(ValueError, match="linearizable or local"):
+        Remote(Shop, level="weak")
+
+
 @pytest.mark.medium
 def test_call_without_a_leader_fails_without_an_unknown_outcome():
     joining = started(Shop, join=["127.0.0.1:1"])

@@ -22,7 +22,11 @@ class VirtualMembers:
     :ivar stopped: by member, why it has stopped by itself since its latest start.
     """
 
-    def __init__(self, cls, names="abc", trailing=10240, tuning=DEFAULT_TUNING):
+    def __init__(
+        self, cls, names="abc", trailing=10240, tuning=DEFAULT_TUNING, markers=None
+    ):
+        """:param markers: a directory for the members' marker files."""
+        self._markers = markers
         self.stopped, self.services = {}, {}
         self._classes = dict.fromkeys(names, cls)
         self._sessions = count(1)
@@ -49,6 +53,8 @@ class VirtualMembers:
             self.stopped[name] = reason
             self._world.after(0, None, machine.kill)
 
+        if data_dir := self._markers and self._markers / name:
+            data_dir.mkdir(exist_ok=True)
         self.services[name] = service = ReplicatedService(
             Application(self._classes[name]),
             running.server,
@@ -57,6 +63,7 @@ class VirtualMembers:
             session=next(self._sessions),
             timeout=CALL_SECONDS,
             on_failure=failed,
+            data_dir=data_dir,
         )
         service.startService()
 

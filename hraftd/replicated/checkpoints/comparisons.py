@@ -55,7 +55,7 @@ class Comparisons:
     _reports: dict[str, Report] = Factory(dict)
     #: By member and path, the checksums in its last comparable report that differed.
     _differing: dict[str, dict[str, int]] = Factory(dict)
-    #: The other members whose copies have been equal to this member's since a member
+    #: The other witnesses whose copies have been equal to this member's since a member
     #: last began to differ. An earlier agreement says nothing about that difference.
     _agreeing: set[str] = Factory(set)
 
@@ -64,6 +64,7 @@ class Comparisons:
         self.own = self._latest = None
         self._reports.clear()
         self._differing.clear()
+        self._agreeing.clear()
 
     def record_own(self, report: Report) -> None:
         self.own = self._latest = report
@@ -95,7 +96,8 @@ class Comparisons:
             elif member != self._member:
                 # A replay that went differently stays reported until the next restart.
                 self._differing.pop(member, None)
-                equal.add(member)
+                if _is_witness(member, report):
+                    equal.add(member)
         self._agreeing |= equal
 
     def _field(self, name: str) -> str:
@@ -151,8 +153,30 @@ class Comparisons:
         """Return whether another member's copy differs, and no majority shares ours."""
         if self._differing.keys().isdisjoint(others):
             return False
-        sharing = {self._member, *self._agreeing}.intersection(voters)
-        return not _is_majority(len(sharing), voters)
+        sharing = {*self._agreeing}
+        if self._latest and _is_witness(self._member, self._latest):
+            sharing.add(self._member)
+        return not _is_majority(len(sharing.intersection(voters)), voters)
+
+    def differing_voters(self, voters: Collection[str]) -> list[str]:
+        """Return the other voters that have reported other data of the same types."""
+        return [
+            member
+            for member in self._differing
+            if member in voters and member != self._member and self._latest
+            if self._reports[member].version == self._latest.version
+        ]
+
+    def have_reported(self, members: Collection[str]) -> bool:
+        """Return whether members have reported on this member's latest checkpoint."""
+        reports = map(self._reports.get, members)
+        own = self._latest
+        return all(own and it and it.position == own.position for it in reports)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether this member's present copy has no checksums to compare yet."""
+        return self._latest is None
 
     def uneven_change(self, earlier: Collection[str]) -> str | None:
         """
@@ -193,7 +217,6 @@ class Comparisons:
         if found and self._latest and not _is_witness(self._member, self._latest):
             found.append(
                 f"this member's copy came from {self._latest.source}, so it cannot "
-                "help to outvote a member. To end the difference, transfer leadership "
-                "to a member that you trust, and replace those that differ from it"
+                "help to outvote a member"
             )
         return found

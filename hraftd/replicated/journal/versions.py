@@ -18,7 +18,7 @@ from attrs import frozen
 
 from hraftd.replicated.journal.batches import has_zones
 from hraftd.replicated.upgrades.edits import root_of
-from hraftd.replicated.upgrades.manifests import TIME_ZONES, manifest_in
+from hraftd.replicated.upgrades.manifests import RELEASE, TIME_ZONES, manifest_in
 from hraftd.replicated.upgrades.schemas import lost_fields, structure_conflicts
 
 if TYPE_CHECKING:
@@ -98,6 +98,13 @@ class Versions:
             for (name, _), count in votes.items()
             if count >= len(voters) / 2
         }
+
+    def has_same_version(self, ledger: Ledger, member: str) -> bool:
+        """Return whether a member runs this one's commands and release of hraftd."""
+        offers = ledger.offers.get(member, frozenset())
+        if RELEASE not in offers or (theirs := manifest_in(offers)) is None:
+            return False
+        return not any(self._application.manifest.edited_from(theirs, self._settings))
 
     def start_obstacle(self, ledger: Ledger) -> str | None:
         """

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from hraftd import __version__
 from hraftd.replicated.code.fingerprints import is_changed
 from hraftd.replicated.upgrades.edits import ClassVersion
 from hraftd.replicated.upgrades.schemas import (
@@ -35,6 +36,9 @@ REMOTE_CALLS = "support for remote calls (hraftd 0.5)"
 #: The line that says that a member can read format 3. It is never among the needs of a
 #: batch, which would rule out earlier releases even after the zones have gone.
 TIME_ZONES = "support for time zones (hraftd 0.6)"
+
+#: The line that names a member's release of hraftd. Releases up to 1.4.0 omit it.
+RELEASE = f"hraftd {__version__}"
 
 
 class Signature(msgspec.Struct, frozen=True):

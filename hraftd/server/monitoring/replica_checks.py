@@ -14,12 +14,16 @@ A false alarm is worse than a missed one, so:
   installed a snapshot since, or run an earlier release, which ignores the round.
 - A member is *outvoted* only by *witnesses* that form a majority of the voters, and
   never by a single one. Any other difference is a *dispute*, which blames nobody.
+- A dispute between voters *halts* every member, once each voter has reported or is
+  down. A voter that is merely slow may yet decide it, and an outvoted one has lost
+  already. A nonvoter that differs from all voters halts alone. Nobody halts while the
+  members run different releases.
 - A member that installs a snapshot is no longer a witness, since it has copied any
   fault of the leader's, whether or not that fault is known yet. So a leader can send
   snapshots during a dispute, and the cluster keeps its redundancy.
 - The first round in which a member has the agreed digest makes it a witness, and ends
   its being outvoted. If witnesses are too few, a digest is agreed only when every
-  member has it, so that nobody is left to outvote.
+  member has it, so that nobody is left to outvote. Only an agreed digest ends a halt.
 
 This is not in the paper.
 """
@@ -33,7 +37,7 @@ from attrs import define, evolve, field
 from twisted.logger import Logger
 
 from hraftd.common.steps import STEP_DELAY_SECONDS
-from hraftd.raft.messages import Comparison
+from hraftd.raft.messages import Comparison, Unfitness
 from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:
@@ -46,6 +50,12 @@ if TYPE_CHECKING:
 
 #: What clients of an outvoted server are told.
 OUTVOTED = "this node's data differs from the majority's; try another node"
+
+#: What clients of a halted server are told.
+HALTED = (
+    "the nodes' data differs, and no majority agrees on it; `hraftd status` says how "
+    "to choose a copy"
+)
 
 #: Rounds are at least this many times as far apart as the leader's scan kept it busy.
 _IDLE_FACTOR = 50
@@ -73,6 +83,10 @@ class _Round:
     reports: dict[str, int] = field(factory=dict)
     #: Those of them that were witnesses when they reported.
     witnesses: set[str] = field(factory=set)
+    #: Those of them that were outvoted when they reported.
+    outvoted: set[str] = field(factory=set)
+    #: Those members that the leader has told to halt.
+    halted: tuple[str, ...] = ()
     is_judged: bool = False
 
     @property
@@ -90,7 +104,7 @@ class ReplicaChecks:
     _interval: float
     #: Returns the index of the last entry that is applied.
     _applied: Callable[[], int]
-    #: Called when :attr:`is_outvoted` or :attr:`is_disputed` has changed.
+    #: Called when this server's standing, or :attr:`is_disputed`, has changed.
     _on_change: Callable[[], object]
 
     #: The index at which to call :meth:`scan_if_reached`.
@@ -99,12 +113,15 @@ class ReplicaChecks:
     is_outvoted: bool = field(default=False, init=False)
     #: Whether the last round found differences, and no majority.
     is_disputed: bool = field(default=False, init=False)
+    #: Whether this server refuses requests until a dispute is settled.
+    is_halted: bool = field(default=False, init=False)
     #: False while this server's state may be an unconfirmed copy of another's.
     is_witness: bool = field(default=True, init=False)
     #: How often this server has compared its state with the majority's.
     completed: int = field(default=0, init=False)
 
     _checksums: Callable[[], Iterator[int]] | None = field(default=None, init=False)
+    _has_own_release: Callable[[str], bool] = field(default=lambda _: True, init=False)
     _round: _Round = field(factory=_Round, init=False)
     _next_step: IDelayedCall | None = field(default=None, init=False)
     _completed_at: float = field(default=0.0, init=False)
@@ -120,7 +137,9 @@ class ReplicaChecks:
         checksums: Callable[[], Iterator[int]],
         *,
         is_outvoted: bool = False,
+        is_halted: bool = False,
         is_witness: bool = True,
+        has_own_release: Callable[[str], bool] = lambda _: True,
     ) -> None:
         """
         Take part from now on.
@@ -128,11 +147,15 @@ class ReplicaChecks:
         :param checksums: freezes the state, and returns numbers whose sum depends only
             on that state. Each takes at most a few milliseconds to compute.
         :param is_outvoted: whether the server was outvoted before it restarted.
+        :param is_halted: likewise, whether it was halted.
         :param is_witness: whether the state that it has loaded is a witness's.
+        :param has_own_release: returns whether a peer runs this release of hraftd.
         """
         self._checksums = checksums
         self.is_outvoted = is_outvoted
+        self.is_halted = is_halted
         self.is_witness = is_witness
+        self._has_own_release = has_own_release
         self._completed_at = self._clock.seconds()
 
     def stop(self) -> None:
@@ -144,6 +167,11 @@ class ReplicaChecks:
     def age(self) -> float:
         """Seconds since this server last completed a comparison, or else started."""
         return self._clock.seconds() - self._completed_at
+
+    @property
+    def is_suspect(self) -> bool:
+        """Whether this server's state may be wrong, so that it must not be served."""
+        return self.is_outvoted or self.is_halted
 
     @property
     def is_uncounted(self) -> bool:
@@ -177,10 +205,14 @@ class ReplicaChecks:
             return
         term, number = last.id
         if term == core.led_term:
-            if now < self._due or last.own is None:
+            # A halted leader adds few entries, and one may have removed a member.
+            has_news = self.is_halted and core.log.last_index > self.index
+            if (now < self._due and not has_news) or last.own is None:
                 return
             # Members that have not reported by now abstain.
             self._set_disputed(last.agreed is None and last.has_differences)
+            if self._halt(awaits_absent=False):
+                return
         self._due = now + self._interval
         self._enter(_Round((core.led_term, number + 1)), core.log.last_index)
         self._announce()
@@ -193,6 +225,8 @@ class ReplicaChecks:
         digest = response.own_digest
         if comparison is None or (request.term, comparison.number) != self._round.id:
             return
+        if response.unfitness == Unfitness.OUTVOTED:
+            self._round.outvoted.add(server_id)
         if digest is not None:
             self._count(server_id, digest, is_witness=response.digest is not None)
         elif response.digest is not None:
@@ -207,7 +241,7 @@ class ReplicaChecks:
         current.reports[server_id] = digest
         if is_witness:
             current.witnesses.add(server_id)
-        if current.has_differences:
+        if current.has_differences and not self.is_halted:
             _log.warn(
                 "the replicas differ at entry {index}; the digests are {digests}",
                 index=self.index,
@@ -222,7 +256,43 @@ class ReplicaChecks:
         elif current.agreed is None and self._have_all_reported():
             self._set_disputed(current.has_differences)
             self._announce()
+        self._halt(awaits_absent=True)
         self._judge()
+
+    def _halt(self, *, awaits_absent: bool) -> bool:
+        """Announce any further members that must halt; return whether there are any."""
+        halted = self._members_to_halt(awaits_absent=awaits_absent)
+        if len(halted) <= len(self._round.halted):
+            return False
+        self._round.halted = halted
+        self._set_disputed(True)
+        self._announce()
+        self._obey(halted)
+        return True
+
+    def _members_to_halt(self, *, awaits_absent: bool) -> tuple[str, ...]:
+        """:param awaits_absent: whether a voter that is out of contact may return."""
+        core = self._core
+        current = self._round
+        peers = current.reports.keys() - {core.server_id}
+        if current.agreed is not None or not all(map(self._has_own_release, peers)):
+            return ()
+        members = core.configuration.by_id
+        voters = {voter.id for voter in core.configuration.voters}
+        for silent in voters - current.reports.keys():
+            is_own = silent == core.server_id
+            if awaits_absent or is_own or core.check_leader().has_contact(silent):
+                return ()
+        outvoted = current.outvoted | ({core.server_id} if self.is_outvoted else set())
+        reports = {
+            who: current.reports[who]
+            for who in members
+            if who in current.reports and who not in outvoted
+        }
+        digests = {digest for who, digest in reports.items() if who in voters}
+        if len(digests) > 1:
+            return tuple(members)
+        return tuple(who for who, digest in reports.items() if digests - {digest})
 
     def _have_all_reported(self) -> bool:
         return self._core.configuration.by_id.keys() <= self._round.reports.keys()
@@ -237,9 +307,12 @@ class ReplicaChecks:
 
     def _announce(self) -> None:
         """Put the round into the leader's requests, and give it time to arrive."""
-        _, number = self._round.id
+        current = self._round
+        _, number = current.id
         self._core.announce_comparison(
-            Comparison(number, self.index, self._round.agreed, self.is_disputed)
+            Comparison(
+                number, self.index, current.agreed, self.is_disputed, current.halted
+            )
         )
         self._postpone(self._core.timing.election_timeout * TICK)
 
@@ -263,6 +336,7 @@ class ReplicaChecks:
         if self._round.agreed is None:
             self._round.agreed = comparison.agreed
             self._set_disputed(comparison.is_disputed)
+            self._obey(comparison.halted)
             self._judge()
         own = self._round.own
         return evolve(response, own_digest=own, digest=own if self.is_witness else None)
@@ -329,8 +403,14 @@ class ReplicaChecks:
         self._completed_at = self._clock.seconds()
         self._was_undecided = False
         self.is_witness |= current.own == current.agreed
-        if self.is_outvoted != (current.own != current.agreed):
-            self.is_outvoted = not self.is_outvoted
+        if self.is_halted or self.is_outvoted != (current.own != current.agreed):
+            self.is_halted = False
+            self.is_outvoted = current.own != current.agreed
+            self._on_change()
+
+    def _obey(self, halted: tuple[str, ...]) -> None:
+        if self._core.server_id in halted and not self.is_halted:
+            self.is_halted = True
             self._on_change()
 
     def _set_disputed(self, is_disputed: bool) -> None:

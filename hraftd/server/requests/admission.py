@@ -49,7 +49,7 @@ class Admission:
         """Raise if a command is refused; return the outcome of an earlier attempt."""
         health = self._health
         self._core.check_leader()
-        if health.is_outvoted:
+        if health.is_suspect:
             # Followers of every release retry this until another server leads.
             raise NotLeader(None)
         if forming := health.forming:

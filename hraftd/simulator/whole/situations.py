@@ -59,6 +59,7 @@ class Situation(Enum):
 
     # Comparisons.
     OUTVOTED = "a node that is outvoted"
+    HALTED = "a node that halts in a dispute"
     COPIED_FLAW = "a snapshot that spreads a damaged replica"
 
     # Old disks.

@@ -1,6 +1,8 @@
 """
 Knows which replicas are really damaged, and fails if a correct one is outvoted.
 
+It also fails if a node halts although no two replicas have differed.
+
 A *flaw* stands for a wrong value that no user reads, so that all other checks still
 apply. It changes only the node's digest. It survives restarts, and a node that installs
 a snapshot has its sender's flaw from then on, or none.
@@ -8,6 +10,7 @@ a snapshot has its sender's flaw from then on, or none.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from itertools import chain, count
 from math import inf
 from typing import TYPE_CHECKING
@@ -37,6 +40,8 @@ class Flaws:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.has_struck = False
+        #: By log index, the flaws that scans have met there, with 0 for none.
+        self._scanned: defaultdict[int, set[int]] = defaultdict(set)
         self._numbers = count(1)
         self._flaws: dict[Machine, int] = {}
         #: For each machine, the flaws of the snapshots that it has begun to save.
@@ -102,14 +107,23 @@ class Flaws:
         server = node.server
         scanned_flaw = 0
         was_outvoted = server.health.is_outvoted
+        was_halted = server.replica_checks.is_halted
 
         def with_flaw(checksums: Iterator[int]) -> Iterator[int]:
             nonlocal scanned_flaw
             scanned_flaw = self.of(machine) if server.last_applied <= self._until else 0
+            self._scanned[server.last_applied].add(scanned_flaw)
             return chain(checksums, [scanned_flaw]) if scanned_flaw else checksums
 
         def judge() -> None:
-            nonlocal was_outvoted
+            nonlocal was_outvoted, was_halted
+            is_halted = server.replica_checks.is_halted
+            if is_halted and not was_halted and machine.is_observed:
+                Situation.HALTED.count(self._cluster.transcript, machine.id)
+                if len(self._scanned[server.replica_checks.index]) < 2:
+                    details = f"{machine.id} halts, although all replicas are equal"
+                    self._cluster.verdict.fail(Promise.COMPARISONS, details)
+            was_halted = is_halted
             # A node may withdraw only after volumes have been restored.
             if server.health.is_outvoted and not was_outvoted and machine.is_observed:
                 Situation.OUTVOTED.count(self._cluster.transcript, machine.id)

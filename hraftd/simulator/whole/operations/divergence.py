@@ -95,21 +95,34 @@ class Divergence:
         replies = await get(self._user, machine, "/status")
         return "differ" in str(replies[0].content["weaknesses"]) if replies else None
 
+    async def _refuses(self, machine: Machine) -> bool:
+        """Return whether a node refuses a local read because of a difference."""
+        replies = await get(self._user, machine, "/key/last%2Fops?level=local")
+        return (
+            bool(replies)
+            and replies[0].status == 503
+            and ("differ" in replies[0].content["error"])
+        )
+
     async def _until_reported(self) -> None:
-        """Wait until every damaged node warns, unless snapshots have made all equal."""
+        """Wait until every damaged node refuses, unless snapshots made all equal."""
         members = self._cluster.members
         while len(set(map(self.flaws.of, members))) > 1:
-            if all([await self._warns(it) for it in filter(self.flaws.of, members)]):
+            damaged = [*filter(self.flaws.of, members)]
+            if all(
+                [await self._warns(it) and await self._refuses(it) for it in damaged]
+            ):
                 return
             await self._user.sleep(_PAUSE)
 
     async def correct(self) -> None:
-        """Overwrite the wrong value, and wait until all nodes have noticed."""
+        """Remove the flaws, and wait until all nodes have noticed."""
         await self._upkeep.until_whole()
         members = self._cluster.members
         servers = [each.node.server for each in members if each.node is not None]
         index = max(server.consensus.log.last_index for server in servers)
-        self.flaws.overwrite_after(index)
+        # Halted nodes accept no write, so the flaws end with the last entry.
+        self.flaws.overwrite_after(index - 1)
         while not all(
             each.node and each.node.server.last_applied > index for each in members
         ):
