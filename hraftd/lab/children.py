@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, cast
 from attrs import define, field, frozen
 
 from hraftd.cli.command_names import quoted
+from hraftd.common.environment import UNIT_VARIABLES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -61,7 +62,8 @@ def shell_command() -> str:
 def child_environment() -> dict[str, str]:
     """Return environment variables that give a child process our import path."""
     return {
-        **os.environ,
+        # A node refuses the variables that are meant for a node under systemd.
+        **{name: it for name, it in os.environ.items() if name not in UNIT_VARIABLES},
         "PYTHONPATH": os.pathsep.join(path for path in sys.path if path),
         "PYTHONIOENCODING": "utf-8:backslashreplace",
     }

@@ -66,6 +66,9 @@ if TYPE_CHECKING:
 
     from hraftd.storage.tables import Statement
 
+#: The name of the database in a data directory.
+FILE_NAME = "hraftd.sqlite3"
+
 #: The write-ahead log is checkpointed and reused when it holds this many bytes. This is
 #: about SQLite's own default of 1,000 pages.
 _CHECKPOINT_BYTES = 4000 * 1024
@@ -123,7 +126,7 @@ class DatabaseFile:
         self._keeps_wal_small = False
         self._node_id = node_id
         #: The path of the database, also for messages.
-        self.path = self._directory / "hraftd.sqlite3"
+        self.path = self._directory / FILE_NAME
         self._wal_path = self.path.with_name(self.path.name + "-wal")
         self._mark = SyncMark(self.path)
         self._stamper = Stamper(self.path, self._wal_path)

@@ -160,8 +160,11 @@ def test_each_flag_has_an_effect_or_is_named_in_the_log_or_an_error() -> None:
             outcome(f"--{name}={value}"),
             outcome("", **{variable_for(name): value}),
         ):
-            # Those for self-signed certificates need an https URL.
-            if name in (*flags.IGNORED, *flags.UNSUPPORTED, *flags.SELF_SIGNING):
+            if name in (
+                "self-signed-cert-validity",
+                *flags.IGNORED,
+                *flags.UNSUPPORTED,
+            ):
                 assert (result, f"--{name} is ignored" in text) == (usual, True)
             elif name in flags.RESTRICTED or result is None:
                 assert (result, f"--{name}" in text) == (None, True)
@@ -184,7 +187,14 @@ def test_auto_tls_does_not_replace_half_of_a_given_pair(flag: str) -> None:
         settings_for(f"{line} {flag}")
 
 
-@pytest.mark.parametrize("flag", ["", "--auto-tls", "--peer-auto-tls"])
+@pytest.mark.parametrize(
+    "flag",
+    [
+        "",
+        "--auto-tls --listen-client-urls=https://a:2",
+        "--peer-auto-tls --listen-peer-urls=https://a:1",
+    ],
+)
 def test_validity_is_ignored_only_without_a_self_signed_certificate(flag: str) -> None:
     _, warning = warnings_for(f"--self-signed-cert-validity=2 {flag}")
     assert ("--self-signed-cert-validity is ignored" in warning) == (not flag)
@@ -403,8 +413,11 @@ def test_configuration_file_replaces_other_flags_unless_they_concern_security() 
             "--socket-reuse-port",
         ),
         (
-            "peer-transport-security: {allowed-cn: [], auto-tls: true}",
-            "--peer-auto-tls",
+            (
+                "listen-peer-urls: https://a:1\n"
+                "peer-transport-security: {allowed-cn: [], auto-tls: true}"
+            ),
+            "--listen-peer-urls=https://a:1 --peer-auto-tls",
         ),
         (
             "peer-transport-security: {skip-client-san-verification: false}",
@@ -426,9 +439,33 @@ def test_configuration_file_has_its_own_keys_and_units(text: str, line: str) -> 
 
 
 def test_unknown_setting_in_a_file_only_causes_a_warning() -> None:
-    Path("f").write_text("nmae: x")
+    Path("f").write_text("colour: x")
     settings, warning = warnings_for("--config-file f")
-    assert (settings, "nmae is unknown" in warning) == (settings_for(), True)
+    assert (settings, "colour is unknown" in warning) == (settings_for(), True)
+
+
+def test_misspelt_setting_is_refused() -> None:
+    Path("f").write_text("data_dir: x")
+    with pytest.raises(FlagError, match="did you mean the setting data-dir"):
+        settings_for("--config-file f")
+    with pytest.raises(FlagError, match="ETCD_DATADIR is unknown"):
+        settings_for(ETCD_DATADIR="x")
+    # Images and charts have variables of their own.
+    own = "ETCD_VERSION", "ETCD_INITIAL_CLUSTER_SIZE", "ETCD_UNSUPPORTED_ARCH"
+    assert settings_for(**dict.fromkeys(own, "3")) == settings_for()
+
+
+def test_configuration_file_may_override_a_setting_but_not_drop_it() -> None:
+    Path("f").write_text("name: a")
+    with pytest.raises(FlagError, match="overrides --data-dir; set it in the file"):
+        settings_for("--config-file f", ETCD_DATA_DIR="d")
+    assert settings_for("--config-file f", ETCD_NAME="b").me.id == "a"
+
+
+@pytest.mark.parametrize("flag", ["--auto-tls", "--peer-auto-tls"])
+def test_auto_tls_is_refused_where_it_would_encrypt_nothing(flag: str) -> None:
+    with pytest.raises(FlagError, match=f"{flag} needs an https URL"):
+        settings_for(flag)
 
 
 @pytest.mark.parametrize(

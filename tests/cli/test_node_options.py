@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from twisted.logger import LogLevel, capturedLogs, formatEvent
+from twisted.logger import LogLevel
 from twisted.scripts.twistd import ServerOptions
 
 from hraftd.cli.node.options import Options
@@ -421,6 +421,7 @@ class TestEnvironment:
             ("HRAFTD_JOIN", "HRAFTD_OPTIONS=--join ..."),
             ("HRAFTD_LOG_LEVEL", "HRAFTD_OPTIONS=--log-level ..."),
             ("HRAFTD_OPTS", "HRAFTD_OPTIONS=..."),
+            ("HRAFT_SECURE", "HRAFTD_OPTIONS=--secure ..."),
         ],
     )
     def test_unsupported_environment_variable_is_an_error_even_if_empty(
@@ -438,7 +439,7 @@ class TestEnvironment:
     @pytest.mark.parametrize(
         "name",
         [
-            *("HRAFTD_HADDR", "HRAFTD_RADDR", "HRAFTD_OPTIONS", "MY_HRAFTD_JOIN"),
+            "MY_HRAFTD_JOIN",
             # Other commands read these.
             *("HRAFTD_SECURE", "HRAFTD_CA", "HRAFTD_USER", "HRAFTD_ENDPOINTS"),
             "HRAFTD_ENDPOINT",
@@ -448,7 +449,7 @@ class TestEnvironment:
             *("HRAFTD_0_SERVICE_HOST", "HRAFTD_0_PORT_11000_TCP_PROTO", "HRAFTD_NAME"),
         ],
     )
-    def test_variables_used_by_systemd_by_clients_or_by_containers_are_accepted(
+    def test_variables_used_by_clients_or_by_containers_are_accepted(
         self, monkeypatch: pytest.MonkeyPatch, name: str
     ) -> None:
         monkeypatch.setenv(name, "x")
@@ -459,25 +460,42 @@ class TestEnvironment:
         [
             ("HRAFTD_HADDR", "localhost:11005", ["--haddr", "localhost:11005"]),
             ("HRAFTD_RADDR", "localhost:12005", ["--raddr", "localhost:12005"]),
-            (
-                "HRAFTD_OPTIONS",
-                "-join 'a:1' --nonvoter",
-                ["-join", "a:1", "--nonvoter"],
-            ),
+            ("HRAFTD_HADDR", "a:1", ["--haddr=0.0.0.0:1", "--hadv=a:1"]),
+            ("HRAFTD_OPTIONS", "-join 'a:1' -inmem", ["-join", "a:1", "-inmem"]),
+            ("HRAFTD_OPTIONS", '--audit-log="a b"', ["--audit-log=a b"]),
+            # A shell that expands the variable keeps its quotes.
+            ("HRAFTD_OPTIONS", '--audit-log "a"', ["--audit-log", '"a"']),
         ],
     )
-    def test_node_warns_about_ignored_variables_meant_for_the_systemd_unit(
+    def test_variable_for_the_systemd_unit_must_reach_the_command_line(
         self, monkeypatch: pytest.MonkeyPatch, name, value, arguments
     ) -> None:
         monkeypatch.setenv(name, value)
-        with capturedLogs() as events:
-            self.start(*arguments)
-            assert events == []
+        self.start(*arguments)
+        with pytest.raises(SystemExit, match=f"{name} would have no effect"):
             self.start()
-        [event] = events
-        assert formatEvent(event).startswith(
-            f"the environment variable {name} is ignored"
-        )
+        monkeypatch.setenv(name, " ")
+        self.start()
+
+    def test_part_of_another_word_does_not_count_as_a_variables_option(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setenv("HRAFTD_OPTIONS", "--quota 20MB")
+        with pytest.raises(SystemExit, match="would have no effect"):
+            self.start("--quota", "120MB")
+
+    def test_port_number_is_not_taken_for_a_container_platforms_variable(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setenv("HRAFTD_PORT", "11005")
+        with pytest.raises(SystemExit, match="environment variable HRAFTD_PORT"):
+            self.start()
+
+
+def test_inmem_refuses_only_a_directory_that_has_data(tmp_path: Path) -> None:
+    assert settings_of("--inmem", str(tmp_path)).data_dir is None
+    (tmp_path / "hraftd.sqlite3").touch()
+    assert "would ignore the data" in refusal_of("--inmem", str(tmp_path))
 
 
 def test_quota_is_a_size_or_off() -> None:

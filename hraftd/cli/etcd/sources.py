@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from difflib import get_close_matches
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -118,6 +119,7 @@ def _add_variables(given: dict[str, str], environment: Mapping[str, str]) -> Non
         elif flags.is_about_security(name) and not _SERVICE_LINK.search(variable):
             raise FlagError(f"{variable} is unknown, but concerns security; unset it")
         else:
+            _refuse_misspelling(name, variable)
             _log.info("{note}", note=f"{variable} is ignored: etcd has no such flag")
 
 
@@ -145,16 +147,25 @@ def _replace_with_file(others: dict[str, str]) -> dict[str, str]:
                 "may concern security"
             )
         elif value:
+            _refuse_misspelling(name, f"--config-file: {setting}")
             _log.warn("{note}", note=f"--config-file: {setting} is unknown and ignored")
     for name, value in others.items():
         if given.get(name) != value:
             is_harmless = (
                 name in (*flags.UNSUPPORTED, *flags.SELF_SIGNING) or value == "false"
             )
-            if flags.is_about_security(name) and not is_harmless:
+            is_dropped = name in flags.HONOURED and name not in given
+            if (is_dropped or flags.is_about_security(name)) and not is_harmless:
                 raise FlagError(f"--config-file overrides --{name}; set it in the file")
             _log.info("{note}", note=f"--{name} is ignored: --config-file overrides it")
     return given
+
+
+def _refuse_misspelling(name: str, written: str) -> None:
+    """Raise :exc:`FlagError` if an unknown name is nearly that of an honoured flag."""
+    dashed = name.replace("_", "-")
+    for meant in get_close_matches(dashed, flags.HONOURED, n=1, cutoff=0.9):
+        raise FlagError(f"{written} is unknown; did you mean the setting {meant}?")
 
 
 def _may_concern_security(setting: str, value: object) -> bool:

@@ -48,7 +48,7 @@ def certificates_of(
     """
     names = ("cert-file", "key-file", "trusted-ca-file", "client-cert-auth")
     flags = [f"--{prefix}{name}" for name in names]
-    cert, key, ca, auth = values = [given.get(flag[2:]) for flag in flags]
+    cert, key, ca, auth = (given.get(flag[2:]) for flag in flags)
     allowed = _allowed_peers(given) if prefix == "peer-" else None
     least = _version(given, "tls-min-version", "TLS1.2")
     most = _version(given, "tls-max-version", "TLS1.3")
@@ -59,14 +59,13 @@ def certificates_of(
     has_tls = any(port.has_tls for port in ports)
     automatic = f"--{prefix}auto-tls"
     is_automatic = given.get(automatic[2:]) == "true"
-    if is_automatic and (cert or key or not has_tls):
-        why = f"{flags[0]} is given" if has_tls else f"--{ports[0].flag} has no https"
-        _log.warn("{note}", note=f"{automatic} is ignored: {why}")
     if not has_tls:
-        for flag, value in zip(flags, values, strict=True):
-            if value not in (None, "false"):
+        for flag in (*flags, automatic):
+            if given.get(flag[2:], "false") != "false":
                 raise FlagError(f"{flag} needs an https URL in --{ports[0].flag}")
         return None
+    if is_automatic and (cert or key):
+        _log.warn("{note}", note=f"{automatic} is ignored: {flags[0]} is given")
     self_signed = None
     if is_automatic and not (cert or key):
         if ca or auth == "true":

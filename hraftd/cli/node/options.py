@@ -24,6 +24,7 @@ from hraftd.cli.command_names import (
     unknown_command_message,
 )
 from hraftd.cli.node.usage import NodeUsage
+from hraftd.cli.node.variables import check_variables
 from hraftd.common.addresses import (
     advertised_address,
     dialled_address,
@@ -31,14 +32,7 @@ from hraftd.common.addresses import (
     parse_addresses,
     split_https,
 )
-from hraftd.common.environment import (
-    HADDR,
-    OPTIONS,
-    RADDR,
-    SECURE,
-    client_variables,
-    is_known,
-)
+from hraftd.common.environment import SECURE, client_variables
 from hraftd.common.etcd_version import checked_etcd_version
 from hraftd.common.parsing import (
     format_size,
@@ -63,21 +57,17 @@ from hraftd.server.leadership.leases import LEASE_TICKS, LeasePolicy
 from hraftd.server.membership.voter_management import SHORTEST_SILENCE, VotePolicy
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
+from hraftd.storage.database_file import FILE_NAME
 from hraftd.web.access.origin_checks import parse_origin
 from hraftd.web.connections.proxies import parse_proxy
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
     from typing import TypeVar
 
     _Choice = TypeVar("_Choice")
 
 _log = Logger()
-
-_UNIT_ONLY = (
-    "the environment variable {name} is ignored, because only the systemd unit reads "
-    "it; pass {instead} on the command line"
-)
 
 #: The longest ``--election-timeout``, in seconds.
 MAX_ELECTION_SECONDS = 60
@@ -143,8 +133,7 @@ class Options(NodeUsage):
         It is one, as in the Go original, unless it reads as a value for the option
         before it, or the command line could just as well be that of a command.
         """
-        # twistd may change to another directory before it runs the node.
-        there = os.path.join(self.parent["rundir"] if self.parent else "", word)
+        there = self._from_rundir(word)
         # A directory named after the id is the default, so that is never a typo.
         if word == self["id"] or not is_bare_word(word) or os.path.isdir(there):
             return
@@ -216,8 +205,7 @@ class Options(NodeUsage):
         """Set :attr:`settings` and :attr:`log_level`."""
         # Check the environment only under twistd, not in a program that embeds a node.
         if self.parent is not None:
-            _check_environment(os.environ)
-            self._warn_of_unit_variables(os.environ)
+            check_variables(os.environ, self._command_line, self)
         option = self.spelling.option
         with _errors_for(option("allow-origin")):
             origins = tuple(map(parse_origin, self._origins))
@@ -286,16 +274,26 @@ class Options(NodeUsage):
     def _data_dir(self, server_id: str) -> Path | None:
         if self["inmem"]:
             if self["data_dir"] is not None:
-                _log.info(
-                    "{data_dir} is ignored because of --inmem",
-                    data_dir=self["data_dir"],
-                )
+                self._check_unused(self["data_dir"])
             return None
         # An id may contain characters that some systems do not allow in file names.
         folder = re.sub(r"[^\w.-]", "_", server_id)
         if self["data_dir"] is None:
             return Path(folder)
         return self._path("DATA_DIR", self["data_dir"])
+
+    def _check_unused(self, data_dir: str) -> None:
+        """Accept a directory beside ``--inmem``, as the Go original needs one."""
+        there = self._from_rundir(os.path.expanduser(data_dir))
+        if os.path.exists(os.path.join(there, FILE_NAME)):
+            raise usage.UsageError(
+                f"--inmem would ignore the data in {data_dir}; omit one or the other"
+            )
+        _log.info("{data_dir} is ignored because of --inmem", data_dir=data_dir)
+
+    def _from_rundir(self, path: str) -> str:
+        """Resolve a path in the directory to which ``twistd`` will change."""
+        return os.path.join(self.parent["rundir"] if self.parent else "", path)
 
     @staticmethod
     def _path(name: str, typed: str) -> Path:
@@ -328,17 +326,6 @@ class Options(NodeUsage):
                 "directory"
             )
         return address
-
-    def _warn_of_unit_variables(self, environment: Mapping[str, str]) -> None:
-        """Warn if variables meant for the systemd unit are set but have no effect."""
-        for name, option in ((HADDR, "haddr"), (RADDR, "raddr")):
-            if environment.get(name, "").strip() not in ("", self[option].strip()):
-                _log.warn(_UNIT_ONLY, name=name, instead=f"--{option}")
-        # The unit splits this variable into words, and removes their quotes.
-        given = " ".join(self._command_line)
-        words = re.findall(r"""[^\s'"\\]+""", environment.get(OPTIONS, ""))
-        if not all(word in given for word in words):
-            _log.warn(_UNIT_ONLY, name=OPTIONS, instead="its options")
 
     def _secure(self) -> Path | None:
         directory = self["secure"]
@@ -457,20 +444,6 @@ class Options(NodeUsage):
                 return number
         name = self.spelling.option(option)
         raise usage.UsageError(f"{name}: expected a number of {unit}, not {text!r}")
-
-
-def _check_environment(environment: Iterable[str]) -> None:
-    """Raise a usage error if an unknown ``HRAFTD_`` environment variable is set."""
-    for name in environment:
-        if name.startswith("HRAFTD_") and not is_known(name):
-            option = name.removeprefix("HRAFTD_").lower().replace("_", "-")
-            known = {each.rstrip("=") for each in NodeUsage().longOpt}
-            example = f"--{option} ..." if option in known else "..."
-            raise usage.UsageError(
-                f"unknown environment variable {name}; unset it, and pass options on "
-                "the command line or, with the systemd unit, as "
-                f"HRAFTD_OPTIONS={example}"
-            )
 
 
 def _can_parse(parse: Callable[[str], object], text: str) -> bool:

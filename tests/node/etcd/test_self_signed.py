@@ -176,8 +176,7 @@ def test_only_other_self_signed_peers_accept_such_a_peer() -> None:
         try_handshake(peer_of(PEERS).server_context(), one.client_context())
 
 
-@pytest.mark.parametrize("line", ["--auto-tls", f"{TLS} --auto-tls"])
-def test_flag_without_a_use_is_ignored_with_a_warning(line: str) -> None:
-    settings, warning = warnings_for(line)
+def test_flag_beside_a_certificate_is_ignored_with_a_warning() -> None:
+    settings, warning = warnings_for(f"{TLS} --auto-tls")
     assert "--auto-tls is ignored" in warning
-    assert settings == settings_for(line.removesuffix("--auto-tls"))
+    assert settings == settings_for(TLS)
