@@ -85,6 +85,18 @@ class Listener(Service):
                 f"To use another address, set {self._option}"
             ) from failure.value
 
+    def postpone(self, seconds: float) -> None:
+        """Leave new connections in the port's backlog for a while, so they wait."""
+        port = self._port
+
+        def resume(paused: tcp.Port) -> None:
+            if self._port is paused:
+                paused.startReading()
+
+        if isinstance(port, tcp.Port):
+            port.stopReading()
+            self._reactor.callLater(seconds, resume, port)
+
     async def close(self) -> None:
         """Accept the connections that are waiting, and close the port if it is open."""
         port, self._port = self._port, None

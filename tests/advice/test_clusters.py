@@ -46,10 +46,11 @@ def test_remove_a_member_that_has_formed_a_second_cluster(hosts: Hosts) -> None:
 
 def test_recover_a_cluster_whose_majority_has_formed_a_second(hosts: Hosts) -> None:
     a, b, c = hosts.cluster()
+    a.kill()
     b.empty().join = ()
     c.empty().join = [b]
     hosts.until_members(b.start(), c.start())
-    assert "stop its nodes too, and use hraftd recover" in a.logs(SECOND)
+    assert "stop its nodes too, and use hraftd recover" in a.start().logs(SECOND)
     b.empty().join = c.empty().join = [a]
     a.kill()
     with stopped_node(a.data_dir) as node:

@@ -63,7 +63,7 @@ TABLE = """
 .. .. ..m . .. ... .. ...
     GET /key/a?level=none
     GET /readyz/non_learner
-.. oo .bm . .. ... .d ...
+.. oo .bm . zz ... .d ...
     GET /key/a
     GET /key
 .. oo llm . rr h.s dd wll
@@ -71,7 +71,7 @@ TABLE = """
     GET /key/a?level=lease
     GET /key/a?level=linearizable
     GET /key/a?level=strong
-.. oo llm . .r h.- dd wll
+.. oo llm . zr h.- dd wll
     GET /key/a?level=auto
 .. oo llm f rr .ss .. wll
     POST /key?forward {"b": "1"}
@@ -90,7 +90,7 @@ TABLE = """
     GET /watch?after=1
 .. oo .bm f zz h.s dd .l.
     GET /backup
-.. oo .bm f .. h.s nd ...
+.. oo .bm f zz h.s nd ...
     GET /backup?level=local
 .. .. ..m f .. h.s nn ...
     GET /backup?level=none
@@ -120,7 +120,7 @@ TABLE = """
     GET /health
 .. oo ... . .. ... .. ...
     GET /readyz/data_corruption
-.. oo .-m . r. ... .d ...
+.. oo .-m . rz ... .d ...
     POST /v3/kv/range {"key": "YQ==", "serializable": true}
     POST /v3/kv/txn {}
 .. oo --m . rr h.- dd wll

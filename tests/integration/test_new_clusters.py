@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from functools import partial
 from io import BytesIO
 from typing import TYPE_CHECKING
 
@@ -10,12 +12,13 @@ import pytest
 from hraftd.client import PreconditionFailed
 from hraftd.client.blocking import Client
 from tests.integration.lifecycle import members_file, recovered
-from tests.tools.nodes import leader_among
+from tests.tools.nodes import leader_among, write
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.tools.nodes import NodeProcess, ProcessCluster
+    from tests.tools.nodes import Answer, NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
 
@@ -104,3 +107,27 @@ def test_node_recovered_from_stale_data_never_reuses_an_index(
     with Client(left.http) as client:
         assert client.get("color").value == "red"
         assert client.set("color", "green") > known
+
+
+@pytest.mark.every_change
+def test_first_node_in_the_wrong_folder_never_takes_a_write(
+    processes: ProcessCluster,
+) -> None:
+    first, *others = processes.cluster(3)
+    write([first], k="v")
+    first.stop()
+    leader_among(others)
+    ports = {"http_port": first.http_port, "raft_port": first.raft_port}
+    stray = processes.prepare(first.id, "elsewhere", **ports)
+    for _ in ("creates its directory", "finds it"):
+        stray.launch()
+        response = until(partial(first_response, stray), "the node responds")
+        assert "wrong folder" in response.content["error"]
+        stray.stop()
+    first.start().learns("k", "v")
+
+
+def first_response(node: NodeProcess) -> Answer | None:
+    with suppress(ConnectionRefusedError):
+        return node.set(k="lost")
+    return None

@@ -24,10 +24,8 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.medium
 
 
-#: The manual says that these may be stale, or they describe the node itself.
+#: These describe the node itself.
 MAY_RESPOND = {
-    "GET /key/k": "a local read",
-    "GET /key": "a local read",
     "GET /status": "says that the node has no leader, and why",
     "GET /nodes": "says that the node has no leader, and why",
     "GET /events": "the page's view of the node",
@@ -105,7 +103,7 @@ def seconds(cluster: SiteCluster, count: float) -> None:
 
 @pytest.mark.parametrize("fast_path", [True, False])
 @pytest.mark.parametrize("way", WAYS)
-def test_every_route_refuses_unless_it_may_be_stale(
+def test_every_route_refuses_unless_it_describes_the_node(
     way: Callable[[SiteCluster], None], fast_path: bool
 ) -> None:
     """All requests are sent at once, before the node counts as cut off anyway."""
@@ -126,27 +124,26 @@ def test_every_route_refuses_unless_it_may_be_stale(
     # Only a node that runs as hraftd-etcd manages users.
     managing = re.compile("POST /v3/auth/(user|role|tokens|enable|disable)")
     expected |= dict.fromkeys(filter(managing.match, asked), 501)
-    # Serializable reads need a token, so a node that still serves them hands it out.
+    # A token is of no use here, so it does not matter which check comes first.
     assert statuses.pop("POST /v3/auth/authenticate") in (412, 503)
     del expected["POST /v3/auth/authenticate"]
     assert statuses == expected
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_reads_that_ask_for_stale_data_keep_working(
+def test_only_reads_at_level_none_keep_working(
     way: Callable[[SiteCluster], None],
 ) -> None:
     cluster = remove_c(new_cluster(), way)
     for path in ("/key/k", "/key", "/backup"):
-        for query in ("level=none", "level=local", "freshness=1h"):
-            assert cluster.ask("c", "GET", f"{path}?{query}").code == 200
-        # remove_c() has let more than two seconds pass since the removal.
-        assert cluster.ask("c", "GET", f"{path}?freshness=2s").json["code"] == "stale"
-    if way is removed_while_running:
-        assert cluster.ask("c", "GET", "/key/k?level=auto").code == 200
-    else:
-        body = b'{"key": "aw==", "serializable": true}'
-        assert cluster.ask("c", "POST", "/v3/kv/range", body).code == 200
+        assert cluster.ask("c", "GET", f"{path}?level=none").code == 200
+        for query in ("level=local", "freshness=1h"):
+            refusal = cluster.ask("c", "GET", f"{path}?{query}").json
+            assert refusal["code"] == "stale"
+            assert "use level=none" in refusal["error"]
+    assert cluster.ask("c", "GET", "/key/k?level=auto").code == 503
+    body = b'{"key": "aw==", "serializable": true}'
+    assert cluster.ask("c", "POST", "/v3/kv/range", body).code == 503
     for path in ("/status", "/nodes"):
         assert "with --join" in cluster.ask("c", "GET", path).json["leaderless"]
 
@@ -185,10 +182,16 @@ def test_node_still_knows_when_the_others_stop_responding(
     assert "use level=none" in cluster.ask("c", "GET", "/backup").json["error"]
 
 
+def test_member_that_is_only_cut_off_still_serves_local_reads() -> None:
+    cluster = remove_c(new_cluster(), lambda it: it.group.cut("c"))
+    assert cluster.ask("c", "GET", "/key/k").json == {"k": "old"}
+
+
 def test_node_serves_again_once_it_has_rejoined() -> None:
     cluster = remove_c(new_cluster(), removed_while_cut_off)
     cluster.group.heal()
     cluster.group.servers["a"].add_server(member("c"))
     seconds(cluster, 3)
     assert cluster.ask("c", "GET", "/backup").code == 200
+    assert cluster.ask("c", "GET", "/key/k").code == 200
     assert cluster.ask("c", "HEAD", "/watch").code == 200

@@ -15,6 +15,9 @@ if TYPE_CHECKING:
 #: No cluster id is this long, so a longer text does not come from hraftd.
 _MAX_ID_LENGTH = 256
 
+#: Seconds for which a :func:`claim` holds. Its cluster connects again every second.
+CLAIM_SECONDS = 5.0
+
 
 @frozen
 class OtherCluster:
@@ -43,6 +46,29 @@ class OtherCluster:
             "cannot remove them: stop its nodes too, and use hraftd recover instead. "
             "If you intend to run both clusters, keep their addresses apart"
         )
+
+
+def claim(server_id: str, ours: str, theirs: str, spelling: Spelling) -> str | None:
+    """
+    Explain why a server must not serve alone, while another cluster dials it by its id.
+
+    Clients expect that cluster at the server's address. This is what happens when a
+    cluster's first node, which needs no ``--join``, starts without its data.
+
+    :return: ``None`` if the two clusters are related, because former members keep
+        dialling a node that was recovered without them.
+    """
+    is_related = ClusterId.parse(ours).original == ClusterId.parse(theirs).original
+    if is_related or not is_another(ours, theirs):
+        return None
+    return (
+        f"{server_id} is a member of cluster {theirs}, which keeps connecting to this "
+        "address, but this node has none of that cluster's data. Was it started in the "
+        "wrong folder? Restart it with its own data directory. If that is lost, run "
+        f"`hraftd remove {server_id}` against the other members, move this node's data "
+        f"directory aside, and start it with {spelling.joining()}. If you are "
+        "replacing that cluster on purpose, stop all of its nodes"
+    )
 
 
 def find_other_clusters(

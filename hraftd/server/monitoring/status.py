@@ -39,13 +39,15 @@ class Leaderless:
     others_lead: bool = False
     #: Whether the cluster was recovered without the server.
     missed_recovery: bool = False
+    #: Whether a cluster counts the server as a member, although it has other data.
+    is_claimed: bool = False
     #: What clients are told in addition to the reason.
     cause: Cause | None = None
 
     @property
     def is_former_member(self) -> bool:
-        """Whether the cluster has moved on, so that the server's data is frozen."""
-        return self.is_removed or self.missed_recovery
+        """Whether the cluster goes on without the server and its data."""
+        return self.is_removed or self.missed_recovery or self.is_claimed
 
 
 def removed(
