@@ -13,6 +13,7 @@ from __future__ import annotations
 from logging import getLogger
 from typing import TYPE_CHECKING
 
+from hraftd.client.failover.cluster_pin import ClusterPin
 from hraftd.client.transport.suspects import Suspect, Suspects
 from hraftd.client.transport.transport_errors import may_hang
 
@@ -35,6 +36,7 @@ class Endpoints:
     :ivar has_succeeded: whether any node has ever handled a request.
     :ivar leader: the address of the leader, if known.
     :ivar suspects: the nodes that did not respond to their most recent request.
+    :ivar pin: the cluster that the client uses, if the addresses lead to several.
     :ivar https: whether any address was given with ``https://``.
     """
 
@@ -74,6 +76,7 @@ class Endpoints:
         self.leader: str | None = None
         self.has_succeeded = False
         self.suspects = Suspects()
+        self.pin = ClusterPin()
 
     def route(self, *, by_leader: bool) -> list[str]:
         """

@@ -46,6 +46,7 @@ CODES = frozenset(
         *("overloaded", "disk_full", "disk_stalled", "member_unavailable", "not_ready"),
         *("member_outdated", "leadership_lost", "outcome_unknown", "quota_exceeded"),
         *("method_not_found", "application_error", "call_forgotten", "attempt_too_old"),
+        "wrong_cluster",
     )
 )
 

@@ -82,6 +82,10 @@ class Request:
         """Return a copy which says that no attempt has run up to an index."""
         return evolve(self, headers={**self.headers, "Hraftd-Since": str(index)})
 
+    def for_cluster(self, cluster: str) -> Request:
+        """Return a copy that the nodes of any other cluster refuse."""
+        return evolve(self, headers={**self.headers, "Hraftd-If-Cluster": cluster})
+
     def forwarded(self) -> Request:
         """Return a copy that asks the receiving node to forward it to the leader."""
         return evolve(self, query={**self.query, "forward": "true"})

@@ -294,7 +294,8 @@ class StreamRequest:
         if response.code == 200 and kind.startswith("text/event-stream"):
             cluster = self._after.cluster
             self._stream = EventStream(self._session, address, response, cluster)
-            return Reply(200, {}, {})
+            named = _header(response, _CLUSTER)
+            return Reply(200, {_CLUSTER.lower(): named} if named else {}, {})
         reply = await connections.read(response, seconds)
         if reply.status == 410 and reply.is_error:
             first = reply.content.get("first")

@@ -42,6 +42,7 @@ class ErrorCode(Enum):
     CALL_FORGOTTEN = "call_forgotten", 409
     ATTEMPT_TOO_OLD = "attempt_too_old", 409
     QUOTA_EXCEEDED = "quota_exceeded", 409
+    WRONG_CLUSTER = "wrong_cluster", 409
     COMPACTED = "compacted", 410
     UNKNOWN_INDEX = "unknown_index", 410
     PRECONDITION_FAILED = "precondition_failed", 412

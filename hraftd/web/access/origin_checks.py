@@ -79,7 +79,7 @@ _PORTS = {"http": ":80", "https": ":443"}
 _METHODS = b"GET, HEAD, PUT, PATCH, POST, DELETE"
 _HEADERS = (
     b"Authorization, Content-Type, If-Match, If-None-Match, Idempotency-Key, "
-    b"Last-Event-ID, Hraftd-Cluster, Hraftd-Heartbeat, Hraftd-Since"
+    b"Last-Event-ID, Hraftd-Cluster, Hraftd-Heartbeat, Hraftd-Since, Hraftd-If-Cluster"
 )
 _READABLE = (
     b"ETag, Location, Retry-After, Hraftd-Cluster, Hraftd-Heartbeat, Hraftd-TTL, "

@@ -81,7 +81,7 @@ _BODY_ERRORS = (413, 415, *_LEADER_ERRORS)
 #: The errors of a write to keys, which may also have an idempotency key.
 _WRITE_ERRORS = (409, 422, *_BODY_ERRORS)
 #: The errors that any route can return.
-_COMMON_ERRORS = (400, 401, 403, 429, 500)
+_COMMON_ERRORS = (400, 401, 403, 409, 429, 500)
 
 
 def _in_json(schema: str) -> Json:

@@ -1,0 +1,202 @@
+"""A node without its data is no second cluster, and a client stays with one cluster."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from hraftd.client import Client, OutcomeUnknown, Unavailable
+from hraftd.node.recovery import stopped_node
+from hraftd.raft.configuration import Server
+from tests.advice.old_copies import let_pass
+
+pytestmark = pytest.mark.slow
+
+CLAIMED = "Was it started in the wrong folder?"
+
+
+class Program:
+    """A running program with one client."""
+
+    def __init__(self, hosts, *nodes):
+        self._hosts = hosts
+        self._reactor = hosts.new_reactor(hosts.new_ip())
+        addresses = [node.http for node in nodes]
+        with self._reactor.program.running():
+            self.client = Client(addresses, reactor=self._reactor, rng=Random(0))
+
+    def call(self, function):
+        """Return the result of a call, or its exception."""
+
+        async def run():
+            return await function(self.client)
+
+        outcomes = []
+        with self._reactor.program.running():
+            Deferred.fromCoroutine(run()).addBoth(outcomes.append)
+        [outcome] = self._hosts.until(lambda: outcomes, "the call ends")
+        return outcome.value if isinstance(outcome, Failure) else outcome
+
+    def read(self, key="kept", **options):
+        return self.call(lambda client: client.value(key, **options))
+
+
+def start_in_the_wrong_folder(hosts, node):
+    own, node.data_dir = node.data_dir, hosts.directory / "elsewhere"
+    node.start().logs(CLAIMED)
+    return own
+
+
+# The node.
+
+
+def test_restart_the_first_node_with_its_own_data_directory(hosts):
+    a, b, c = hosts.cluster()
+    own = start_in_the_wrong_folder(hosts, a)
+    let_pass(hosts, 30)
+    levels = "local", "auto", "weak", "lease", "linearizable", "strong"
+    refusals = [
+        *(a.ask("GET", f"/key/kept?level={level}") for level in levels),
+        *(a.ask("GET", path) for path in ("/key", "/backup", "/watch", "/readyz")),
+        a.ask("POST", "/key", {"k": "v"}),
+        a.ask("POST", "/join", {"id": "x", "addr": "x:1"}),
+        a.ask("POST", "/v3/kv/range", {"key": "aw==", "serializable": True}),
+    ]
+    for refusal in refusals:
+        assert CLAIMED in refusal["error"]
+    assert CLAIMED in a.status()["leaderless"]
+    assert a.ask("GET", "/key?level=none")["keys"] == []
+    assert Program(hosts, a, b, c).read() == "1"
+    a.data_dir = own
+    hosts.until_healthy(a.start(), b, c)
+
+
+def test_replace_a_first_node_that_has_lost_its_data(hosts):
+    a, b, c = hosts.cluster()
+    assert "`hraftd remove a`" in a.empty().start().logs(CLAIMED)
+    hosts.change(b, "DELETE", "/nodes/a")
+    a.empty().join = [b]
+    hosts.until_healthy(a.start(), b, c)
+
+
+def test_stop_the_nodes_of_the_cluster_that_is_being_replaced(hosts):
+    a, b, c = hosts.cluster()
+    assert "stop all of its nodes" in a.empty().start().logs(CLAIMED)
+    b.empty().start()
+    c.empty().start()
+    hosts.write(a, kept="1")
+    hosts.until_healthy(a, b, c)
+
+
+def test_forgotten_node_cannot_stop_a_rebuilt_cluster_of_several(hosts):
+    a, b, c = hosts.cluster()
+    c.kill()
+    b.empty()
+    hosts.until_members(a.empty().start(), b.start())
+    c.start()
+    a.logs("refused c")
+    assert "index" in a.ask("POST", "/key", {"k": "v"})
+
+
+def recover_alone(node):
+    node.kill()
+    with stopped_node(node.data_dir) as stopped:
+        stopped.replace_members([Server(node.id, node.raft, node.http)], now=0)
+    node.join = ()
+    return node.start()
+
+
+def test_former_members_cannot_stop_a_node_that_was_recovered_alone(hosts):
+    a, b, _ = hosts.cluster()
+    b.kill()
+    recover_alone(a).logs("refused c")
+    hosts.write(a, k="v")
+    let_pass(hosts, 10)
+    assert a.ask("GET", "/key/k") == {"k": "v"}
+
+
+# The client.
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_client_with_the_addresses_of_two_clusters_uses_only_one(hosts, seed):
+    rng = Random(seed)
+    clusters = {"first": hosts.cluster("abc"), "second": hosts.cluster("x")}
+    for name, members in clusters.items():
+        hosts.write(members[0], name=name)
+    let_pass(hosts, 1)
+    nodes = rng.sample(hosts.all, len(hosts.all))
+    program = Program(hosts, *nodes)
+    chosen = program.read("name")
+    failures = 0
+    for step in range(25):
+        node = rng.choice(nodes)
+        node.kill() if node.is_running else node.start()
+        level = rng.choice([None, "local", "none"])
+        read = program.read("name", level=level, timeout=3)
+        written = program.call(lambda it, n=step: it.set(f"k{n}", "v", timeout=3))
+        # A node that has just started may not have applied its log yet.
+        assert read in (chosen, None) or isinstance(read, Unavailable)
+        failures += isinstance(written, Unavailable | OutcomeUnknown)
+    assert 0 < failures < 25
+    for node in nodes:
+        node.start()
+    let_pass(hosts, 5)
+    assert program.read("name") == chosen
+    [other] = clusters.keys() - {chosen}
+    assert clusters[other][0].ask("GET", "/key?prefix=k1")["keys"] == []
+    assert len(clusters[other][0].ask("GET", "/key")["keys"]) == len(("kept", "name"))
+
+
+def test_error_names_the_address_that_belongs_to_another_cluster(hosts):
+    [a], [x] = hosts.cluster("a"), hosts.cluster("x")
+    program = Program(hosts, a, x)
+    program.read()
+    a.kill()
+    error = program.read()
+    assert error.code == "wrong_cluster"
+    assert f"{x.http}: this node belongs to cluster" in str(error)
+    assert isinstance(program.call(lambda it: it.backup(len)), Unavailable)
+    assert isinstance(program.call(lambda it: it.watch().__aenter__()), Unavailable)
+    assert program.call(lambda it: it.status(x.http))["me"]["id"] == "x"
+    assert Program(hosts, a, x).read() == "1"
+
+
+@pytest.mark.parametrize("given", ["abc", "cba", "b"])
+def test_running_program_follows_a_rebuilt_cluster(hosts, given):
+    nodes = {node.id: node for node in hosts.cluster()}
+    program = Program(hosts, *(nodes[name] for name in given))
+    program.call(lambda it: it.set("k", "old"))
+    for node in nodes.values():
+        node.empty()
+    hosts.until_members(*(node.start() for node in nodes.values()))
+    program.call(lambda it: it.set("k", "new"))
+    assert (program.read("k"), program.read("kept")) == ("new", None)
+
+
+def test_running_program_follows_a_recovery_at_an_address_that_it_has_never_used(hosts):
+    a, b, c = hosts.cluster()
+    program = Program(hosts, a, b, c)
+    program.read()
+    a.kill()
+    hosts.write(recover_alone(c), kept="recovered")
+    assert program.read() == "recovered"
+    # The former members form a majority again, but the program does not go back.
+    a.start()
+    c.kill()
+    assert isinstance(program.read(), Unavailable)
+
+
+def test_program_stays_with_a_cluster_that_has_lost_its_leader_and_an_address(hosts):
+    a, b, c = hosts.cluster()
+    program = Program(hosts, a, b, c)
+    program.read()
+    c.kill()
+    a.empty().id = "other"
+    hosts.write(a.start(), kept="other")
+    assert isinstance(program.read(), Unavailable)
+    c.start()
+    assert program.read() == "1"
