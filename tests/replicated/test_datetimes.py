@@ -443,10 +443,10 @@ def test_calls_wait_in_order_for_a_member_that_is_about_to_announce(monkeypatch)
     assert repr(cluster.state("d").kept) == repr([LATE, datetime.min])
 
 
-def test_member_that_stays_silent_counts_as_old_and_delays_only_one_call(monkeypatch):
+def test_member_that_stays_silent_changes_nothing_and_delays_only_one_call(monkeypatch):
     cluster = VirtualMembers(Diary)
     with_silent_member(cluster, monkeypatch)
-    assert repr(cluster.call("a", "keep", LATE)) == repr(LATE_IN_UTC)
+    assert repr(cluster.call("a", "keep", LATE)) == repr(LATE)
     before = cluster.now
     cluster.call("a", "keep", LATE)
     # Waiting for the announcement again would take longer than this.
@@ -494,9 +494,9 @@ def test_remote_caller_keeps_zones_where_the_annotation_is_a_datetime(member):
     assert repr(described) == repr((repr(LATE), LATE.isoformat(), LATE))
 
 
-def test_offset_in_plain_json_is_converted_to_utc(member):
+def test_offset_in_plain_json_is_kept(member):
     response = post(member, "/call/keep", json.dumps({"at": LATE.isoformat()}))
-    assert response == (200, {"result": "2027-10-31T01:30:00Z"})
+    assert response[1]["result"] == LATE.isoformat()
 
 
 def test_request_with_zones_is_in_utc_for_release_0_5():

@@ -6,8 +6,9 @@ The judge is :func:`portrait`, which knows nothing of JSON, MessagePack or annot
 
 import json
 from collections import Counter, OrderedDict, abc, defaultdict
+from contextlib import suppress
 from dataclasses import dataclass, field, is_dataclass, make_dataclass
-from datetime import UTC, date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
 from random import Random
@@ -30,6 +31,16 @@ Word = StrEnum("Word", "YES")
 
 class Text(str):
     __slots__ = ()
+
+
+class Seasonal(tzinfo):
+    """Another library's zone with summer time."""
+
+    def utcoffset(self, moment):
+        return moment and timedelta(hours=2 if moment.month in range(4, 11) else 1)
+
+    def tzname(self, moment):
+        return None
 
 
 class Pair(NamedTuple):
@@ -92,6 +103,7 @@ EXACT = [
 
 #: Annotations with values that the way may not be able to carry.
 DOUBTFUL = [
+    (datetime, datetime(2027, 1, 1, tzinfo=Seasonal())),
     *((float, it) for it in (float("nan"), float("inf"), 2**53 + 1)),
     *((float | None, float("nan")), (int, 2**64), (int, -(10**30)), (int, True)),
     *((str, "\ud800"), (str, b"a"), (str, Decimal(1)), (str, Colour.RED)),
@@ -212,6 +224,13 @@ def test_value_arrives_unchanged_or_the_call_raises(send):
 )
 def test_equal_value_of_the_annotated_type_is_accepted(send, hint, value, expected):
     assert portrait(send(hint, value)) == portrait(expected)
+
+
+@pytest.mark.parametrize("send", [as_argument, as_result])
+def test_each_doubtful_value_arrives_unchanged_or_the_call_raises(send):
+    for hint, value in DOUBTFUL:
+        with suppress(TypeError):
+            assert portrait(send(hint, value)) == portrait(value), hint
 
 
 def test_set_is_accepted_in_any_order():

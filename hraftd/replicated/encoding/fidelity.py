@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from msgspec import inspect as types
 
 from hraftd.replicated.encoding.values import ATOMS, field_names
-from hraftd.replicated.encoding.zones import MOMENTS, to_text
+from hraftd.replicated.encoding.zones import MOMENTS, loses_rules, to_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -91,6 +91,8 @@ def _columns(cls: Any, olds: list[Any], news: list[Any]) -> list[_Column] | None
         return [(_KEY, _flat(olds), _flat(news)), (_ITEM, *values)]
     if names := field_names(cls):
         return [(name, _field(olds, name), _field(news, name)) for name in names]
+    if cls in MOMENTS and any(map(loses_rules, olds)):
+        return None
     if cls in MOMENTS or cls is Decimal:
         # Equality ignores zones and trailing zeros, and fails for NaN.
         text: Any = str if cls is Decimal else to_text

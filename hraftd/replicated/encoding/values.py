@@ -18,7 +18,7 @@ import attrs
 import msgspec
 from msgspec.msgpack import encode
 
-from hraftd.replicated.encoding.zones import MOMENTS, is_plain
+from hraftd.replicated.encoding.zones import MOMENTS, is_plain, loses_rules
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -217,6 +217,8 @@ def check_types(original: Any, decoded: object, depth: int = 0) -> bool:
     if depth >= MAX_DEPTH:
         raise TypeError(TOO_DEEP)
     if after in MOMENTS:
+        if loses_rules(original):
+            raise TypeError("its time zone would become a fixed offset; use a ZoneInfo")
         return is_plain(original)
     if isinstance(original, dict) and isinstance(decoded, dict):
         if original.keys() == decoded.keys():

@@ -107,6 +107,17 @@ def is_plain(moment: Moment) -> bool:
     return not label or (is_offset and not int(label) * _MICROSECOND % _MINUTE)
 
 
+def loses_rules(moment: Moment) -> bool:
+    """Return whether a moment's zone has summer time, which its label would lack."""
+    zone = moment.tzinfo
+    if zone is None or type(zone) is timezone or _has_key(zone):
+        return False
+    if not isinstance(moment, datetime):
+        return False
+    seasons = (moment.replace(month=month, day=1) for month in (1, 7))
+    return any(each.utcoffset() != moment.utcoffset() for each in seasons)
+
+
 def to_text(moment: Moment) -> str:
     """Return a moment's wall time, fold and label, separated by spaces."""
     wall = moment if moment.tzinfo is None else moment.replace(tzinfo=None)

@@ -154,16 +154,11 @@ class RemoteMethod:
         :raises TypeError: if it does not match the parameters.
         :raises ValueError: if it is too large.
         """
-        body, tree = detach_tree(body)
-        invocation = self.command.encode((), self._read_arguments(body, tree))
-        # An offset without a zone tree has always been converted to UTC.
-        return invocation if tree else invocation.in_utc or invocation
+        return self.command.encode((), self.read_arguments(body))
 
     def read_arguments(self, body: bytes) -> dict[str, object]:
         """Decode the body of a request. The exceptions are as for :meth:`read_call`."""
-        return self._read_arguments(*detach_tree(body))
-
-    def _read_arguments(self, body: bytes, tree: bytes | None) -> dict[str, object]:
+        body, tree = detach_tree(body)
         if len(body) > MAX_VALUES:
             _check_size(body)
         try:
