@@ -150,6 +150,7 @@ def test_each_flag_has_an_effect_or_is_named_in_the_log_or_an_error() -> None:
         return (options.settings, options.log_level), text
 
     usual, _ = outcome("")
+    ignored = "self-signed-cert-validity", *flags.IGNORED, *flags.UNSUPPORTED
     # The command itself opens the log.
     for name in DEFAULTS.keys() - {"log-outputs"}:
         value = "777777"
@@ -160,11 +161,7 @@ def test_each_flag_has_an_effect_or_is_named_in_the_log_or_an_error() -> None:
             outcome(f"--{name}={value}"),
             outcome("", **{variable_for(name): value}),
         ):
-            if name in (
-                "self-signed-cert-validity",
-                *flags.IGNORED,
-                *flags.UNSUPPORTED,
-            ):
+            if name in ignored:
                 assert (result, f"--{name} is ignored" in text) == (usual, True)
             elif name in flags.RESTRICTED or result is None:
                 assert (result, f"--{name}" in text) == (None, True)

@@ -125,6 +125,10 @@ def test_endpoint_option_and_variable_may_be_singular_or_plural(
     typed = "get k --endpoints b:2,c:3 --endpoint d:4"
     assert options_of(typed).endpoint == ["b:2", "c:3", "d:4"]
     assert split_at_command(["--endpoints", "b:2", "status"])[1] == ["status"]
+    monkeypatch.setenv("HRAFTD_ENDPOINTS", "b:2")
+    with pytest.raises(CommandError, match="differ") as stopped:
+        options_of("get k")
+    assert stopped.value.status == USAGE
 
 
 @pytest.mark.medium

@@ -1,12 +1,12 @@
-"""Variables that seem meant for a client, but have no effect, cause a warning."""
+"""Variables that seem meant for a client, but have no effect, are reported."""
 
 import pytest
 
-from hraftd.common.environment import client_warnings, endpoints_variable
+from hraftd.common.environment import check_client_variables
 
 
 def warnings(has_endpoints=False, **environment):
-    return list(client_warnings(environment, has_endpoints=has_endpoints))
+    return check_client_variables(environment, has_endpoints=has_endpoints)
 
 
 @pytest.mark.parametrize(
@@ -15,7 +15,6 @@ def warnings(has_endpoints=False, **environment):
         ("HRAFTD_URL", "HRAFTD_ENDPOINTS"),
         ("HRAFTD_HOST", "HRAFTD_ENDPOINTS"),
         ("HRAFTD_PORT", "HRAFTD_ENDPOINTS"),
-        ("HRAFTD_HADDR", "HRAFTD_ENDPOINTS"),
         ("HRAFT_ENDPOINTS", "HRAFTD_ENDPOINTS"),
         ("hraftd_endpoints", "HRAFTD_ENDPOINTS"),
         ("HRAFTD_PASSWORD", "HRAFTD_USER"),
@@ -24,7 +23,7 @@ def warnings(has_endpoints=False, **environment):
     ],
 )
 def test_misnamed_variable_causes_a_warning_with_a_suggestion(name, meant):
-    assert warnings(**{name: "11001"}) == [
+    assert warnings(has_endpoints=True, **{name: "11001"}) == [
         f"the environment variable {name} is ignored; did you mean {meant}?"
     ]
     assert warnings(**{name: ""}) == []
@@ -38,14 +37,23 @@ def test_kubernetes_service_variables_cause_no_warning():
     )
 
 
+def test_misnamed_address_is_an_error_if_the_default_would_be_used_instead():
+    with pytest.raises(ValueError, match="HRAFTD_URL; did you mean HRAFTD_ENDPOINTS"):
+        warnings(HRAFTD_URL="a:1")
+    assert warnings(HRAFTD_URL="a:1", HRAFTD_ENDPOINTS="b:2")
+    assert warnings(HRAFTD_PASSWORD="secret")
+
+
 def test_haddr_variable_causes_no_warning_if_endpoints_are_given():
+    assert warnings(HRAFTD_HADDR="a:1")
     assert not warnings(HRAFTD_HADDR="a:1", HRAFTD_ENDPOINT="b:2")
     assert not warnings(has_endpoints=True, HRAFTD_HADDR="a:1")
 
 
-def test_plural_endpoints_variable_takes_precedence_over_the_singular_one():
+def test_singular_and_plural_endpoints_variables_must_agree():
     both = {"HRAFTD_ENDPOINT": "a:1", "HRAFTD_ENDPOINTS": "b:2"}
-    assert endpoints_variable(both) == "HRAFTD_ENDPOINTS"
-    [warning] = warnings(**both)
-    assert warning.startswith("the environment variable HRAFTD_ENDPOINT is ignored")
-    assert not warnings(HRAFTD_ENDPOINT="a:1", HRAFTD_ENDPOINTS="a:1")
+    with pytest.raises(ValueError, match="differ; unset one"):
+        warnings(**both)
+    assert not warnings(has_endpoints=True, **both)
+    assert not warnings(HRAFTD_TEST_STORE="c:3", **both)
+    assert not warnings(HRAFTD_ENDPOINT="a:1", HRAFTD_ENDPOINTS='"a:1"')

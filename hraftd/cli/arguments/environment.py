@@ -4,9 +4,9 @@ Fills in a command's options from environment variables.
 The variables are defined in :mod:`hraftd.common.environment`. An option on the command
 line takes precedence over its variable.
 
-To catch typos, commands warn about ``HRAFTD_`` variables that they do not use, such as
-``HRAFTD_URL``. They do not warn about the variables that Kubernetes and Docker set
-automatically for a service.
+To catch typos, commands warn about ``HRAFTD_`` variables that they do not use, and stop
+if one such as ``HRAFTD_URL`` was meant to choose the cluster. They do not warn about
+the variables that Kubernetes and Docker set automatically for a service.
 """
 
 from __future__ import annotations

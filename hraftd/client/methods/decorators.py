@@ -38,8 +38,8 @@ from hraftd.common.environment import (
     LEVEL,
     SECURE,
     USER,
+    check_client_variables,
     client_variables,
-    client_warnings,
     endpoints_variable,
 )
 
@@ -92,10 +92,11 @@ class Methods:
 
         :param options: keyword arguments for the client, which take precedence over the
             environment variables.
+        :raises ValueError: if the variables leave in doubt which cluster is meant.
         """
         arguments: dict[str, Any] = {**options}
         has_endpoints = "endpoints" in options
-        for warning in client_warnings(os.environ, has_endpoints=has_endpoints):
+        for warning in check_client_variables(os.environ, has_endpoints=has_endpoints):
             getLogger("hraftd.client").warning("%s", warning)
         if options.keys().isdisjoint(("ca", "user", "secure")):
             arguments |= certificate_options(os.environ)
