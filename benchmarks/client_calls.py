@@ -27,6 +27,8 @@ from benchmarks.requests import key_name, value_of
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
 
+    from hraftd import Level
+
 __all__ = ["main"]
 
 _KEYS = [key_name(number) for number in range(1000)]
@@ -75,6 +77,15 @@ class Job:
     seconds: float
 
     @property
+    def is_read(self) -> bool:
+        return self.method != "set"
+
+    @property
+    def level(self) -> Level | None:
+        """The level that a read names; ``None`` for the client's default."""
+        return "local" if self.method == "local-get" else None
+
+    @property
     def endpoints(self) -> list[str]:
         return [f"127.0.0.1:{self.port}"]
 
@@ -105,10 +116,11 @@ def _in_threads(job: Job, calls: Sequence[Callable[[str], None]]) -> None:
 
 def _http_client(job: Job) -> None:
     """Make minimal requests: no JSON, no retries and no idempotency keys."""
+    query = "" if job.level == "local" else "?level=linearizable"
 
     def call(connection: HTTPConnection, key: str) -> None:
-        if job.method == "get":
-            connection.request("GET", f"/key/{key}")
+        if job.is_read:
+            connection.request("GET", f"/key/{key}{query}")
         else:
             connection.request("PUT", f"/key/{key}", _VALUE_BYTES)
         response = connection.getresponse()
@@ -127,8 +139,8 @@ def _blocking(job: Job) -> None:
     from hraftd.client.blocking import Client
 
     def call(key: str) -> None:
-        if job.method == "get":
-            found = client.get(key)
+        if job.is_read:
+            found = client.get(key, level=job.level)
             _check(found is not None and found.value == _VALUE, key)
         else:
             client.set(key, _VALUE)
@@ -144,8 +156,8 @@ async def _in_tasks(
 
     async def caller(keys: Iterator[str]) -> None:
         for key in keys:
-            if job.method == "get":
-                found = await client.get(key)
+            if job.is_read:
+                found = await client.get(key, level=job.level)
                 _check(found is not None and found.value == _VALUE, key)
             else:
                 await client.set(key, _VALUE)
@@ -179,11 +191,12 @@ def _twisted(job: Job) -> None:
 def _aetcd(job: Job) -> None:
     import aetcd
 
+    is_local = job.level == "local"
+
     async def caller(client: aetcd.Client, keys: Iterator[str]) -> None:
         for key in keys:
-            if job.method == "get":
-                # This matches the default level of hraftd's clients.
-                found = await client.get(key.encode(), serializable=True)
+            if job.is_read:
+                found = await client.get(key.encode(), serializable=is_local)
                 _check(found is not None and found.value == _VALUE_BYTES, key)
             else:
                 await client.put(key.encode(), _VALUE_BYTES)

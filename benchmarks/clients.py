@@ -21,7 +21,7 @@ from benchmarks.processes import run_clients
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from benchmarks.systems.cluster import System
+    from benchmarks.systems.cluster import Cluster, Node, System
 
 __all__ = ["REFERENCE", "ClientCalls", "aetcd_version", "figures_in", "run_client"]
 
@@ -48,8 +48,10 @@ def aetcd_version() -> str | None:
 class ClientCalls(Measurement):
     """One method of each client, called in a loop."""
 
-    #: ``get`` or ``set``.
+    #: ``get``, ``local-get`` or ``set``.
     method: str
+    #: Whether the clients know only a follower's address, instead of the leader's.
+    at_follower: bool = False
     #: The number of threads or tasks that call it.
     callers: int = 1
     #: The highest acceptable processor time for each client, as a multiple of the
@@ -57,7 +59,7 @@ class ClientCalls(Measurement):
     targets: Mapping[str, float] = field(factory=dict)
 
     def measure(self, systems: Sequence[System], trial: Trial) -> Iterator[Turn]:
-        """Run the clients in turn, each against the leader of its system's cluster."""
+        """Run the clients in turn, each against one node of its system's cluster."""
         with ExitStack() as stack:
             clusters = {}
             for system in systems:
@@ -67,10 +69,16 @@ class ClientCalls(Measurement):
             names, seconds = list(clusters), trial.seconds * _TURN_SHARE
             for number in range(1, trial.rounds + 1):
                 for name in names:
-                    port = clusters[name].until_led().http
+                    port = self._node(clusters[name]).http
                     figures = run_client(name, self.method, self.callers, port, seconds)
                     yield Turn(number, name, figures)
                 names.reverse()
+
+    def _node(self, cluster: Cluster) -> Node:
+        leader = cluster.until_led()
+        if not self.at_follower:
+            return leader
+        return next(node for node in cluster.nodes if node is not leader)
 
 
 def _installed_clients(system: System) -> Sequence[str]:

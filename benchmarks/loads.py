@@ -337,6 +337,14 @@ CLIENTS = (
         targets={"blocking": 1.0, "asyncio": 1.4, "Twisted": 1.4},
     ),
     ClientCalls(
+        "client-get-follower",
+        "get at a follower",
+        _DURABLE,
+        method="get",
+        at_follower=True,
+    ),
+    ClientCalls("client-get-local", "local get", _DURABLE, method="local-get"),
+    ClientCalls(
         "client-set",
         "set",
         _DURABLE,
@@ -344,6 +352,13 @@ CLIENTS = (
         targets={"blocking": 1.4, "asyncio": 1.7, "Twisted": 1.7},
     ),
     ClientCalls("client-get-16", "get, 16 callers", _DURABLE, method="get", callers=16),
+    ClientCalls(
+        "client-get-local-16",
+        "local get, 16 callers",
+        _DURABLE,
+        method="local-get",
+        callers=16,
+    ),
     ClientCalls("client-set-16", "set, 16 callers", _DURABLE, method="set", callers=16),
 )
 

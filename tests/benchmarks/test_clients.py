@@ -33,7 +33,7 @@ def test_client_benchmark_reports_results_only_if_its_requests_succeed(
             run_client(client, "get", 2, port, 0.1)
 
         setting.fill(system, cluster, Setting().keys)
-        for method in ("set", "get"):
+        for method in ("set", "get", "local-get"):
             figures = run_client(client, method, 2, port, 0.1)
             assert figures["rate"] > 0 < figures["cpu_us"]
 
