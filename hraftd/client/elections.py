@@ -14,6 +14,7 @@ from attrs import frozen
 from hraftd.client.errors import Compacted, Unavailable
 from hraftd.client.locking.diagnosis import parse_holder
 from hraftd.client.locks import Lock
+from hraftd.client.truth import AsyncLazyIterator
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
@@ -23,12 +24,15 @@ if TYPE_CHECKING:
 
 @frozen
 class Elected:
-    """The winner of an election."""
+    """The winner of an election. It is false if there is no leader."""
 
     #: ``None`` if there is no leader.
     candidate: str | None
     #: The log index as of which this is known.
     index: int
+
+    def __bool__(self) -> bool:
+        return self.candidate is not None
 
 
 class Election(Lock):
@@ -55,8 +59,11 @@ class Election(Lock):
             lambda found: None if found is None else parse_holder(found.value)
         )
 
-    async def observe(self) -> AsyncGenerator[Elected, None]:
+    def observe(self) -> AsyncGenerator[Elected, None]:
         """Yield the current leader, then each new leader as it is elected."""
+        return AsyncLazyIterator(self._observe())
+
+    async def _observe(self) -> AsyncGenerator[Elected, None]:
         name = self.name
         has_yielded = False
         value: str | None = None

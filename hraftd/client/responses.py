@@ -70,13 +70,16 @@ class Item:
 
 @frozen
 class Page:
-    """One page of a listing of keys, sorted by key."""
+    """One page of a listing of keys, sorted by key. It is false if it is empty."""
 
     #: The index of the last change before the page was read.
     index: int
     items: tuple[Item, ...]
     #: Whether there are more keys after the last one.
     more: bool
+
+    def __bool__(self) -> bool:
+        return bool(self.items)
 
 
 async def pages(
@@ -98,20 +101,26 @@ async def pages(
 
 @frozen
 class Deleted:
-    """The result of deleting a key."""
+    """The result of deleting a key. It is false if there was no such key."""
 
     index: int
     #: Whether there was such a key.
     deleted: bool
 
+    def __bool__(self) -> bool:
+        return self.deleted
+
 
 @frozen
 class DeletedKeys:
-    """The result of deleting all keys with a given prefix."""
+    """The result of deleting all keys with a prefix. It is false if there were none."""
 
     index: int
     #: How many keys had that prefix.
     deleted: int
+
+    def __bool__(self) -> bool:
+        return self.deleted > 0
 
 
 @frozen

@@ -18,6 +18,7 @@ from hraftd.client.responses import (
     parse_optional_value,
     read,
 )
+from hraftd.client.truth import NoTruthValue
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -26,22 +27,27 @@ if TYPE_CHECKING:
     from hraftd.client.responses import Reply
 
 
+class _Condition(NoTruthValue):
+    __slots__ = ()
+    _instead = "pass it to transact()"
+
+
 @frozen
-class Exists:
+class Exists(_Condition):
     """A condition that holds if the key exists."""
 
     key: str
 
 
 @frozen
-class Absent:
+class Absent(_Condition):
     """A condition that holds if the key does not exist."""
 
     key: str
 
 
 @frozen
-class HasValue:
+class HasValue(_Condition):
     """A condition that holds if the key has this value."""
 
     key: str
@@ -49,7 +55,7 @@ class HasValue:
 
 
 @frozen
-class ChangedAt:
+class ChangedAt(_Condition):
     """A condition that holds if the key was last changed at this index."""
 
     key: str
@@ -94,7 +100,7 @@ Operation: TypeAlias = Set | Expire | Delete | Get
 
 @frozen
 class TransactionResult:
-    """The result of a transaction."""
+    """The result of a transaction. It is false if a condition did not hold."""
 
     index: int
     #: Whether all conditions held, so that the operations of ``then`` were run.
@@ -103,6 +109,9 @@ class TransactionResult:
     #: existed for a Delete or an Expire, and for a Get the value, or ``None`` if there
     #: is no such key.
     results: tuple[int | bool | VersionedValue | None, ...]
+
+    def __bool__(self) -> bool:
+        return self.succeeded
 
 
 def as_body(

@@ -108,7 +108,7 @@ def test_interrupted_release_still_frees_the_lock(node: NodeProcess) -> None:
     [
         "async with client.lock('taken', 60): pass",
         "async with client.watch() as changes: await anext(changes)",
-        "await anext(client.watch())",
+        "await anext(client.watch(after=0))",
         "await anext(client.election('taken', '', 60).observe().__aiter__())",
         "await (await client.lock('mine', 60).__aenter__()).lost()",
     ],

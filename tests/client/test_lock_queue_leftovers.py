@@ -94,7 +94,7 @@ def close_a_watch(world):
         async for _ in watch:
             pass
 
-    watch = world.client.watch("k")
+    watch = world.client.watch("k", after=0)
     following = Deferred.fromCoroutine(follow())
     world.pass_time(0.1)
     watch.close()

@@ -95,7 +95,7 @@ def test_running_watch_outlasts_a_gateways_errors() -> None:
     world = answering(HEAD + chunk(b""))
     errors = [via_nginx(status, {"error": "no"}) for status in (403, 404, 410)]
     world[A].script.extend([HEAD + chunk(b""), *errors])
-    running = world.client.watch().__anext__()
+    running = world.client.watch(after=0).__anext__()
     world.until(lambda: running.called or len(world.asked) > 1 + len(errors))
     assert not running.called
     running.addErrback(lambda _: None).cancel()

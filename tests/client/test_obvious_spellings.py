@@ -40,7 +40,7 @@ def test_result_that_did_nothing_can_be_told_from_none(call, attribute):
         return await call(world.client)
 
     result = world.result_of(job())
-    assert result
+    assert result is not None
     assert not getattr(result, attribute)
 
 

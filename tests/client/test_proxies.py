@@ -150,7 +150,7 @@ def test_only_a_new_watch_fails_when_the_proxies_reject_it() -> None:
     world = World(A, B)
     world[A].script.append(HEAD + chunk(b""))
     world[A].otherwise = world[B].otherwise = page(403)
-    running = world.client.watch().__anext__()
+    running = world.client.watch(after=0).__anext__()
     world.pass_time(20)
     assert not running.called
     running.addErrback(lambda _: None).cancel()
@@ -177,11 +177,11 @@ def test_path_prefix_and_default_port_apply_to_every_request() -> None:
     client = world.new_client(("http://proxy/a/hraftd/",))
     world.result_of(client.get("k", level="weak"))
     world.result_of(client.status("http://proxy/other"))
-    world.result_of(client.watch().__aenter__())
+    world.result_of(client.watch(after=0).__aenter__())
     assert [asked.target for asked in world.asked] == [
         "/a/hraftd/key/k?level=weak",
         "/other/status",
-        "/a/hraftd/watch",
+        "/a/hraftd/watch?after=0",
     ]
 
 

@@ -209,7 +209,7 @@ def test_wait_for_the_reactors_turn_can_be_ended(closes):
 def test_watch_that_is_not_reading_ahead_returns_its_buffered_changes_at_once():
     world = World(A)
     world[A].script.append(HEAD)
-    watch = world.result_of(world.client.watch().__aenter__())
+    watch = world.result_of(world.client.watch(after=0).__aenter__())
     tell(world[A], event("set", "k", "1", 6) + event("set", "k", "2", 7))
     world.result_of(watch.arrived())
     assert [anext(watch).result.value for _ in "12"] == ["1", "2"]
@@ -218,7 +218,9 @@ def test_watch_that_is_not_reading_ahead_returns_its_buffered_changes_at_once():
 @pytest.mark.parametrize("state", ["open", "reconnecting ahead", "overdue"])
 def test_entering_a_watch_that_is_reading_opens_no_other_stream(state):
     world = World(A)
-    watch = listed(world) if state == "reconnecting ahead" else world.client.watch()
+    watch = (
+        listed(world) if state == "reconnecting ahead" else world.client.watch(after=0)
+    )
     if state == "open":
         world[A].script.append(HEAD)
         world.result_of(watch.__aenter__())
@@ -233,7 +235,7 @@ def test_entering_a_watch_that_is_reading_opens_no_other_stream(state):
 def test_waits_that_time_out_share_one_connection():
     world = World(A)
     world[A].otherwise = HEAD
-    watch = world.client.watch()
+    watch = world.client.watch(after=0)
     for seconds in 0, 0.1, 0.1:
         world.result_of(watch.arrived(seconds), seconds + 0.02)
     tell(world[A], event("set", "k", "1", 6))
@@ -251,7 +253,7 @@ def test_waits_that_time_out_share_one_connection():
 def test_error_after_an_abandoned_wait_goes_to_the_next_wait(is_cancelled):
     world = World(A)
     world[A].otherwise = SILENT
-    watch = world.client.watch()
+    watch = world.client.watch(after=0)
     waiting = watch.arrived(0.1)
     if is_cancelled:
         waiting.addErrback(lambda failure: failure.trap(CancelledError)).cancel()

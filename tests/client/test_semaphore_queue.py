@@ -162,9 +162,10 @@ def test_waiter_is_not_taken_for_dead_because_it_leaves_a_slot_above_its_limit(w
     live = request(world, 3, previous_limit=2)
 
     async def first_removal():
-        async for change in world.client.watch("pool/waiting/"):
-            if change.kind != "set":
-                return change.key
+        async with world.client.watch("pool/waiting/") as changes:
+            async for change in changes:
+                if change.kind != "set":
+                    return change.key
 
     assert world.result_of(first_removal()) == dead._held._queue_entry.key
     world.until(lambda: live.is_held, 5.1)

@@ -255,7 +255,7 @@ def test_watch_moves_to_the_next_ip_address(stream: bytes) -> None:
     world = OneName(2)
     first, second = world.nodes.values()
     first.otherwise, second.otherwise = stream, HEAD
-    waiting = world.client.watch().__anext__()
+    waiting = world.client.watch(after=0).__anext__()
     world.until(lambda: bool(second.asked))
     assert len(first.asked) == 1
     waiting.addErrback(lambda _: None).cancel()

@@ -60,7 +60,7 @@ def wait(client: blocking.Client) -> None:
 async def loop(client: aio.Client) -> None:
     assert_type(await client.get("a"), Found | None)
     assert_type(await client.value("a", default="b", level="weak"), str)
-    async for event in client.watch():
+    async for event in client.watch(after=0):
         assert_type(event, Event)
     async with client.mirror("a/") as keys:
         assert_type(keys["a/b"], str)

@@ -91,10 +91,10 @@ def test_events_of_one_log_entry_are_delivered_atomically() -> None:
 
 
 def test_index_does_not_fall_back_while_an_entry_is_being_consumed() -> None:
-    """A program that saved ``None`` would later resume from now, and miss changes."""
+    """A program that saved an older index would get changes twice."""
     world = World(A)
     world[A].otherwise = HEAD
-    watch = world.client.watch("p/")
+    watch = world.client.watch("p/", after=1)
     waiting = watch.__anext__()
     world.pass_time()
     tell(world[A], "id: 3\n\n")
@@ -227,7 +227,7 @@ def test_watch_that_gives_up_reports_the_last_code() -> None:
     world = World(A)
     world[A].otherwise = FakeResponse(503, {"error": "no", "code": "no_leader"})
     with pytest.raises(Unavailable) as raised:
-        world.result_of(world.client.watch().__anext__())
+        world.result_of(world.client.watch(after=0).__aenter__())
     assert raised.value.code == "no_leader"
 
 
@@ -304,7 +304,7 @@ def test_watch_that_cannot_start_raises_unavailable_within_the_timeout() -> None
     world = World(A, timeout=3.0)
     world.network.sites.clear()
     with pytest.raises(Unavailable, match="connection refused"):
-        world.result_of(world.client.watch().__anext__(), 3.5)
+        world.result_of(world.client.watch().__aenter__(), 3.5)
 
 
 @pytest.mark.medium
@@ -372,7 +372,7 @@ def test_node_without_watch_support_is_not_retried_forever() -> None:
     world = World(A)
     world[A].otherwise = FakeResponse(404, {"error": "there is nothing at this path"})
     with pytest.raises(Refused):
-        world.result_of(world.client.watch().__anext__(), 0.1)
+        world.result_of(world.client.watch().__aenter__(), 0.1)
 
 
 def test_cancelled_watch_disconnects_and_resumes_on_the_next_iteration() -> None:
@@ -491,7 +491,7 @@ def test_watch_starts_even_if_every_node_is_slow() -> None:
         return SILENT
 
     world[A].otherwise = respond_slowly
-    world.result_of(world.client.watch().__aenter__())
+    world.result_of(world.client.watch(after=0).__aenter__())
 
 
 def test_slow_node_gets_a_full_chance_to_deliver_discarded_changes() -> None:

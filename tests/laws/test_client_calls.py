@@ -3,7 +3,7 @@ Every call of the Python client keeps the promises that the reference makes for 
 
 Each table lists calls, and each law runs all of them in each of its situations. A write
 is applied once, whatever happens to its attempts. A call ends within its timeout. A
-holder's reads see the latest writes, even at a node that lags.
+client's reads see the latest writes, even at a node that lags.
 """
 
 from itertools import product
@@ -280,12 +280,10 @@ async def awaited(pending):
     return await pending
 
 
-# Holders.
+# Reads.
 
 
-@pytest.mark.parametrize("holder", HOLDERS)
-def test_holder_reads_the_latest_value_at_a_node_that_lags(tmp_path, holder):
-    """It may also have released something else, or have lost what it holds."""
+def test_read_without_a_level_sees_the_latest_value_at_a_node_that_lags(tmp_path):
     with running(tmp_path, "abc") as cluster, probing() as probes:
         cluster.elect("b")
         client, reactor = cluster.new_client(1)
@@ -309,19 +307,32 @@ def test_holder_reads_the_latest_value_at_a_node_that_lags(tmp_path, holder):
             cluster.network.unblock(link)
             return value in repr(finish(results))
 
-        def check_reads():
-            for read in *READS.values(), first_item:
-                assert is_fresh(read)
+        is_stale = not is_fresh(lambda it: it.get("k", level="local"))
+        probes.record("a stale read", is_stale)
+        for read in *READS.values(), first_item:
+            assert is_fresh(read)
 
-        probes.record("a stale read", not is_fresh(READS["get"]))
-        held = HOLDERS[holder](client, "held")
-        assert finish(begin(lambda _: held.acquire())) is True
-        check_reads()
-        for name, other in HOLDERS.items():
-            other = other(client, name)
-            assert finish(begin(lambda _, it=other: it.acquire())) is True
-            finish(begin(lambda _, it=other: it.release()))
-        check_reads()
-        cluster.succeed("DELETE /key?prefix=held", name="b")
-        finish(begin(lambda _: held.lost()))
-        check_reads()
+
+@pytest.mark.parametrize("timeout", [0.5, 10])
+def test_read_without_a_majority_names_what_keeps_working(tmp_path, timeout):
+    with running(tmp_path, "abc") as cluster:
+        cluster.succeed("PUT /key/k?forward", b"v", name="a")
+        client, reactor = cluster.new_client(1, timeout=timeout)
+        mirror = client.mirror()
+
+        def outcome(call):
+            results = []
+            with reactor.program.running():
+                Deferred.fromCoroutine(awaited(call(client))).addBoth(results.append)
+            cluster.until(lambda: results)
+            return results[0]
+
+        outcome(lambda _: mirror.start())
+        cluster.kill("bc")
+        for read in *READS.values(), first_item:
+            assert 'level="local" or a mirror' in str(outcome(read).value)
+        assert outcome(lambda it: it.value("k", level="local")) == mirror["k"] == "v"
+        # The advice would not help an update, nor a client that reaches no node.
+        assert "mirror" not in str(outcome(lambda it: it.update("k", str)).value)
+        cluster.kill("a")
+        assert "mirror" not in str(outcome(READS["get"]).value)

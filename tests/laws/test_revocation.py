@@ -216,7 +216,6 @@ class Program:
         options = cluster.client_options | {"user": credentials.user}
         self.client, self.reactor = cluster.new_client(1, **options)
         self.mirror = self.client.mirror(STORED, cache=cache)
-        self.watch = self.client.watch(STORED)
 
     def outcome(self, call):
         """Return the result or the exception of a call, once it has ended."""
@@ -234,6 +233,7 @@ class Program:
         """Return whether the mirror and the watch could start."""
         if isinstance(self.outcome(self.mirror.start), Refused):
             return False
+        self.watch = self.client.watch(STORED)
         self.outcome(self.watch.__aenter__)
         assert OLD in self.mirror[STORED]
         assert OLD in self.cache.read_text()

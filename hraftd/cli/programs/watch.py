@@ -31,17 +31,16 @@ if TYPE_CHECKING:
 async def run_on_changes(client: Client, options: Namespace, screen: Screen) -> int:
     """Run the program after each burst of changes, until a signal arrives."""
     _check_executable(options.command[0])
-    # Changes that were missed arrive as a resync, which counts like any other change.
-    watch = client.watch(options.prefix, after=options.after, resync=True)
     try:
-        await options.signals.interruptible(_connect(client, watch))
-        await _react(watch, options, screen)
+        watch = await options.signals.interruptible(_connect(client, options))
+        try:
+            await _react(watch, options, screen)
+        finally:
+            await watch.close()
     except CommandError as stop:
         # Ctrl-C is the normal way to end a watch.
         if stop.status != INTERRUPTED:
             raise
-    finally:
-        await watch.close()
     return DONE
 
 
@@ -54,10 +53,12 @@ def _check_executable(name: str) -> None:
     raise CommandError(NOT_FOUND, f"{name}: command not found")
 
 
-async def _connect(client: Client, watch: Watch) -> None:
+async def _connect(client: Client, options: Namespace) -> Watch:
     # A watch waits for nodes that are down, so first check that one is reachable.
     await client.status()
-    await watch.__aenter__()
+    # Changes that were missed arrive as a resync, which counts like any other change.
+    watch = client.watch(options.prefix, after=options.after, resync=True)
+    return await watch.__aenter__()
 
 
 async def _react(watch: Watch, options: Namespace, screen: Screen) -> None:

@@ -13,7 +13,7 @@ linearizable. So any number of them can decline in one round trip.
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
@@ -23,8 +23,9 @@ from twisted.python.failure import Failure
 
 from hraftd.client.errors import HraftdError, PreconditionFailed, Unavailable
 from hraftd.client.responses import VersionedValue
+from hraftd.client.streams.event_stream import Cursor
+from hraftd.client.streams.feed import Feed
 from hraftd.client.transport.waiters import sleep
-from hraftd.client.watching import Watch
 from hraftd.common.timeouts import with_timeout
 from hraftd.common.tracebacks import start_coroutine
 
@@ -172,16 +173,17 @@ class Update:
         """
 
         async def watch(after: int) -> VersionedValue | None:
-            with suppress(HraftdError):
-                async with Watch(
-                    self._session,
-                    self._key,
-                    None,
-                    None,
-                    resync=False,
-                    reconnect_timeout=None,
-                ) as changes:
-                    async for it in changes:
+            # Unlike a watch, a feed starts without a read.
+            feed = Feed(
+                self._session,
+                self._key,
+                Cursor(),
+                reconnect_timeout=None,
+                searches_thoroughly=True,
+            )
+            with suppress(HraftdError), closing(feed):
+                while True:
+                    for it in (it for events, _ in await feed.read() for it in events):
                         is_new = it.key == self._key and it.index > after
                         if is_new and it.value is not None:
                             return VersionedValue(it.value, it.index)

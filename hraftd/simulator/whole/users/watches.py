@@ -85,9 +85,12 @@ async def _follow(user: User, watch: Watch, watched: Watched, start: Start) -> N
     try:
         while True:
             event = await anext(watch)
-            # The node may have been behind the others when the watch began.
+            # A watch may begin before a write that had not been acknowledged.
             if not watched.changes:
                 watched.after = min(watched.after, event.index - 1)
+            if event.index <= start.highest and not user.history.is_undone_since(start):
+                details = f"{watched.who} has yielded {event}, from before its start"
+                user.verdict.fail(Promise.WATCHES, details)
             is_expiry = event.kind == "expire"
             watched.changes.append(
                 Change(event.index, event.key, event.value, is_expiry)

@@ -80,7 +80,7 @@ class _ClientKeys:
         self._client = api.Client(
             endpoints,
             reactor=reactor,
-            level=round_.one_of("linearizable", "lease", "strong"),
+            level=round_.one_of(None, "lease", "strong"),
             agent=agent,
             rng=Random(round_.rng.getrandbits(64)),
         )

@@ -46,7 +46,7 @@ class _Scene:
         return self._own(self._client.lock(self._name, _TTL, holder=holder, **options))
 
     async def keys(self) -> dict[str, str]:
-        items = self._client.items(self._round.prefix, level="linearizable")
+        items = self._client.items(self._round.prefix)
         return {item.key: item.value async for item in items}
 
     def _expect(self, what: str, found: object, expected: object) -> None:
@@ -179,7 +179,7 @@ class _Scene:
         key = self._name
         fate = round_.one_of("renewed", "deleted", "replaced")
         async with client.present(key, "here", _TTL):
-            found = await client.get(key, level="linearizable")
+            found = await client.get(key)
             round_.require_if_calm(found and found.ttl, f"a presence key is {found}")
             if fate == "deleted":
                 await client.delete(key)
