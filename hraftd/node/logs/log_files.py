@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 #: Seconds between attempts to write to a full non-blocking pipe.
 _RETRY_SECONDS = 0.05
 
+#: The mode of a new log, since logs name keys and users.
+_PRIVATE = 0o600
+
 #: The descriptors of the standard output and the standard error.
 _STANDARD_STREAMS = (1, 2)
 
@@ -39,8 +42,7 @@ def write_all(file: IO[bytes], data: bytes) -> None:
 
 
 def _append_to(path: Path) -> IO[bytes]:
-    """Open a log. A new one is private, since logs name keys and users."""
-    return open(path, "ab", buffering=0, opener=partial(os.open, mode=0o600))
+    return open(path, "ab", buffering=0, opener=partial(os.open, mode=_PRIVATE))
 
 
 class RotatingFile:
@@ -75,11 +77,14 @@ class RotatingFile:
         """
         Rotate the file, unless its directory is not writable.
 
-        The new file gets the same permissions as the old one.
+        The new file gets the same permissions as the old one, which an operator may
+        have chosen, unless everyone has access to that.
         """
         if not os.access(self._path.parent, os.W_OK) or not exists(self._path):
             return
         mode = stat.S_IMODE(self._path.stat().st_mode)
+        if mode & stat.S_IRWXO:
+            mode = _PRIVATE
         names = [self._path]
         while exists(names[-1]):
             names.append(self._path.with_name(f"{self._path.name}.{len(names)}"))
