@@ -131,6 +131,6 @@ def test_member_recognises_retried_remote_calls_from_a_released_backup(
     backup = data / "remote.backup"
     with member_at(node, RemoteInventory) as member:
         member.call(RemoteInventory.issue)
-        answer = node.ask("POST", "/restore", backup.read_bytes())
+        answer = node.ask("POST", "/restore?allow_other_cluster", backup.read_bytes())
         assert answer.status == 200, answer
         assert_recognises_calls(member, node, expected(backup))

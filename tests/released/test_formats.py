@@ -370,6 +370,6 @@ def test_member_rebuilds_its_object_from_a_released_backup(
     backup = data / "journal.backup"
     with member_at(node) as member:
         member.call(Inventory.issue)
-        answer = node.ask("POST", "/restore", backup.read_bytes())
+        answer = node.ask("POST", "/restore?allow_other_cluster", backup.read_bytes())
         assert answer.status == 200, answer
         assert_replicates(member, node, expected(backup))

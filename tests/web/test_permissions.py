@@ -303,8 +303,10 @@ def test_restore_is_aborted_if_the_admin_password_changes() -> None:
     value = Random(1).randbytes(150_000).hex()
     for key in "abcd":
         assert nodes.ask(f"PUT /key/{key}", "admin", value).code == 200
-    chunks = nodes.connect()[0].send(request("GET /backup", "admin"))
-    chunks = chunks.partition(b"\r\n\r\n")[2]
+    download = nodes.connect()[0]
+    download.send(request("GET /backup", "admin"))
+    download.node.clock.pump([0.025] * 20)
+    chunks = download.transport.value().partition(b"\r\n\r\n")[2]
     head = request("POST /restore", "admin", "", "Transfer-Encoding: chunked")
     for node, connection in zip(nodes.nodes, nodes.connect(), strict=True):
         nodes.directory.change()
