@@ -150,6 +150,15 @@ def test_difference_between_two_versions_halts_nobody(monkeypatch, upgraded):
     assert not halted(cluster, "ab")
 
 
+def test_member_whose_keys_are_in_dispute_says_so():
+    cluster = VirtualMembers(Shop, "ab")
+    for name in "ab":
+        cluster.machines[name].server.replica_checks.is_halted = True
+    for name in "ab":
+        with pytest.raises(Unavailable, match="the nodes' data differs"):
+            cluster.call(name, "put", "1")
+
+
 def start(stack, directory, name, *join, **options):
     ports = {"haddr": "127.0.0.1:0", "raddr": "127.0.0.1:0"}
     options |= {"id": name, "join": join, "timeout": DEADLINE}

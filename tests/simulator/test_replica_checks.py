@@ -36,6 +36,31 @@ def test_digests_that_differ_fail_the_schedule(monkeypatch: pytest.MonkeyPatch) 
         calm_schedule().run()
 
 
+def test_halt_of_equal_replicas_fails_the_schedule(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def everybody(self: ReplicaChecks, **_: object) -> tuple[str, ...]:
+        return tuple(self._core.configuration.by_id)
+
+    monkeypatch.setattr(ReplicaChecks, "_members_to_halt", everybody)
+    with pytest.raises(ScheduleFailed, match="raises no false alarm"):
+        calm_schedule().run()
+
+
+@pytest.mark.release
+def test_damaged_replica_that_keeps_answering_fails_the_schedule(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(ReplicaChecks, "_obey", lambda *_: None)
+
+    def run_schedules() -> None:
+        for seed in range(20):
+            WholeSchedule(seed, seconds=4.0, only=["damaged replicas"]).run()
+
+    with pytest.raises(ScheduleFailed, match="damage"):
+        run_schedules()
+
+
 @pytest.mark.release
 def test_copy_that_outvotes_a_correct_replica_fails_the_schedule(
     monkeypatch: pytest.MonkeyPatch,

@@ -67,6 +67,7 @@ _Outcome = tuple[Any, Exception | None]
 
 
 class _ClientOptions(TypedDict, total=False):
+    level: _Level
     timeout: Duration
     wait_for_nodes: bool
     ca: str | Path | None
@@ -77,9 +78,8 @@ class _ClientOptions(TypedDict, total=False):
 class _BaseRemote(Generic[_State]):
     """Builds the requests of the three classes below."""
 
-    def __init__(
-        self, cls: type[_State], level: _Level, options: Mapping[str, object]
-    ) -> None:
+    def __init__(self, cls: type[_State], options: Mapping[str, object]) -> None:
+        level = options.get("level", "linearizable")
         if level not in get_args(_Level):
             raise ValueError(f"level must be linearizable or local, not {level!r}")
         self._level = level
@@ -226,8 +226,6 @@ class Remote(_BaseRemote[_State]):
         self,
         cls: type[_State],
         endpoints: Iterable[str] | str = _LOCAL,
-        *,
-        level: _Level = "linearizable",
         **options: Unpack[_ClientOptions],
     ) -> None:
         """
@@ -235,12 +233,12 @@ class Remote(_BaseRemote[_State]):
 
         :param cls: the replicated class.
         :param endpoints: the HTTP addresses of the members.
-        :param level: with ``local``, queries need no majority, but may be stale.
         :param options: ``timeout``, ``wait_for_nodes``, ``ca``, ``user`` and
-            ``secure``, as for :class:`hraftd.client.Client`.
+            ``secure``, as for :class:`hraftd.client.Client`. With ``level="local"``,
+            queries need no majority, but may be stale.
         :raises TypeError: if the class does not accept remote calls.
         """
-        super().__init__(cls, level, options)
+        super().__init__(cls, options)
         self._client = blocking.Client(endpoints, **options)
 
     def call(
@@ -328,11 +326,9 @@ class AsyncRemote(_BaseRemote[_State]):
         self,
         cls: type[_State],
         endpoints: Iterable[str] | str = _LOCAL,
-        *,
-        level: _Level = "linearizable",
         **options: Unpack[_ClientOptions],
     ) -> None:
-        super().__init__(cls, level, options)
+        super().__init__(cls, options)
         self._client = aio.Client(endpoints, **options)
 
     async def call(
@@ -391,7 +387,6 @@ class TwistedRemote(AsyncRemote[_State]):
         cls: type[_State],
         endpoints: Iterable[str] | str = _LOCAL,
         *,
-        level: _Level = "linearizable",
         reactor: IReactorTime | None = None,
         rng: Random | None = None,
         **options: Unpack[_ClientOptions],
@@ -401,5 +396,5 @@ class TwistedRemote(AsyncRemote[_State]):
 
         ``reactor`` and ``rng`` are as for :class:`hraftd.client.Client`.
         """
-        _BaseRemote.__init__(self, cls, level, options)
+        _BaseRemote.__init__(self, cls, options)
         self._client = Client(endpoints, reactor=reactor, rng=rng, **options)
