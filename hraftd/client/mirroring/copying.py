@@ -16,10 +16,10 @@ from collections.abc import KeysView
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator, Mapping
     from types import CodeType
 
-    from hraftd.client.mirrors import Mirrored
+    from hraftd.client.mirroring.state import MirrorState
 
 
 def _instruction() -> tuple[CodeType, int]:
@@ -53,9 +53,14 @@ class Copy(threading.local):
 class MirrorKeys(KeysView[str]):
     """A live view of a mirror's keys, each iteration of which may begin a copy."""
 
-    _mapping: Mirrored
+    def __init__(
+        self, mirror: Mapping[str, str], now: Callable[[], MirrorState], copy: Copy
+    ) -> None:
+        super().__init__(mirror)
+        self._now = now
+        self._copy = copy
 
     def __iter__(self) -> Iterator[str]:
-        values = self._mapping._now().as_dict()
-        self._mapping._copy.begin(values)
+        values = self._now().as_dict()
+        self._copy.begin(values)
         return iter(values)
