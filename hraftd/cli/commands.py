@@ -71,10 +71,16 @@ COMMANDS = {
     "watch": CommandSpec(
         "stream changes, or run a command when keys change",
         options="arguments.parsing.watch_options",
-        action="client.keys.watch",
+        action="client.changes.watch",
         program_action="programs.watch.run_on_changes",
         is_write=False,
         is_long=True,
+    ),
+    "history": CommandSpec(
+        "show the recent changes of some keys",
+        options="arguments.parsing.history_options",
+        action="client.changes.history",
+        is_write=False,
     ),
     "lock": CommandSpec(
         "run a command while holding a lock",
@@ -87,6 +93,13 @@ COMMANDS = {
         "run a command with keys as environment variables",
         options="arguments.parsing.run_options",
         program_action="programs.run.run_with_keys",
+        is_write=False,
+        is_long=True,
+    ),
+    "render": CommandSpec(
+        "write a file from a template and keys, and reload a program",
+        options="arguments.parsing.render_options",
+        program_action="programs.render.render",
         is_write=False,
         is_long=True,
     ),

@@ -140,7 +140,7 @@ async def ask(
             line += ". The cluster has no leader, which this needs; see hraftd status"
         # The usual statuses could be mistaken for the program's own.
         raise CommandError(
-            NOT_RUN if name in ("lock", "run") else status, line
+            NOT_RUN if name in ("lock", "run", "render") else status, line
         ) from error
     except ValueError as error:
         # The client checks its arguments before it sends anything.

@@ -3,7 +3,7 @@ The output of a command: tables and colours for people, plain text and JSON for 
 
 Keys and values may contain any character, including terminal control characters. On a
 terminal, unprintable characters are shown as escapes. When the output is piped,
-everything is written unchanged, except for line breaks in a table.
+everything is written unchanged, except for line breaks where each item has one line.
 
 If the reader has closed the pipe, as ``head`` does, writing raises
 :exc:`BrokenPipeError` and :mod:`hraftd.cli.closed_pipe` ends the process. Any other
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from contextlib import contextmanager
 from pathlib import Path
@@ -39,6 +40,9 @@ _MIN_WIDTH = 12
 
 #: The space between two columns.
 _GAP = "  "
+
+#: Whatever ends a line for ``str.splitlines``, and so for some reader.
+_LINE_BREAK = re.compile("[\n\r\v\f\x1c-\x1e\x85\u2028\u2029]")
 
 
 def count_keys(keys: object) -> str:
@@ -141,10 +145,8 @@ class Screen:
         return answer.strip() == "yes"
 
     def lines(self, texts: Iterable[str]) -> None:
-        """Write each string on its own line, escaped if the output is a terminal."""
-        if self.is_terminal:
-            texts = map(printable, texts)
-        self.exact("".join(f"{text}\n" for text in texts))
+        """Write each string on a single line, as :meth:`readable` escapes it."""
+        self.exact("".join(f"{self.readable(text)}\n" for text in texts))
 
     def exact(self, data: str) -> None:
         """Write text to standard output verbatim, as UTF-8 regardless of the locale."""
@@ -168,7 +170,8 @@ class Screen:
         if self.is_terminal and not text.isprintable():
             # Use JSON's own escapes for characters that could move the cursor.
             return json.dumps(document)
-        return text
+        # JSON allows some line breaks in a string.
+        return _LINE_BREAK.sub(lambda it: json.dumps(it[0])[1:-1], text)
 
     def table(
         self,
@@ -215,7 +218,7 @@ class Screen:
         """
         if self.is_terminal:
             return printable(text)
-        return text.replace("\n", "\\n").replace("\r", "\\r")
+        return _LINE_BREAK.sub(lambda it: ascii(it[0])[1:-1], text)
 
     def prefixed(self, prefix: str, style: str, text: str) -> None:
         """Write a line of another program's output, after a coloured prefix."""

@@ -24,25 +24,32 @@ if TYPE_CHECKING:
     from hraftd.kv.state import StoreState
 
 #: Begins the value of a lock, an election or a semaphore's slot.
-_HOLDER = re.compile(rb"[0-9a-f]{32} ")
+_HOLDER = re.compile(r"[0-9a-f]{32} ")
+_HOLDER_BYTES = 33
 #: Ends the key of a waiter, or of a queue's flag.
 _QUEUE = re.compile(r"/waiting(/[0-9a-f]{8})?(/[0-9a-f]{16}-[0-9a-f]+|~)\Z")
 #: Begins the value of the key that has a semaphore's name and limit, but no TTL.
-_LIMIT = b"hraftd semaphore "
+LIMIT_VALUE = "hraftd semaphore "
 
 #: A repair ends once it has this many bytes, so that it is quick to apply.
 _REPAIR_BYTES = 32 << 10
 
 
+def looks_like_lock(key: str, value: str) -> bool:
+    """Return whether a key belongs to a holder or a waiter, if it expires."""
+    is_holder = _HOLDER.match(value) is not None
+    return is_holder or ("/waiting" in key and _QUEUE.search(key) is not None)
+
+
 def is_lock(key: str, record: bytes) -> bool:
     """Return whether a key that has a TTL belongs to a holder or a waiter."""
-    is_holder = _HOLDER.match(record, INDEX_BYTES) is not None
-    return is_holder or ("/waiting" in key and _QUEUE.search(key) is not None)
+    beginning = record[INDEX_BYTES : INDEX_BYTES + _HOLDER_BYTES]
+    return looks_like_lock(key, beginning.decode("latin-1"))
 
 
 def is_limit(record: bytes) -> bool:
     """Return whether a record holds the limit of a semaphore."""
-    return record.startswith(_LIMIT, INDEX_BYTES)
+    return record.startswith(LIMIT_VALUE.encode(), INDEX_BYTES)
 
 
 def find_locks(state: StoreState) -> Generator[None, None, dict[str, bytes]]:

@@ -13,11 +13,6 @@ if TYPE_CHECKING:
 FORMATS = ("json", "toml", "yaml", "env", "properties")
 
 
-def _prefix(typed: str) -> str:
-    """Parse a prefix. ``app`` becomes ``app/``, so that it never matches ``apple/``."""
-    return f"{text(typed)}/" if typed[-1:].isalnum() else text(typed)
-
-
 def _document(typed: str) -> int:
     if not typed.isdecimal() or int(typed) < 1:
         raise ArgumentTypeError(f"expected a number from 1 up, not {typed!r}")
@@ -27,7 +22,7 @@ def _document(typed: str) -> int:
 def add_export_options(parser: ArgumentParser) -> None:
     parser.add_argument(
         "prefix",
-        type=_prefix,
+        type=text,
         metavar="PREFIX",
         help="export the keys under this prefix, with the prefix removed; app means "
         "app/, and '' means all keys",
@@ -43,7 +38,7 @@ def add_import_options(parser: ArgumentParser) -> None:
     )
     parser.add_argument(
         "--prefix",
-        type=_prefix,
+        type=text,
         default="",
         metavar="PREFIX",
         help="prefix to add to each key in the file; app means app/",

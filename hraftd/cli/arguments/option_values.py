@@ -7,6 +7,7 @@ Each function returns the value, or raises :exc:`~argparse.ArgumentTypeError`.
 from __future__ import annotations
 
 import re
+import shlex
 from argparse import ArgumentTypeError
 from math import inf
 from os.path import expanduser
@@ -83,6 +84,14 @@ def path(text: str) -> Path:
         # Probably an unset variable in a script.
         raise ArgumentTypeError("the path must not be empty")
     return Path(expanduser(text))
+
+
+def check_command(text: str) -> list[str]:
+    """Split a command as a POSIX shell does. It must name its file as ``{}``."""
+    words = _read(shlex.split, text)
+    if not any("{}" in word for word in words[1:]):
+        raise ArgumentTypeError("the command needs {} in place of the new file's path")
+    return words
 
 
 def text(text: str) -> str:

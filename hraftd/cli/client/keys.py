@@ -1,4 +1,4 @@
-"""The commands that work with keys: get, set, delete, ttl, list and watch."""
+"""The commands that work with keys: get, set, delete, ttl and list."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from twisted.internet.task import deferLater
 
 from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, FAILED, USAGE, CommandError
 from hraftd.cli.output import count_keys
+from hraftd.cli.prefixes import complete_prefix
 from hraftd.client import Unavailable
 from hraftd.common.printable import printable
 from hraftd.gateway.limits import Limits
@@ -139,6 +140,8 @@ async def delete(client: Client, options: Namespace, screen: Screen) -> int:
     """
     if options.prefix:
         return await _delete_prefix(client, options, screen)
+    if options.literal:
+        raise CommandError(USAGE, "--literal requires --prefix")
     done = await client.delete(options.key, if_index=options.if_index)
     if options.json:
         screen.json({"index": done.index, "deleted": done.deleted})
@@ -150,12 +153,29 @@ async def delete(client: Client, options: Namespace, screen: Screen) -> int:
 
 
 async def _delete_prefix(client: Client, options: Namespace, screen: Screen) -> int:
-    done = await client.delete_prefix(options.key)
+    prefix = complete_prefix(options.key, is_literal=options.literal)
+    if prefix != options.key:
+        await _check_no_neighbours(client, options.key, prefix)
+    done = await client.delete_prefix(prefix)
     if options.json:
         screen.json(asdict(done))
     else:
         screen.line(f"done, index {done.index}: {count_keys(done.deleted)} deleted")
     return DONE
+
+
+async def _check_no_neighbours(client: Client, typed: str, prefix: str) -> None:
+    """Raise :exc:`CommandError` if a key begins with ``typed`` but not the prefix."""
+    # Such keys sort before or after all that have the prefix.
+    for after in (None, prefix + chr(sys.maxunicode)):
+        for item in (await client.list(typed, after=after, limit=1)).items:
+            if not item.key.startswith(prefix):
+                raise CommandError(
+                    FAILED,
+                    f"nothing was deleted: {typed!r} also covers keys such as "
+                    f"{item.key!r}; write {prefix!r} to keep those, or add --literal "
+                    "to delete them too",
+                )
 
 
 async def ttl(client: Client, options: Namespace, screen: Screen) -> int:
@@ -242,19 +262,3 @@ def _show_items(
         columns = ["KEY", ">INDEX", "VALUE"]
         rows = [(item.key, item.index, item.value) for item in items]
     screen.table(columns, rows, has_head=has_head)
-
-
-async def watch(client: Client, options: Namespace, screen: Screen) -> int:
-    """Print changes to keys as they happen, until Ctrl-C is pressed."""
-    # A watch waits for nodes that are down, so first check that one is reachable.
-    await client.status()
-    async with client.watch(options.prefix, after=options.after) as changes:
-        async for event in changes:
-            if options.json:
-                fields = asdict(event)
-                screen.json({"event": fields.pop("kind"), **fields})
-            else:
-                value = "" if event.value is None else f" = {event.value}"
-                text = f"{event.index}  {event.kind:<6}  {event.key}{value}"
-                screen.lines([screen.readable(text)])
-    return DONE

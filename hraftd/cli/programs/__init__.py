@@ -1,5 +1,5 @@
 """
-The commands that run a program: ``lock``, ``run``, and ``watch`` with a command.
+The commands that run a program: ``lock``, ``run``, ``render``, and ``watch`` with one.
 
 Each run of a program involves three levels of processes::
 
@@ -10,9 +10,10 @@ Each run of a program involves three levels of processes::
 The guard is a separate process so that the process tree is stopped in time even if
 hraftd is paused or killed. If the guard is killed instead, hraftd stops the tree.
 
-The commands are in ``lock``, ``run`` and ``watch``. They use ``supervisor`` to run a
-program, ``signals`` to receive signals, ``debounce`` to merge bursts of changes, and
-``variables`` to turn keys into an environment.
+Each command has a module of its name. They use ``supervisor`` to run a program,
+``hooks`` to run a short one, ``signals`` to receive signals, ``settings`` to read the
+keys, and ``debounce`` to merge bursts of changes. ``variables`` turns keys into an
+environment; ``template`` and ``output_file`` turn them into a file.
 
 The guard consists of ``guard``, ``channel``, ``posix_tree``, ``linux`` and
 ``windows_tree``. These modules import only the standard library, because the guard

@@ -84,6 +84,7 @@ def _new_lock(client: Client, options: Namespace) -> Lock:
 
 async def _acquire_and_run(client: Client, options: Namespace, screen: Screen) -> int:
     lock = _new_lock(client, options)
+    lock._held.hold = options.hold
     try:
         await options.signals.interruptible(lock.__aenter__())
     except NotAcquired as error:

@@ -9,16 +9,10 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import CancelledError, Deferred
 
 from hraftd.cli.exit_codes import NOT_RUN, CommandError
-from hraftd.cli.programs.debounce import Debouncer
+from hraftd.cli.programs.settings import Settings, UnusableKeys
 from hraftd.cli.programs.supervisor import Supervisor
-from hraftd.cli.programs.variables import (
-    UnusableKeys,
-    check_total_size,
-    directory_prefix,
-    to_variables,
-)
+from hraftd.cli.programs.variables import check_total_size, to_variables
 from hraftd.client import HraftdError, Unavailable
-from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -41,12 +35,9 @@ async def run_with_keys(client: Client, options: Namespace, screen: Screen) -> i
 
 class _Runner:
     def __init__(self, client: Client, options: Namespace, screen: Screen) -> None:
-        self._client = client
         self._options = options
         self._screen = screen
-        self._prefix = directory_prefix(options.env)
-        self._mirror = client.mirror(self._prefix, on_change=lambda _: None)
-        self._changes = Debouncer(options.reactor, options.debounce)
+        self._settings = Settings(client, options, options.env)
         #: The environment of the running program, or of the one about to start.
         self._environment: dict[str, str] = {}
         self._is_restarting = False
@@ -56,44 +47,24 @@ class _Runner:
         try:
             await options.signals.interruptible(self._load())
             if not options.restart:
-                await self._mirror.close()
-            else:
-                following = Deferred.fromCoroutine(self._mirror.follow(self._record))
-                following.addErrback(self._report_lost_watch)
+                await self._settings.close()
             options.signals.allows_reload = True
             return await self._supervise()
         finally:
-            await self._mirror.close()
+            await self._settings.close()
 
     async def _load(self) -> None:
         """Read the keys before the program is first started."""
-        options = self._options
-        end = options.reactor.seconds() + options.timeout
-        # A service is often started at the same time as its cluster.
-        self._client._session.wait_for_nodes = True
-        # Unlike the mirror, this reports why no node can be reached.
-        await self._client.status()
-        left = max(end - options.reactor.seconds(), 0)
-        filling = Deferred.fromCoroutine(self._fill())
-        if not await with_timeout(options.reactor, left, filling, lambda: False):
-            raise Unavailable(f"timed out reading the keys after {options.timeout:g} s")
+        await self._settings.start(self._report_lost_watch)
         try:
-            self._environment = self._current_environment()
+            self._environment = await self._current_environment()
         except UnusableKeys as error:
             raise CommandError(NOT_RUN, str(error)) from error
-        if not self._mirror:
-            self._say(f"warning: there are no keys with the prefix {self._prefix!r}")
 
-    async def _fill(self) -> bool:
-        await self._mirror.fill()
-        return True
-
-    async def _record(self, _: object) -> None:
-        self._changes.record()
-
-    def _current_environment(self) -> dict[str, str]:
-        variables = to_variables(self._mirror, self._prefix, self._options.allow)
-        environment = {**os.environ, **variables}
+    async def _current_environment(self) -> dict[str, str]:
+        environment = dict(os.environ)
+        for prefix, keys in await self._settings.read():
+            environment |= to_variables(keys, prefix, self._options.allow)
         check_total_size(self._options.command, environment)
         return environment
 
@@ -115,7 +86,7 @@ class _Runner:
             # Keys may have changed again while the program was stopping. If they are
             # unusable, the next restarter says so.
             with suppress(UnusableKeys, HraftdError):
-                self._environment = self._current_environment()
+                self._environment = await self._current_environment()
 
     async def _restart_on_change(self, supervisor: Supervisor) -> None:
         """
@@ -123,13 +94,18 @@ class _Runner:
 
         If the new values cannot be used, the program keeps running with the old ones.
         """
+        if not self._options.restart:
+            return
         while True:
-            await self._changes.wait()
+            await self._settings.changes.wait()
             try:
-                environment = self._current_environment()
+                environment = await self._current_environment()
             except (UnusableKeys, HraftdError) as error:
                 self._say(f"{error}; the command will keep running with the old values")
+                if isinstance(error, Unavailable):
+                    self._settings.retry_later()
                 continue
+            self._settings.cancel_retry()
             # A program that is shutting down after a signal is left to finish.
             is_ending = self._options.signals.ending is not None
             if environment != self._environment and not is_ending:

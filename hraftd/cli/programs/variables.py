@@ -7,6 +7,8 @@ import re
 import sys
 from typing import TYPE_CHECKING
 
+from hraftd.cli.programs.settings import UnusableKeys
+
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
@@ -25,19 +27,6 @@ _OVERHEAD = 9
 
 #: Bytes to leave for what the system adds, such as the path of the program.
 _HEADROOM = 4096
-
-
-class UnusableKeys(Exception):
-    """
-    The keys cannot be converted to environment variables.
-
-    The error message never includes the keys' values.
-    """
-
-
-def directory_prefix(prefix: str) -> str:
-    """Add a trailing slash to a prefix, so that ``app`` does not match ``apple``."""
-    return f"{prefix}/" if prefix[-1:].isalnum() else prefix
 
 
 def variable_name(key: str, prefix: str) -> str:

@@ -2,21 +2,14 @@
 
 from __future__ import annotations
 
-import os
-import shutil
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
-from hraftd.cli.exit_codes import (
-    DONE,
-    INTERRUPTED,
-    NOT_EXECUTABLE,
-    NOT_FOUND,
-    CommandError,
-)
+from hraftd.cli.client.changes import Selection
+from hraftd.cli.exit_codes import DONE, INTERRUPTED, CommandError
 from hraftd.cli.programs.debounce import Debouncer
-from hraftd.cli.programs.supervisor import Supervisor
+from hraftd.cli.programs.hooks import check_executable, describe_failure, run_hook
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -30,7 +23,7 @@ if TYPE_CHECKING:
 
 async def run_on_changes(client: Client, options: Namespace, screen: Screen) -> int:
     """Run the program after each burst of changes, until a signal arrives."""
-    _check_executable(options.command[0])
+    check_executable(options.command[0])
     try:
         watch = await options.signals.interruptible(_connect(client, options))
         try:
@@ -44,15 +37,6 @@ async def run_on_changes(client: Client, options: Namespace, screen: Screen) -> 
     return DONE
 
 
-def _check_executable(name: str) -> None:
-    """Check that the program can be run, without waiting for a key to change."""
-    if shutil.which(name) is not None:
-        return
-    if os.path.dirname(name) and os.path.exists(name):
-        raise CommandError(NOT_EXECUTABLE, f"{name}: not executable")
-    raise CommandError(NOT_FOUND, f"{name}: command not found")
-
-
 async def _connect(client: Client, options: Namespace) -> Watch:
     # A watch waits for nodes that are down, so first check that one is reachable.
     await client.status()
@@ -64,11 +48,13 @@ async def _connect(client: Client, options: Namespace) -> Watch:
 async def _react(watch: Watch, options: Namespace, screen: Screen) -> None:
     """Run the program after each burst of changes; stop on a signal or an error."""
     changes = Debouncer(options.reactor, options.debounce)
+    selection = Selection("watch", options, screen)
     failures: list[Failure] = []
 
     async def follow() -> None:
-        async for _ in watch:
-            changes.record()
+        async for event in watch:
+            if selection.includes(event):
+                changes.record()
 
     def failed(failure: Failure) -> None:
         failures.append(failure)
@@ -85,15 +71,9 @@ async def _react(watch: Watch, options: Namespace, screen: Screen) -> None:
 
 
 async def _run_once(options: Namespace, screen: Screen) -> None:
-    # Keep leftover processes, because a reload script may well start a daemon.
-    supervisor = Supervisor(
-        options.reactor,
-        options.signals,
-        grace=options.grace,
-        keep_leftovers=True,
-        report=lambda text: screen.error(f"hraftd watch: {text}"),
-    )
-    outcome = await supervisor.start(options.command, dict(os.environ))
+    def report(text: str) -> None:
+        screen.error(f"hraftd watch: {text}")
+
+    outcome = await run_hook(options.command, options, report)
     if outcome.status != DONE and options.signals.ending is None:
-        reason = outcome.error or f"exited with status {outcome.status}"
-        screen.error(f"hraftd watch: {options.command[0]}: {reason}")
+        report(describe_failure(options.command, outcome))

@@ -16,6 +16,7 @@ Neither the queue of waiters nor the sharing of a lock object plays any part in 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING, Any
@@ -65,6 +66,8 @@ class HeldKey:
     :ivar key: the key that was last acquired.
     :ivar value: the value of the latest request.
     :ivar is_acquired: whether the key is acquired and not released, even if it is lost.
+    :ivar hold: the seconds after its acquisition for which the key stays, even if it is
+        released or no longer renewed.
     :ivar on_renewal: called after each renewal, until the key is released.
     """
 
@@ -85,6 +88,8 @@ class HeldKey:
         self.value = ""
         self.is_acquired = False
         self.on_renewal: Callable[[], object] | None = None
+        self.hold = 0.0
+        self._hold_until = 0.0
         #: What the current request competes for, until it fails or is released.
         self._target: Target | None = None
         self._valid_until = 0.0
@@ -162,7 +167,7 @@ class HeldKey:
             target,
             entry,
             self.value,
-            ttl=self._ttl,
+            ttl=max(self._ttl, self.hold),
             validity=self._validity,
             wait=wait,
         )
@@ -175,6 +180,7 @@ class HeldKey:
             raise
         entry.leave()
         self.key = target.key
+        self._hold_until = self._seconds() + self.hold
         self._record_renewal(request.sent)
         self._start_holding(request.sent)
         return request.index
@@ -230,7 +236,7 @@ class HeldKey:
             try:
                 outcome = await self._client._renew(
                     self.condition,
-                    Set(self.key, self.value, self._ttl),
+                    Set(self.key, self.value, max(self._ttl, self._hold_until - began)),
                     timeout=max(self._valid_until - began, PAUSE),
                 )
             except (Unavailable, OutcomeUnknown):
@@ -316,6 +322,14 @@ class HeldKey:
         return await removal.send(self._client, timeout)
 
     async def _remove_held(self, removal: Removal) -> None:
+        left = self._hold_until - self._seconds()
+        if left > PAUSE:
+            # If this fails, the key merely lasts up to a TTL longer than it has to.
+            with suppress(HraftdError):
+                shortened = Set(self.key, removal.condition.value, left)
+                timeout = min(self._client._session.timeout, self._ttl)
+                await self._client._renew(removal.condition, shortened, timeout=timeout)
+            return
         found = await self._remove(removal)
         if problem := overwrite_problem(removal.condition, found):
             log_loss(self.name, problem)

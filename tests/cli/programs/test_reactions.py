@@ -2,92 +2,14 @@
 
 from __future__ import annotations
 
-import sys
-from shlex import quote
-from typing import TYPE_CHECKING, Any
-
 import pytest
-from twisted.internet.defer import Deferred
 
-from hraftd.cli.exit_codes import INTERRUPTED, NOT_RUN
-from hraftd.cli.programs import lock, run, watch
-from hraftd.cli.programs.signals import Signals
-from hraftd.cli.programs.supervisor import Outcome
-from tests import cli as commands
+from hraftd.cli.exit_codes import NOT_ACQUIRED, NOT_RUN
+from tests.cli.programs.world import World, world
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+__all__ = ["world"]
 
 pytestmark = pytest.mark.medium
-
-
-class FakeProgram:
-    """Stands in for the supervisor; the test decides when the program ends."""
-
-    def __init__(self) -> None:
-        self.is_stopping = False
-        self.ended: Deferred[Outcome] = Deferred()
-
-    def start(self, _: object, environment: Mapping[str, str]) -> Deferred[Outcome]:
-        self.environment = environment
-        return self.ended
-
-    def stop(self) -> None:
-        self.is_stopping = True
-
-    def set_deadline(self, *_: float) -> None:
-        """Ignore the deadline of a lock, which these tests never lose."""
-
-
-class World:
-    def __init__(self) -> None:
-        self.shell = commands.Shell()
-        self.programs: list[FakeProgram] = []
-        self.running: list[commands.Running] = []
-
-    def new_program(self, *_: object, **__: object) -> FakeProgram:
-        self.programs.append(FakeProgram())
-        return self.programs[-1]
-
-    def type(self, *lines: str) -> None:
-        for line in lines:
-            assert self.shell.run(line).status == 0
-        self.settle()
-
-    def begin(self, line: str) -> None:
-        line = f"{line} --debounce 1s -- {quote(sys.executable)}"
-        self.running.append(self.shell.begin(line))
-        self.settle()
-
-    def end(self) -> None:
-        """Cancel the commands, which would report errors if garbage collected."""
-        for running in self.running:
-            running.outcome.cancel()
-            self.settle()
-            assert self.shell.ended(running).status == INTERRUPTED
-
-    def end_program(self) -> None:
-        self.programs[-1].ended.callback(Outcome(0))
-        self.settle()
-
-    def settle(self) -> None:
-        """Advance the clock past the quiet period."""
-        clock = self.shell.group.clock
-        end = clock.seconds() + 2
-        self.shell.until(lambda: clock.seconds() > end)
-
-
-@pytest.fixture
-def world(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
-    def prepare(name: str, options: Any, screen: object) -> None:
-        options.signals = Signals(None)
-
-    world = World()
-    monkeypatch.setattr(commands, "prepare", prepare)
-    for module in (lock, run, watch):
-        monkeypatch.setattr(module, "Supervisor", world.new_program)
-    yield world
-    world.end()
 
 
 def test_run_does_not_restart_the_command_if_the_variables_are_unchanged(
@@ -158,3 +80,104 @@ def test_run_waits_for_a_starting_cluster_until_its_timeout(world: World) -> Non
     sites["localhost:11000"] = site
     world.settle()
     assert [one.environment["X"] for one in world.programs] == ["1"]
+
+
+def test_run_never_takes_no_keys_for_settings(world: World) -> None:
+    world.type("set app/x 1")
+    for prefixes in ("--env ap", "--env app --env typo"):
+        refused = world.shell.run(f"run {prefixes} -- program")
+        assert (refused.status, world.programs) == (NOT_RUN, [])
+    world.begin("run --env app --restart")
+    world.type("delete app/x")
+    assert not world.programs[0].is_stopping
+    assert "keep running with the old values" in world.errors
+    world.begin("run --env app --allow-empty")
+    assert "X" not in world.programs[1].environment
+
+
+def test_later_prefixes_win(world: World) -> None:
+    world.type("set base/a 1", "set base/db-host 1", "set prod/db/host 2")
+    world.begin("run --env base --env prod")
+    [program] = world.programs
+    assert (program.environment["A"], program.environment["DB_HOST"]) == ("1", "2")
+
+
+def test_locks_are_not_variables_but_what_resembles_them_is(world: World) -> None:
+    digest = "d41d8cd98f00b204e9800998ecf8427e  empty.txt"
+    world.type(f"set app/sum '{digest}'", "set app/debug on --ttl 1h")
+    holders = [
+        world.shell.begin(f"lock app/{name} -- program")
+        for name in ("migration", "migration", "pool --limit 2")
+    ]
+    world.settle()
+    world.begin("run --env app --restart")
+    program = world.programs[-1]
+    assert (program.environment["SUM"], program.environment["DEBUG"]) == (digest, "on")
+    assert not {"MIGRATION", "POOL", "POOL_SLOTS_0"} & program.environment.keys()
+    while not all(holder.outcome.called for holder in holders):
+        holding = [it for it in world.programs if it is not program]
+        world.end_program(program=next(it for it in holding if not it.ended.called))
+    assert not program.is_stopping
+
+
+def test_program_starts_from_the_cache_while_the_cluster_is_down(
+    world: World, tmp_path
+) -> None:
+    world.type("set base/a 1", "set prod/b 2")
+    line = f"run --env base --env prod --restart --cache '{tmp_path / 'cache'}'"
+    world.begin(line)
+    sites = dict(world.shell.network.sites)
+    world.shell.network.sites.clear()
+    world.begin(line)
+    world.settle(5)
+    _, late = world.programs
+    assert (late.environment["A"], late.environment["B"]) == ("1", "2")
+    world.shell.network.sites.update(sites)
+    world.settle(5)
+    assert not late.is_stopping
+    world.type("set prod/b 3")
+    assert late.is_stopping
+
+
+def test_watch_ignores_the_neighbours_of_its_prefix_and_says_so(world: World) -> None:
+    world.begin("watch app")
+    world.type("set apple 1")
+    assert world.programs == []
+    assert "add --literal" in world.errors
+    world.type("set app 1")
+    world.end_program()
+
+
+@pytest.mark.parametrize("options", ["", "--limit 1"])
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_lock_is_held_for_the_given_time_without_its_process(
+    world: World, options: str, is_killed: bool
+) -> None:
+    line = f"lock job --wait 0 --ttl 3s --hold 30s {options} -- program"
+    first = world.shell.begin(line)
+    world.settle(5)
+    if is_killed:
+        world.shell.group.cut("node0")
+    else:
+        world.end_program()
+        assert world.shell.ended(first).status == 0
+    line = line.replace("job", "job --endpoint localhost:11001,localhost:11002")
+    world.settle(20)
+    assert world.shell.run(line).status == NOT_ACQUIRED
+    world.settle(6)
+    second = world.shell.begin(line)
+    world.settle()
+    assert len(world.programs) == 2
+    for program in world.programs[not is_killed :]:
+        world.end_program(program=program)
+    assert world.shell.ended(second).status == 0
+    if is_killed:
+        world.shell.ended(first)
+
+
+def test_lock_that_has_outlasted_its_hold_is_released_at_once(world: World) -> None:
+    holder = world.shell.begin("lock job --hold 3s -- program")
+    world.settle(6)
+    world.end_program()
+    assert world.shell.ended(holder).status == 0
+    assert world.shell.run("list").out == ""

@@ -7,12 +7,8 @@ import subprocess
 
 import pytest
 
-from hraftd.cli.programs.variables import (
-    UnusableKeys,
-    check_total_size,
-    directory_prefix,
-    to_variables,
-)
+from hraftd.cli.programs.settings import UnusableKeys
+from hraftd.cli.programs.variables import check_total_size, to_variables
 
 from . import linux_only, posix_only
 
@@ -21,15 +17,6 @@ def test_keys_become_upper_case_variable_names_with_underscores() -> None:
     values = {"app/db/host": "$(a)\n", "app/log-level": "", "app/tls.cert": "c"}
     expected = {"DB_HOST": "$(a)\n", "LOG_LEVEL": "", "TLS_CERT": "c"}
     assert to_variables(values, "app/") == expected
-
-
-@pytest.mark.parametrize(
-    ("typed", "used"), [("app", "app/"), ("app/", "app/"), ("app.", "app."), ("", "")]
-)
-def test_slash_is_appended_to_a_prefix_that_does_not_end_in_a_separator(
-    typed: str, used: str
-) -> None:
-    assert directory_prefix(typed) == used
 
 
 @pytest.mark.parametrize(
