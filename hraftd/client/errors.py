@@ -132,9 +132,9 @@ class Unavailable(Failed):
 
 class Compacted(Failed):
     """
-    A watch cannot continue, because the changes it needs have been discarded.
+    A watch or a listing cannot continue: the changes it needs have been discarded.
 
-    Read all keys again and start a new watch from the index of that read, or pass
+    Read all keys again. Start a new watch from the index of that read, or pass
     ``resync`` to have the watch do so automatically.
 
     :ivar first: the index of the oldest log entry whose changes the node still has;

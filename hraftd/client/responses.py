@@ -77,6 +77,8 @@ class Page:
     items: tuple[Item, ...]
     #: Whether there are more keys after the last one.
     more: bool
+    #: The id of the cluster that ``index`` refers to; ``None`` on the last page.
+    cluster: str | None = field(default=None, eq=False, repr=False, kw_only=True)
 
     def __bool__(self) -> bool:
         return bool(self.items)

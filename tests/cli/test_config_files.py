@@ -6,12 +6,13 @@ import io
 import json
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraftd.cli.config_files import changes, consistent_read
+from hraftd.cli.config_files import changes
 from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, USAGE
 from hraftd.client import Client
 from hraftd.client.failover.retry import Session
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
 @pytest.fixture
 def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shell:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(changes, "_PAGE_KEYS", 2)
     monkeypatch.setattr(Session, "page_keys", 2)
     return Shell()
 
@@ -64,20 +64,18 @@ def before_each_page(
     interfere: Callable[[Client, int], Awaitable[object]],
 ) -> None:
     """Run another client's writes before each page of an export, counted from 0."""
-    original, calls = consistent_read.read_page, count()
-    clients: list[Client] = []
-    read_prefix = consistent_read.read_prefix
+    original, calls = Client._page_reader, count()
 
-    def remember_client(client: Client, prefix: str) -> Awaitable[dict[str, str]]:
-        clients.append(client)
-        return read_prefix(client, prefix)
+    def page_reader(client: Client, *arguments: Any) -> Any:
+        reader = original(client, *arguments)
 
-    async def read_page(*arguments: Any) -> Any:
-        await interfere(clients[-1], next(calls))
-        return await original(*arguments)
+        async def read(after: str | None) -> Any:
+            await interfere(client, next(calls))
+            return await reader.read(after)
 
-    monkeypatch.setattr(consistent_read, "read_prefix", remember_client)
-    monkeypatch.setattr(consistent_read, "read_page", read_page)
+        return SimpleNamespace(read=read)
+
+    monkeypatch.setattr(Client, "_page_reader", page_reader)
 
 
 @pytest.mark.medium
@@ -295,8 +293,7 @@ def test_export_is_consistent_even_if_keys_change_between_pages(
 
     before_each_page(monkeypatch, write)
     exported = json.loads(shell.run("export p/").out)
-    # Call 0 finds that there are several pages. Calls 1 to 4 read two keys each.
-    assert exported == {"a": "4", "z": "4", **dict.fromkeys("cdefg", "old")}
+    assert exported == {"a": "0", "z": "0", **dict.fromkeys("bcdefg", "old")}
 
 
 def test_export_is_not_delayed_by_concurrent_no_op_writes(

@@ -148,7 +148,7 @@ def test_list_supports_its_output_and_pagination_options(shell: Shell) -> None:
 def test_list_follows_all_pages_without_duplicates(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("hraftd.cli.client.keys._PAGE", 2)
+    monkeypatch.setattr("hraftd.client.failover.retry.Session.page_keys", 2)
     for number in range(5):
         shell.run(f"set m/{number} x")
     keys = [f"m/{number}" for number in range(5)]

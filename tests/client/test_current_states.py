@@ -7,7 +7,6 @@ from random import Random
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from hraftd.cli.config_files.consistent_read import read_prefix
 from hraftd.client import Closed, Unavailable, transactions
 from hraftd.client.streams.event_stream import HEARTBEAT_SECONDS
 from hraftd.kv.commands import Delete, Set
@@ -15,6 +14,7 @@ from hraftd.web.routes import watch as watch_route
 from hraftd.web.watching.watcher import ALIVE_SECONDS, Watcher
 from tests.client import HEAD, A, B, FakeResponse, World, chunk
 from tests.client.chaos import KEYS, Chaos, MirroredCluster
+from tests.client.listings import read_prefix
 from tests.client.real_world import RealWorld
 from tests.client.scripts import event, tell, watched
 from tests.tools.seeds import SEED

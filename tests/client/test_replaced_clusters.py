@@ -7,9 +7,9 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from hraftd.cli.config_files.consistent_read import read_prefix
 from hraftd.client.errors import Compacted
 from tests.client import HEAD, A, FakeResponse, ReceivedRequest, World, chunk, done
+from tests.client.listings import read_prefix
 from tests.client.real_world import RealWorld
 from tests.client.scripts import event
 

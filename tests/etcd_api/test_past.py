@@ -14,6 +14,7 @@ from hraftd.kv.etcd import view
 from hraftd.kv.history import History
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.watches import results
+from tests.kv.forgetting import forget_previous_values
 from tests.kv.stores import restore
 from tests.web import Browser, OneNode
 
@@ -76,10 +77,10 @@ class ReadTests(PastTestCase):
                 revision = self.write("kv/deleterange", **ALL | {"key": b64(key)})
             elif action == "set natively":
                 keys[key] = value
-                readable = revision = self.write_natively(key, value)
+                revision = self.write_natively(key, value)
             else:
                 keys.pop(key, None)
-                readable = revision = self.write_natively(key, None)
+                revision = self.write_natively(key, None)
             states[revision] = sorted(keys.items())
             if rng.random() < 0.03:
                 self.install_snapshot()
@@ -208,6 +209,7 @@ class TransactionTests(PastTestCase):
     def test_unreadable_range_refuses_the_transaction_only_if_it_is_chosen(self):
         revision = self.put("a", "1")
         self.write_natively("a", None)
+        forget_previous_values(self.node.store)
         put = {"request_put": kv("b", "2")}
         for wanted, error in ((revision, COMPACTED), (revision + 99, FUTURE)):
             old = {"request_range": ALL | {"revision": wanted}}
@@ -218,6 +220,7 @@ class TransactionTests(PastTestCase):
     def test_transaction_reports_the_error_of_the_branch_that_is_chosen(self):
         revision = self.put("a", "1")
         self.write_natively("a", None)
+        forget_previous_values(self.node.store)
         put = {"request_put": kv("b", "2")}
         old = [put, {"request_range": ALL | {"revision": revision}}]
         new = [put, {"request_range": ALL | {"revision": revision + 99}}]
@@ -247,7 +250,12 @@ class PreviousValueTests(PastTestCase):
     def test_watch_is_cancelled_where_a_previous_value_is_unknown(self):
         live = [self.watch(**ALL, prev_kv=True) for _ in "12"]
         revision = self.put("a", "1")
+        for stream in live:
+            stream.pause()
         unknown = self.write_natively("a", "2")
+        forget_previous_values(self.node.store, unknown)
+        for stream in live:
+            stream.resume()
         self.put("a", "3")
         late = [self.watch(**ALL, prev_kv=True, start_revision=revision) for _ in "12"]
         for stream in *live, *late:

@@ -20,13 +20,14 @@ from hraftd.kv.etcd.deletions import Deletions
 from hraftd.kv.etcd.layout import KEYS, span_of
 from hraftd.kv.etcd.requests import DeleteRange, Put
 from hraftd.kv.etcd.resuming import MissedChanges, SharedWalks
-from hraftd.kv.etcd.undo import Forgotten, UndoLog
 from hraftd.kv.store import KeyValueStore
+from hraftd.kv.undo import Forgotten
 from hraftd.web.watching import watchers as scheduling
 from hraftd.web.watching.watcher import ALIVE_SECONDS
 from hraftd.web.watching.watchers import Watchers
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.watches import load, results
+from tests.kv.forgetting import forget_previous_values
 from tests.web import Browser, OneNode
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ class ResumingTests(WithNode):
     def restart(self) -> None:
         """Forget all that a restart would."""
         load(self.node.store, list(self.node.store.snapshot()))
-        self.node.store.undo._records.clear()
+        self.node.store.undo._clear()
 
     def revision(self) -> int:
         return int(self.ask("kv/range", key=b64("a")).json["header"]["revision"])
@@ -235,7 +236,7 @@ class ResumingTests(WithNode):
         self.put("a")
         self.put("a")
         # The history has the change, but its previous value is forgotten.
-        self.node.store.undo._records.clear()
+        forget_previous_values(self.node.store)
         for expected in ["cancelled"], []:
             start = self.revision()
             stream = self.watch(key=b64("a"), start_revision=start, prev_kv=True)
@@ -252,10 +253,7 @@ class ResumingTests(WithNode):
             "kv/txn", success=[{"request_put": kv(f"a{it}")} for it in "12"]
         )
         revision = self.revision()
-        undo = self.node.store.undo
-        undo._records.clear()
-        for change in (revision - 1, KEYS + "a0"), (revision, KEYS + "a1"):
-            undo.save_one(*change, None)
+        forget_previous_values(self.node.store, revision)
         for stream in streams:
             stream.resume()
         for stream in streams:
@@ -447,7 +445,7 @@ def test_no_change_is_skipped_whatever_has_been_forgotten(seed: int) -> None:
         if luck > 0.9:
             load(store, list(store.snapshot()))
         if luck > 0.95:
-            store.undo = UndoLog(store.history, tuning)
+            store.undo._clear()
         assert store.history.etcd_revision(applied) == max([(1,), *changes[-1:]])[0]
 
     for _ in range(200):
@@ -564,7 +562,7 @@ def test_watch_that_joins_a_walk_finishes_it_even_if_the_first_has_left() -> Non
 def test_walk_is_not_repeated_for_a_watch_that_it_cannot_help() -> None:
     store = KeyValueStore()
     put_each(store, "aabaa")
-    store.undo._records.clear()
+    forget_previous_values(store)
     walks, span = SharedWalks(store), span_of(b"a", b"z")
     first = run_to_completion(walks.find(span, 4, 5))
     for after in range(1, 4):

@@ -32,8 +32,8 @@ from hraftd.kv.etcd.requests import (
     Revoke,
     Txn,
 )
-from hraftd.kv.etcd.undo import Forgotten
 from hraftd.kv.idempotency import digest_of
+from hraftd.kv.undo import Forgotten
 
 if TYPE_CHECKING:
     from hraftd.kv.store import KeyValueStore
@@ -168,6 +168,7 @@ class Generator(Random):
 
 def replaced(store: KeyValueStore, index: int, name: str):
     """Return what a watcher would receive as an etcd key's previous value."""
+    store.history.complete_after(index)
     try:
         return store.undo.record_before(index, name) if name.startswith(KEYS) else None
     except Forgotten:

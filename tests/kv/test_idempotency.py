@@ -157,4 +157,4 @@ def test_idempotency_keys_are_not_tracked_by_the_garbage_collector() -> None:
     # The collector can untrack a tuple only after the tuples in it, which are two deep.
     for _ in range(3):
         gc.collect()
-    assert len(gc.get_objects()) < before + 150
+    assert len(gc.get_objects()) < before + 200

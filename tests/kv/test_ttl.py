@@ -98,8 +98,8 @@ def test_renewing_a_ttl_does_not_use_more_memory() -> None:
         held, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    # Exclude the history of changes, which keeps about 300 bytes for each.
-    assert held < 3000 * 500
+    # Exclude the history and the undo log, which keep about 850 bytes for each change.
+    assert held < 3000 * 1000
     assert told.store.deadlines == 1
     pieces = [*told.store.snapshot()]
     assert sum(map(len, pieces)) < 200

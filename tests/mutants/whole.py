@@ -287,13 +287,13 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a read at a revision undoes only a key's latest change",
-        "kv.etcd.undo",
+        "kv.etcd.past",
         "indexes[name][bisect_right(indexes[name], revision)]",
         "indexes[name][-1]",
     ),
     _bug(
         "a read at a revision ignores that the history is incomplete",
-        "kv.etcd.undo",
+        "kv.etcd.past",
         "if is_reset or revision < history.revisions.complete_after:",
         "if is_reset:",
     ),
@@ -552,7 +552,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a read at a revision is refused if a write overtakes it",
-        "kv.etcd.undo",
+        "kv.etcd.past",
         "if index <= view.revision:",
         "if index > view.revision:\n                    raise Forgotten\n"
         "                else:",

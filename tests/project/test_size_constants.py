@@ -71,12 +71,13 @@ NOT_TUNED = {
         kv.etcd.leases._EVENT_BYTES
         kv.etcd.leases._SEEK_WORK
         kv.etcd.read_view._KEY_OVERHEAD
-        kv.etcd.undo._OVERHEAD
         kv.etcd.view.CHANGE_WORK
         kv.etcd.view._KEY_OVERHEAD
         kv.etcd.view._RANGE_WORK
         kv.history._OVERHEAD
         kv.records._WIDE_HEADER_BYTES
+        kv.undo._ENTRY_OVERHEAD
+        kv.undo._KEY_OVERHEAD
         kv.state.ITEM_BYTES
         server.health._KEPT_FOR_DELETES_BYTES
         server.health._LEAST_SAVE_BYTES

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from hraftd.cli.output import Screen
     from hraftd.client import Client, Item, VersionedValue
 
-#: Keys to read in one request.
-_PAGE = 1000
 
 #: The polling interval of ``get --wait``, in seconds.
 _POLL_SECONDS = 0.2
@@ -221,13 +219,9 @@ async def list_keys(client: Client, options: Namespace, screen: Screen) -> int:
     after = options.after
     left = options.limit
     has_ttl = options.ttl
+    reader = client._page_reader(options.prefix, options.level)
     while True:
-        page = await client.list(
-            options.prefix,
-            after=after,
-            limit=_PAGE if left is None else min(left, _PAGE),
-            level=options.level,
-        )
+        page = await reader.read(after, left)
         if options.json:
             screen.json(*map(asdict, page.items))
         elif options.null:

@@ -11,6 +11,6 @@ An import passes through these modules, in this order:
 3. :mod:`.changes` compares them with the store, and builds the transaction.
 4. :mod:`.report` prints the result.
 
-An export reads its keys with :mod:`.consistent_read`. Both commands start in
+Both commands start in
 :mod:`.actions`. To keep startup fast, that module imports the others only when needed.
 """

@@ -157,14 +157,12 @@ def _find_oversized(options: Namespace, keys: Iterable[str]) -> str | None:
 
 async def export_keys(client: Client, options: Namespace, screen: Screen) -> int:
     """Print a consistent view of the keys under a prefix as one JSON object."""
-    from hraftd.cli.config_files.consistent_read import read_prefix
-
     prefix = options.prefix
+    items = client.items(prefix, level="linearizable")
     try:
-        values = await read_prefix(client, prefix)
-    except Compacted:
-        reason = "too many keys changed during the export; try again"
-        raise CommandError(UNAVAILABLE, reason) from None
+        values = {item.key: item.value async for item in items}
+    except Compacted as error:
+        raise CommandError(UNAVAILABLE, str(error)) from None
     if prefix and not values:
         screen.error(f"hraftd export: warning: no keys found with prefix {prefix!r}")
     document = {key.removeprefix(prefix): values[key] for key in sorted(values)}

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from hraftd.client.transactions import Condition, Operation
 
 _LIMITS = Limits()
-_PAGE_KEYS = 1000
 #: The TTL to keep for a key that is about to expire, since a TTL cannot be 0.
 _SHORTEST_TTL = 0.001
 
@@ -90,23 +89,21 @@ async def make_plan(
 
 async def _read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
     """
-    Fetch the given keys by listing the store one page at a time.
+    Fetch the given keys by listing one state of the store, a page at a time.
 
     Each page starts just before the next wanted key, so long runs of unrelated keys are
     skipped.
     """
     ordered = sorted(keys)
     wanted = set(ordered)
-    prefix = _common_prefix(ordered)
+    reader = client._page_reader(_common_prefix(ordered), "linearizable")
     stored: dict[str, Item] = {}
     position = 0
     last = ""
     while position < len(ordered):
         # A key without its last character sorts before the key.
         after = max(last, ordered[position][:-1]) or None
-        page = await client.list(
-            prefix, after=after, limit=_PAGE_KEYS, level="linearizable"
-        )
+        page = await reader.read(after)
         stored |= {item.key: item for item in page.items if item.key in wanted}
         if not page.more or not page.items:
             break

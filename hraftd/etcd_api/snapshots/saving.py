@@ -7,7 +7,6 @@ encoded twice: once to measure it, and once to send it.
 
 from __future__ import annotations
 
-import re
 from hashlib import sha256
 from heapq import merge
 from itertools import chain, islice
@@ -37,9 +36,6 @@ if TYPE_CHECKING:
 _PIECE_BYTES = 32 << 10
 _RUN_NAMES = 1000
 
-#: The stored names that etcd's API can have produced.
-_KEY = re.compile(f"{KEYS}[\0-\xff]+")
-_LEASE = re.compile(f"{LEASES}-?[1-9][0-9]{{0,18}}")
 _BOOKKEEPING = layout.PAUSED, layout.CREATED, layout.COMPACTED, layout.MEMBERS
 
 _EMPTY_BUCKETS = b"alarm cluster members members_removed"
@@ -110,9 +106,9 @@ class SnapshotFile:
         keys = []
         leases = []
         for name in names:
-            if _KEY.fullmatch(name) and self._state.deadline(name) is None:
+            if layout.is_key_name(name) and self._state.deadline(name) is None:
                 keys.append(name)
-            elif _LEASE.fullmatch(name) and -(2**63) <= _lease_id(name) < 2**63:
+            elif layout.is_lease_name(name):
                 leases.append(name)
             elif name not in _BOOKKEEPING and not name.startswith(LEASED):
                 raise cannot_hold(

@@ -14,7 +14,7 @@ consistent view of its state.
 5. :mod:`.commands` is the entry point, and :mod:`.state` connects it to the store.
 6. :mod:`.past_ranges` lets a transaction that writes also read earlier revisions.
 7. :mod:`.shortcuts` evaluates the most common writes more quickly.
-8. :mod:`.undo`, :mod:`.deletions` and :mod:`.revisions` remember the recent past, for
+8. :mod:`.past`, :mod:`.deletions` and :mod:`.revisions` remember the recent past, for
    :mod:`.resuming` and the other readers. :mod:`.extras` saves some of it in snapshots.
 
 Evaluations are generators that yield frequently, so that a long one does not delay

@@ -23,8 +23,8 @@ from math import inf
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
-from hraftd.kv.etcd.undo import Forgotten
 from hraftd.kv.records import index_in
+from hraftd.kv.undo import Forgotten
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -192,7 +192,8 @@ def _chain_ends(
     """Yield each key in a span with its index and record, then the known deletions."""
     first = span.first
     while True:
-        names = takewhile(span.__contains__, store.etcd_state.names(span.prefix, first))
+        state = store.etcd_state.for_reads()
+        names = takewhile(span.__contains__, state.names(span.prefix, first))
         page = [*islice(names, store.tuning.etcd_step_keys)]
         if not page:
             break

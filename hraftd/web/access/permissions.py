@@ -35,6 +35,7 @@ from hraftd.web.access.authentication import (
 )
 from hraftd.web.parsing.target import (
     ELSEWHERE,
+    LISTS,
     deleted_prefix,
     key_in_path,
     query,
@@ -52,9 +53,6 @@ if TYPE_CHECKING:
     from hraftd.kv.commands import Write
     from hraftd.security.users import User
     from hraftd.web.any_request import AnyRequest
-
-#: All query parameters of requests that read multiple keys.
-_RANGE_PARAMETERS = ("after", "freshness", "level", "limit", "prefix")
 
 
 class Permissions:
@@ -150,7 +148,7 @@ class Permissions:
             case b"GET", b"key" | b"watch" | b"backup":
                 prefix = ""
                 if first != b"backup":
-                    prefix = query(request, _RANGE_PARAMETERS).get("prefix", "")
+                    prefix = query(request, LISTS).get("prefix", "")
                 if not user.may_read(prefix):
                     which = (
                         f" with the prefix {quote_briefly(prefix)}" if prefix else ""

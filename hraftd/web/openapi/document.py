@@ -217,6 +217,12 @@ _PARAMETERS = {
     "after_key": _parameter(
         "query", "after", "Include only keys that sort after this key.", _STRING
     ),
+    "at": _parameter(
+        "query", "at", "Read the state at the first page's index.", _INDEX
+    ),
+    "at_cluster": _parameter(
+        "query", "cluster", "With at: the first page's cluster.", _STRING
+    ),
     "limit": _parameter(
         "query", "limit", "The maximum number of keys; 100 by default.", _LIMIT
     ),
@@ -445,8 +451,16 @@ _PATHS: Json = {
             operation_id="listKeys",
             summary="List keys in byte order",
             response=_success("Page"),
-            errors=(503,),
-            parameters=("prefix", "after_key", "limit", "level", "freshness"),
+            errors=(410, 503),
+            parameters=(
+                "prefix",
+                "after_key",
+                "at",
+                "at_cluster",
+                "limit",
+                "level",
+                "freshness",
+            ),
         ),
         "post": _operation(
             operation_id="setKeys",

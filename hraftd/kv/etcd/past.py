@@ -1,28 +1,20 @@
 """
-The values that etcd's keys had before their recent changes, kept in memory only.
+Reads etcd's keys at an earlier revision.
 
 The :class:`~hraftd.kv.history.History` knows *which* keys have changed since a
-revision, and the :class:`UndoLog` knows what each of them held before. An earlier state
-is the current one with those changes undone. If either part has forgotten something
-that is needed, the revision counts as compacted.
+revision, and the :class:`~hraftd.kv.undo.UndoLog` knows what each of them held before.
+If either part has forgotten something that is needed, the revision counts as compacted.
 
 A read does not search the history again and again. It uses an index of the changed
 keys, which readers build and share, so that writes pay nothing for it. A single key
 usually needs no index, because its record leads back through the undo log.
-
-Only etcd's requests and expiring leases fill the undo log, so hraftd's own writes cost
-nothing extra. The history still lists those writes, so they make a revision unreadable
-rather than wrong.
-
-Nodes remember different amounts, so no command in the log may depend on this module.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections import OrderedDict
 from heapq import merge
-from itertools import filterfalse, islice
+from itertools import filterfalse
 from typing import TYPE_CHECKING, cast
 
 from attrs import define, field, frozen
@@ -31,121 +23,44 @@ from hraftd.kv.etcd.errors import revision_compacted
 from hraftd.kv.etcd.layout import KEYS
 from hraftd.kv.etcd.state import stored_in
 from hraftd.kv.etcd.view import CHANGE_WORK
-from hraftd.kv.records import index_in
+from hraftd.kv.records import index_in, is_wide_etcd_name
+from hraftd.kv.undo import Forgotten
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Reversible
+    from collections.abc import Iterator
 
     from hraftd.common.tuning import Tuning
     from hraftd.kv.etcd.layout import Span, Stored
     from hraftd.kv.etcd.view import BulkState, Steps, View
     from hraftd.kv.history import History
+    from hraftd.kv.undo import UndoLog
 
 
-#: Approximate bytes of memory for a change besides its key and its record.
-_OVERHEAD = 300
+class PastReaders:
+    """Creates the readers of earlier states, and holds the index that they share."""
 
-#: Stands for the keys that an entry creates, if it has not saved them one by one.
-ALL_KEYS = ""
-
-
-class Forgotten(LookupError):
-    """The undo log does not know what a key held before a change."""
-
-
-class UndoLog:
-    """A bounded log of the records that recent changes have replaced."""
-
-    def __init__(self, history: History, tuning: Tuning) -> None:
-        self._max_bytes = tuning.undo_bytes
+    def __init__(self, history: History, undo: UndoLog, tuning: Tuning) -> None:
         self._step = tuning.etcd_step_keys
         self._step_bytes = tuning.etcd_step_bytes
         self._history = history
-        #: The replaced record, or ``None`` if there was none, by index and key.
-        self._records: OrderedDict[tuple[int, str], bytes | None] = OrderedDict()
-        self._bytes = 0
-        #: Every record that was replaced after this index is still here.
-        self.complete_after = 0
-        #: Older records, which watchers may still need.
-        self._backlog: OrderedDict[tuple[int, str], bytes | None] = OrderedDict()
-        self._backlog_bytes = 0
-        self._max_backlog_bytes = tuning.backlog_bytes
-        history.on_release = self._trim_backlog
+        self._undo = undo
         self._changed = _ChangedKeys(0, 0)
 
-    def save(
-        self, index: int, names: Reversible[str], look_up: Callable[[str], bytes | None]
-    ) -> Steps[None]:
-        """Remember the etcd keys among those that an entry is about to change."""
-        # This many changes fill the log, so they would displace all earlier ones.
-        room = self._max_backlog_bytes if index > self._history.needed_after else 0
-        most = (self._max_bytes + room) // _OVERHEAD + 1
-        last = [*islice((it for it in reversed(names) if it.startswith(KEYS)), most)]
-        for number, name in enumerate(reversed(last), 1):
-            self.save_one(index, name, look_up(name))
-            if number % self._step == 0:
-                yield
-
-    def save_load(self, index: int, replaced: dict[str, bytes]) -> None:
-        """Remember the records that an entry replaces; its other keys are new."""
-        # This is the first to be forgotten, so a key whose record has been forgotten is
-        # never taken for a new one.
-        self.save_one(index, ALL_KEYS, None)
-        for name, record in replaced.items():
-            self.save_one(index, name, record)
-
-    def save_one(self, index: int, name: str, record: bytes | None) -> None:
-        """Remember the record of an etcd key that an entry is about to change."""
-        records = self._records
-        if (index, name) not in records:
-            records[index, name] = record
-            self._bytes += _size(name, record)
-            while self._bytes > self._max_bytes:
-                oldest, record = records.popitem(last=False)
-                self.complete_after = oldest[0]
-                size = _size(oldest[1], record)
-                self._bytes -= size
-                if oldest[0] > self._history.needed_after:
-                    self._backlog[oldest] = record
-                    self._backlog_bytes += size
-                    self._history.overdue = max(self._history.overdue, oldest[0])
-                    self._trim_backlog()
-
-    def _trim_backlog(self) -> None:
-        while self._backlog:
-            index, name = oldest = next(iter(self._backlog))
-            fits = self._backlog_bytes <= self._max_backlog_bytes
-            if fits and index > self._history.needed_after:
-                return
-            self._backlog_bytes -= _size(name, self._backlog.pop(oldest))
-
-    def record_before(self, index: int, name: str) -> bytes | None:
-        """
-        Return a key's record before its change at an index; ``None`` if it was absent.
-
-        :raises Forgotten: if that is not known.
-        """
-        try:
-            return self._records[index, name]
-        except KeyError:
-            if (index, name) in self._backlog:
-                return self._backlog[index, name]
-            if (index, ALL_KEYS) in self._records or (index, ALL_KEYS) in self._backlog:
-                return None
-            raise Forgotten from None
-
-    def size_before(self, index: int, name: str) -> int:
-        """Return a record's size before a change; 0 if it was absent or is unknown."""
-        change = index, name
-        return len(self._records.get(change) or self._backlog.get(change) or b"")
-
-    def past(self, revision: int) -> Past:
+    def reader(self, revision: int) -> Past:
         """Return a reader of earlier states; ``revision`` is the current revision."""
         history = self._history
         # After a reset, the history counts as complete from the first time it is asked.
         history.complete_after(revision)
         last = history.revisions.last
-        return Past(history, self, history.epoch, last, history.end, self._step_bytes)
+        return Past(
+            history,
+            self._undo,
+            self,
+            history.epoch,
+            last,
+            history.end,
+            self._step_bytes,
+        )
 
     def changed_keys(self, position: int) -> _ChangedKeys:
         """Return the shared index, or a new one, for the changes from a position on."""
@@ -189,6 +104,7 @@ class Past:
 
     _history: History
     _undo: UndoLog
+    _readers: PastReaders
     #: The history's epoch for the view. A snapshot may arrive during a long read.
     _epoch: int
     #: The last change to an etcd key in the view, and the history's end at that time.
@@ -261,13 +177,14 @@ class Past:
     def _index_changes(self, view: View, revision: int) -> Steps[_ChangedKeys]:
         """Return an index that has all changes between a revision and the view."""
         history = self._history
-        changed = self._undo.changed_keys(history.position_after(revision))
+        changed = self._readers.changed_keys(history.position_after(revision))
         while changed.end < self._end:
             # Only changes to other keys can have been dropped.
             position = max(changed.end, history.first)
             changes, rest = history.read(position, KEYS, 0, view.step, self._step_bytes)
             for (index, name, _, _), _ in changes:
-                changed.add(index, name)
+                if not is_wide_etcd_name(name):
+                    changed.add(index, name)
             changed.end = history.end if rest is None else rest
             view.count(changed.end - position)
             if rest is not None:
@@ -307,7 +224,3 @@ class _Overlay:
     def names(self, prefix: str, first: str) -> Iterator[str]:
         kept = filterfalse(self._created.__contains__, self._state.names(prefix, first))
         return merge(kept, self._deleted) if self._deleted else kept
-
-
-def _size(name: str, record: bytes | None) -> int:
-    return _OVERHEAD + len(name) + len(record or b"")

@@ -1,0 +1,126 @@
+"""A listing shows the state of its first page, on whichever nodes it continues."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+from twisted.internet.defer import Deferred
+
+from hraftd.client import Compacted
+from hraftd.kv.commands import Delete, Set
+from tests.client.chaos import KEYS, MirroredCluster
+from tests.tools.servers import member
+
+OLD = dict.fromkeys(KEYS, "old")
+
+
+class ListedCluster(MirroredCluster):
+    """A cluster with a listing of which one page has been read."""
+
+    def __init__(self, old_nodes: str = "", level=None) -> None:
+        super().__init__()
+        self.client._session.page_keys = 2
+        self.act_as_old_nodes({member(name).http for name in old_nodes})
+        self.commit(Set(tuple(OLD.items())))
+        self.items = self.client.items("p/", level=level)
+        self.first = self.result_of(anext(self.items))
+
+    def act_as_old_nodes(self, addresses: set[str]) -> None:
+        """Make nodes reject ``at``, and omit their cluster, as 1.4.0 does."""
+        connections = self.client._session.connections
+        exchange = connections.exchange
+
+        async def exchange_with_old_node(address, request, *rest):
+            if address not in addresses or request.path != "/key":
+                return await exchange(address, request, *rest)
+            query = {"unknown": ""} if "at" in request.query else request.query
+            reply = await exchange(address, evolve(request, query=query), *rest)
+            content = {k: v for k, v in reply.content.items() if k != "cluster"}
+            return evolve(reply, content=content)
+
+        connections.exchange = exchange_with_old_node
+
+    def commit(self, command: Set | Delete) -> None:
+        self.write(command)
+        self.pass_time(0.5)
+
+    def result_of(self, work):
+        async def wait():
+            return await work
+
+        results = []
+        Deferred.fromCoroutine(wait()).addBoth(results.append)
+        for _ in range(600):
+            if not results:
+                self.pass_time(0.05)
+        [result] = results
+        if hasattr(result, "raiseException"):
+            result.raiseException()
+        return result
+
+    def finish(self) -> dict[str, str]:
+        async def rest():
+            return [item async for item in self.items]
+
+        return {it.key: it.value for it in (self.first, *self.result_of(rest()))}
+
+
+@pytest.mark.parametrize("level", [None, "local"])
+def test_listing_continues_on_another_node(level) -> None:
+    world = ListedCluster(level=level)
+    world.commit(Delete(KEYS[-1]))
+    world.commit(Set(((KEYS[-2], "new"), ("p/z", "new"))))
+    world.group.cut("a")
+    del world.network.sites[member("a").http]
+    for connection in world.network.open_connections:
+        connection.server.reset()
+    assert world.finish() == OLD
+
+
+@pytest.mark.parametrize("forgetful", ["a", "ab", "abc"])
+def test_listing_fails_only_if_no_node_knows_its_state(forgetful) -> None:
+    world = ListedCluster()
+    world.commit(Delete(KEYS[-1]))
+    for name in forgetful:
+        world.group.stores[name].history.forget()
+    if forgetful == "abc":
+        with pytest.raises(Compacted, match="list the keys again"):
+            world.finish()
+    else:
+        assert world.finish() == OLD
+
+
+def test_node_that_lags_does_not_serve_a_later_index() -> None:
+    world = ListedCluster()
+    world.group.cut("c")
+    world.commit(Delete(KEYS[-1]))
+    index = world.result_of(world.client.list()).index
+    pending = world.cluster.start("c", "GET", f"/key?at={index}&level=none")
+    world.pass_time(0.2)
+    assert not pending.called
+    world.group.heal()
+    assert [it["key"] for it in world.cluster.wait(pending).json["keys"]] == KEYS[:-1]
+
+
+@pytest.mark.parametrize("change", [{"cluster": "another"}, {"index": 10**9}])
+def test_page_of_another_cluster_is_not_continued(change) -> None:
+    world = ListedCluster()
+    first = world.result_of(world.client.list(limit=1))
+    world.commit(Delete(KEYS[-1]))
+    assert len(world.result_of(world.client.list(at=first)).items) == len(KEYS)
+    with pytest.raises(Compacted) as caught:
+        world.result_of(world.client.list(at=evolve(first, **change)))
+    assert caught.value.code == "unknown_index"
+
+
+@pytest.mark.parametrize("old_nodes", ["a", "ab", "abc"])
+@pytest.mark.parametrize("changed", ["elsewhere", KEYS[0], KEYS[-1]])
+def test_old_nodes_never_give_a_mixed_result(old_nodes, changed) -> None:
+    world = ListedCluster(old_nodes)
+    world.commit(Set((("elsewhere", ""),)))
+    world.commit(Delete(changed))
+    if old_nodes == "abc" and changed == KEYS[-1]:
+        with pytest.raises(Compacted, match="upgrade the nodes"):
+            world.finish()
+    else:
+        assert world.finish() == OLD
