@@ -325,10 +325,10 @@ WHOLE_MUTANTS = (
         "for number in range(limit + 1))",
     ),
     _bug(
-        "a lock's holder reads at the node's default level",
+        "a client that names no level reads locally",
         "client.failover.retry",
-        '"linearizable" if self.locks else None',
-        "None",
+        'checked_level(level) or "linearizable"',
+        'checked_level(level) or "local"',
         only="lagging nodes",
     ),
     # Missing syncs.

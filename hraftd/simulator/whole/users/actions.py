@@ -79,6 +79,11 @@ def as_versioned(found: VersionedValue | None) -> Versioned | None:
     return None if found is None else Versioned(found.value, found.index)
 
 
+def _option(level: ReadLevel) -> str | None:
+    """Return the client's argument for a level. Its default must be linearizable."""
+    return None if level is ReadLevel.LINEARIZABLE else level.value
+
+
 def _seconds(milliseconds: int | None) -> float | None:
     return None if milliseconds is None else milliseconds / 1000
 
@@ -129,7 +134,7 @@ class Actions:
         return self.read(self._user.rng.choice(KEYS), self._level())
 
     def read(self, key: str, level: ReadLevel) -> Action:
-        options = {"level": level.value}
+        options = {"level": _option(level)}
         return Action(
             key, level, "get", (key,), options, lambda found: Read(as_versioned(found))
         )
@@ -140,7 +145,7 @@ class Actions:
         prefix = rng.choice((OWN, OWN, SUBTREE))
         after = rng.choice((None, None, *KEYS))
         limit = rng.choice((1, 2, 100, 100))
-        options = {"level": level.value, "after": after, "limit": limit}
+        options = {"level": _option(level), "after": after, "limit": limit}
         timeline = self._user.history.timeline
         is_loose = level is ReadLevel.NONE and timeline.is_recovered
 
