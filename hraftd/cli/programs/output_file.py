@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from hraftd.common.paths import exists
 from hraftd.security.private_files import replacing
 
 if TYPE_CHECKING:
@@ -46,7 +47,7 @@ class OutputFile:
         try:
             with replacing(draft) as file:
                 file.write(content)
-            if self.path.exists():
+            if exists(self.path):
                 self._copy_access(draft)
             yield draft
             draft.replace(self.path)

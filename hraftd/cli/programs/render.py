@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hraftd.cli.exit_codes import DONE, INTERRUPTED, NOT_RUN, USAGE, CommandError
@@ -10,6 +11,7 @@ from hraftd.cli.programs.output_file import OutputFile
 from hraftd.cli.programs.settings import Settings, UnusableKeys
 from hraftd.cli.programs.template import InvalidTemplate, Template
 from hraftd.client import HraftdError
+from hraftd.common.paths import exists
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -29,8 +31,9 @@ async def render(client: Client, options: Namespace, screen: Screen) -> int:
         template = Template(options.template)
     except InvalidTemplate as error:
         raise CommandError(NOT_RUN, str(error)) from error
-    if options.output.exists() and options.output.samefile(options.template):
-        raise CommandError(USAGE, "the output would overwrite the template")
+    with suppress(OSError):
+        if options.output.samefile(options.template):
+            raise CommandError(USAGE, "the output would overwrite the template")
     settings = Settings(client, options, options.prefix)
     try:
         await _Renderer(template, settings, options, screen).run()
@@ -94,7 +97,7 @@ class _Renderer:
         try:
             if not self._file.has(content):
                 await self._replace(content)
-            if options.command and self._file.reload_marker.exists():
+            if options.command and exists(self._file.reload_marker):
                 await self._run(options.command)
                 self._file.reload_marker.unlink(missing_ok=True)
         except OSError as error:

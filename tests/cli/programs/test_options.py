@@ -20,7 +20,7 @@ from tests.cli.real import run_line
         ("lock a -- ls --help -- x", {"command": ["ls", "--help", "--", "x"]}),
         ("lock --ttl 1m a --wait 0 -- ls", {"name": "a", "ttl": 60, "wait": 0}),
         ("lock a -- ls --ttl 1", {"ttl": 15, "wait": None}),
-        ("run --env a/ --allow path -- ls", {"env": "a/", "allow": ["PATH"]}),
+        ("run --env a/ --allow path -- ls", {"env": ["a/"], "allow": ["PATH"]}),
         ("watch a/ -- ls -l", {"prefix": "a/", "command": ["ls", "-l"]}),
         ("watch '' -- ls", {"prefix": "", "command": ["ls"]}),
         # These were valid before watch could run a command.
@@ -49,7 +49,6 @@ def test_options_are_separated_from_the_wrapped_command(
         ("lock -- ls", "required: NAME"),
         ("run", "to run a node, omit the word run"),
         ("run -- ls", "required: --env"),
-        ("run --env a/ --env b/ -- ls", "only once"),
         ("watch -- nginx -s reload", "a prefix is required"),
     ],
 )
