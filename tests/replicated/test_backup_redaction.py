@@ -35,7 +35,8 @@ def test_backup_has_no_arguments_or_results_of_calls(members, copies):
     member = members.start(Vault, "a")
     member._service._is_checkpoint_due = lambda: False
     member.call(Vault.put, "still here")
-    assert post(member, "/call/put", json.dumps({"secret": "gone" * copies}))[0] == 200
+    put = "/call/put", json.dumps({"secret": "gone" * copies}), "first"
+    assert post(member, *put) == (200, {"result": None})
     taken = post(member, "/call/take", "{}", key="once")
     assert taken == (200, {"result": "gone" * copies})
 
@@ -46,5 +47,6 @@ def test_backup_has_no_arguments_or_results_of_calls(members, copies):
     member.call(Vault.put, "undone")
     urlopen(Request(f"http://{member.address}/restore", backup)).close()
     assert member.read(lambda vault: [*vault.secrets]) == ["still here"]
-    assert post(member, "/call/take", "{}", key="once")[1]["code"] == "call_forgotten"
+    assert post(member, *put) == (200, {"result": None})
+    assert post(member, "/call/take", "{}", key="once")[1]["code"] == "outcome_unknown"
     assert member.read(lambda vault: [*vault.secrets]) == ["still here"]

@@ -1,6 +1,7 @@
 """Backups that are restored with another version of the class."""
 
 import pytest
+from twisted.internet.defer import succeed
 
 from hraftd.replicated import Closed
 from tests.replicated.members import hraftd, members, status
@@ -45,7 +46,7 @@ def test_member_with_another_id_does_not_replay_a_backup_with_changed_code(
     a, backup = members.start(Account, "a"), tmp_path / "backup"
     # A checkpoint would leave the backup without a call to replay.
     a._service._is_checkpoint_due = lambda: False
-    a._service.replica.checkpointer.request = lambda: None
+    a._service.prepare_backup = lambda: succeed(None)
     a._service.replica._has_later_checkpoint = lambda: True
     a.call(Account.pay, 100)
     assert hraftd("backup", backup, "--endpoint", a.address).returncode == 0

@@ -12,6 +12,7 @@ from types import ModuleType
 
 import msgspec
 import pytest
+from twisted.internet.defer import succeed
 
 from hraftd.replicated import CannotStart, Closed
 from hraftd.replicated.testing import check_upgrade
@@ -211,6 +212,8 @@ def test_edited_command_is_only_reported_if_a_backup_has_unchecked_calls(
     old, backup = version("none"), members.folder / "backup"
     member = members.start(old, "a")
     member._service._is_checkpoint_due = lambda: False
+    # A backup keeps the calls that arrive after its checkpoint.
+    member._service.prepare_backup = lambda: succeed(None)
     member.call(old.sell, "1")
     run("backup", "--endpoint", member.address, str(backup))
     with pytest.warns(UserWarning, match=r"Hall\.sell was changed"):

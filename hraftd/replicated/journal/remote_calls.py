@@ -28,6 +28,7 @@ from attrs import Factory, define
 from msgspec.msgpack import Decoder, encode
 
 from hraftd.replicated.checkpoints.codec import to_chunks
+from hraftd.replicated.journal.outcomes import RESULT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -60,9 +61,12 @@ def tag_of(key: str, call: bytes) -> bytes:
 
 
 def without_outcomes(segment: bytes) -> bytes:
-    """Discard the outcomes in an encoded segment, but keep the keys."""
+    """Discard the outcomes in an encoded segment, except for results of ``None``."""
     records = _SEGMENT.decode(segment)
-    return encode({key: record[:_DIGEST_BYTES] for key, record in records.items()})
+    for key, record in records.items():
+        if record[_DIGEST_BYTES:] != RESULT + b"null":
+            records[key] = record[:_DIGEST_BYTES]
+    return encode(records)
 
 
 @define(eq=False)
