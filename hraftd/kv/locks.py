@@ -12,6 +12,7 @@ The forms of the keys are those of :mod:`hraftd.client.locking`, in every releas
 from __future__ import annotations
 
 import re
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from hraftd.kv.codec import encode_command
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 #: Begins the value of a lock, an election or a semaphore's slot.
 _HOLDER = re.compile(r"[0-9a-f]{32} ")
 _HOLDER_BYTES = 33
+_AFTER_ID = slice(INDEX_BYTES + _HOLDER_BYTES - 1, INDEX_BYTES + _HOLDER_BYTES)
 #: Ends the key of a waiter, or of a queue's flag.
 _QUEUE = re.compile(r"/waiting(/[0-9a-f]{8})?(/[0-9a-f]{16}-[0-9a-f]+|~)\Z")
 #: Begins the value of the key that has a semaphore's name and limit, but no TTL.
@@ -55,16 +57,25 @@ def is_limit(record: bytes) -> bool:
 def find_locks(state: StoreState) -> Generator[None, None, dict[str, bytes]]:
     """Return the records of all holders and waiters, and the limits that they use."""
     found = {}
-    expiring = state.ttl_table.deadlines.freeze().drain()
-    for number, (key, _) in enumerate(expiring, 1):
-        record = state.records.get(key)
-        if record is not None and is_lock(key, record):
-            found[key] = record
-            name, is_slot, _ = key.rpartition("/slots/")
-            if is_slot and is_limit(limit := state.records.get(name) or b""):
-                found[name] = limit
-        if number % state.tuning.step_keys == 0:
-            yield
+    first = ""
+    deadlines = state.ttl_table.deadlines
+    while keys := [*islice(deadlines.keys("", first), state.tuning.step_keys)]:
+        # Writes wait for this search, so a cheap test first rules out most keys.
+        likely = [
+            (key, record)
+            for key, record in zip(keys, state.records.get_all(keys), strict=True)
+            if record and (record[_AFTER_ID] == b" " or "/waiting" in key)
+        ]
+        for key, record in likely:
+            if is_lock(key, record):
+                found[key] = record
+                name, is_slot, _ = key.rpartition("/slots/")
+                if is_slot and is_limit(limit := state.records.get(name) or b""):
+                    found[name] = limit
+        if len(keys) < state.tuning.step_keys:
+            break
+        first = keys[-1] + "\0"
+        yield
     return found
 
 

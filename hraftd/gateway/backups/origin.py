@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _MAX_ORIGINS = 8
 
 #: A key that expires within this many milliseconds is taken for a program's presence.
-_BRIEF = 300_000
+_BRIEF_TTL = 300_000
 
 _ETCD_BOOKKEEPING = layout.PAUSED, layout.CREATED, layout.COMPACTED, layout.MEMBERS
 
@@ -77,4 +77,4 @@ def _is_lasting(store: KeyValueStore, key: str, record: bytes) -> bool:
             return False
     if store.permanent_record(key) is not None:
         return not is_limit(record)
-    return store.left(key) > _BRIEF and not is_lock(key, record)
+    return store.left(key) > _BRIEF_TTL and not is_lock(key, record)
