@@ -5,7 +5,8 @@ from twisted.internet.defer import Deferred
 
 from hraftd.client import Get
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BackupChunk, Delete, Set, Timestamped
+from hraftd.kv.commands import BackupChunk, Delete, Set, Timestamped, Transaction
+from hraftd.kv.conditions import Absent
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.errors import TransferInProgress
 from tests.kv.backups import Restored
@@ -141,17 +142,15 @@ def test_new_leader_repairs_the_locks_before_any_write(cluster, moment, restarts
         cluster.start("bc")
         cluster.until(lambda: all(map(cluster.is_listening, "bc")))
 
-    # These meet the new leader before it has applied anything.
-    attempts = []
-    for _ in range(60):
-        line = "PUT /key/job999?forward"
-        attempts += [
-            cluster.begin(line, b"", {"If-None-Match": "*"}, it) for it in "bc"
-        ]
-        cluster.wait(0.1)
-    statuses = {cluster.finish(it).status for it in attempts}
-    assert 412 in statuses
-    assert 200 not in statuses
+    cluster.until(lambda: cluster.leader, step=0.0001)
+    successor = cluster.nodes[cluster.leader]
+    assert not successor.server.is_established_leader
+    outcomes = []
+    take = Transaction((Absent("job999"),), (Set((("job999", "another"),)),))
+    with cluster.program(cluster.leader).running():
+        successor.gateway.write(take).addBoth(outcomes.append)
+    cluster.wait(1)
+    assert not outcomes[0].result.succeeded
     for name in "bc":
         store = cluster.nodes[name].gateway.store
         assert store.was_restored

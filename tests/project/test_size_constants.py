@@ -55,6 +55,7 @@ NOT_TUNED = {
         kv.growth._LINE_END
         kv.idempotency._INDEX
         kv.idempotency._RESULT
+        kv.locks._HOLDER_BYTES
         kv.records.INDEX_BYTES
         kv.snapshot.ITEM_HEADER_BYTES
         kv.ttl._DEADLINE
@@ -108,7 +109,11 @@ NOT_TUNED = {
         kv.records._TABLE_BYTES_PER_KEY
         server.monitoring.slowness.SLOW_SYNCS
     """,
+    "part of commands that every node must work out alike": """
+        kv.locks._REPAIR_BYTES
+    """,
     "the length of a table that just drops its oldest item": """
+        gateway.backups.origin._MAX_ORIGINS
         gateway.etcd.roster.MAX_REMOVED
         gateway.timeline.KEPT
         server.membership.address_book.MAX_REPORTS
