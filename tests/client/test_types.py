@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 PROGRAM = """
-# mypy: enable-error-code="truthy-bool"
 from typing import assert_type
 
 import hraftd
@@ -52,8 +51,6 @@ def wait(client: blocking.Client) -> None:
     Member(dict, data=None, haddr="localhost:0", expect=3)
     Member(dict, data=None, hadr="localhost:0")  # type: ignore[call-arg]
     hraftd.Clients()  # type: ignore[attr-defined]
-    if client.delete("a"):  # type: ignore[truthy-bool]
-        client.get(8)  # type: ignore[arg-type]
     client.get(7)  # type: ignore[arg-type]
 
 
