@@ -73,14 +73,14 @@ _IF = '{"if": [{"key": "a", "exists": %s}], "then": [{"set": "b", "value": "1"}]
     ("line", "body", "headers", "expected"),
     [
         ("POST /key", '{"x": "1", "y": "2"}', (), (["x", "y"], "done", 200)),
-        ("DELETE /key/none", "", (), (["none"], "done", 200)),
-        ("DELETE /key/x", "", ('If-Match: "1"',), (["x"], "condition failed", 412)),
-        ("POST /txn", _IF % ("false", ""), (), (["a", "b"], "done", 200)),
+        ("DELETE /key/none", "", (), ([], "done", 200)),
+        ("DELETE /key/x", "", ('If-Match: "1"',), ([], "condition failed", 412)),
+        ("POST /txn", _IF % ("false", ""), (), (["b"], "done", 200)),
         (
             "POST /txn",
             _IF % ("true", ', "else": [{"get": "c"}, {"delete": "b"}]'),
             (),
-            (["a", "b", "c"], "condition failed", 200),
+            (["b"], "condition failed", 200),
         ),
         ("POST /key", "nonsense", (), (None, "refused", 400)),
         ("PUT /key/" + "x" * 2000, "1", (), (["x" * 2000], "refused", 400)),
@@ -190,9 +190,9 @@ def test_write_that_loses_its_rights_while_it_is_parsed_is_logged_with_keys() ->
     assert (found["status"], found["keys"]) == (403, [*pairs])
 
 
-def test_long_key_list_is_truncated_with_a_count_of_the_rest(plain: Audited) -> None:
+def test_refusal_takes_one_line_with_a_count_of_the_other_keys(plain: Audited) -> None:
     pairs = {f"key{number}": "" for number in range(2000)}
-    found = plain.ask("POST /key", None, json.dumps(pairs))
+    found = plain.ask("POST /key?ttl=soon", None, json.dumps(pairs))
     assert found["keys"] == list(pairs)[: len(found["keys"])]
     assert len(found["keys"]) + found["more_keys"] == 2000
     assert KEYS_LENGTH * 0.7 < len(json.dumps(found["keys"])) < KEYS_LENGTH * 1.3

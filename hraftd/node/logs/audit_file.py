@@ -35,6 +35,8 @@ class AuditFile(FileOutput):
     #: Writing lines one by one would make the reactor wait for the GIL.
     at_once = 1_000
     gathers = 0.05
+    #: A shortened line would not be valid JSON.
+    shortens = False
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)

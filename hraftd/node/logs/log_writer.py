@@ -71,6 +71,9 @@ class LogOutput:
     at_once = 1
     gathers = 0.0
 
+    #: Whether long lines are shortened. If not, their source must limit them.
+    shortens = True
+
     def write(self, *lines: LogLine) -> None:
         """
         Write log lines; this may block.
@@ -115,7 +118,7 @@ class LogWriter:
 
     def add(self, line: LogLine) -> None:
         """Queue a line. If too many lines are queued, drop the oldest one."""
-        if len(line.text) > MAX_LENGTH:
+        if len(line.text) > MAX_LENGTH and self._output.shortens:
             # Keep both ends: the last line of a traceback names the error.
             half = MAX_LENGTH // 2
             line = evolve(line, text=f"{line.text[:half]} [...] {line.text[-half:]}")

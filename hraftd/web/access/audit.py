@@ -1,10 +1,11 @@
 """
-The audit log: one line for each request that changes something or is refused.
+The audit log, which records each request that changes something or is refused.
 
 A line is written when a request ends, if the request uses a method that can change
-something or gets a 401, 403 or 429 response. The line never contains a value, a
-password or an idempotency key. It also omits the query string, in case someone has
-typed a password there. This module is imported only if the audit log is enabled.
+something or gets a 401, 403 or 429 response. Redirects and renewals are left out, and
+a write of many keys takes several lines. A line never contains a value, a password or
+an idempotency key. It also omits the query string, in case someone has typed a password
+there. This module is imported only if the audit log is enabled.
 """
 
 from __future__ import annotations
@@ -21,23 +22,21 @@ from twisted.web import server
 
 from hraftd.kv.commands import DeletePrefix, Set, Transaction
 from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.web.access.changed_keys import written_keys
 from hraftd.web.connections.request import Request
 from hraftd.web.responses import KeysAndRanges, UserAndRole
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator
 
     from prometheus_client.metrics_core import Metric
 
     from hraftd.security.users import User
     from hraftd.web.any_request import AnyRequest
 
-#: The maximum total length of the keys in one line, in characters of JSON. A key of
-#: 1024 bytes always fits.
+#: The maximum total length of the keys in one line, and of its ranges, in characters
+#: of JSON. A key of 1024 bytes always fits; a longer item gets a line to itself.
 KEYS_LENGTH = 6_200
-
-#: The maximum number of key ranges in one line.
-MAX_RANGES = 4
 
 #: How many characters are kept of the name of an etcd user or role that was changed.
 _NAME_LENGTH = 200
@@ -46,50 +45,74 @@ _READS = (b"GET", b"HEAD", b"OPTIONS")
 
 #: Matches the start of the response to a successful write.
 _CHANGED = re.compile(rb'\{"index": (\d+)(, "ran": "else")?')
+_DELETED = re.compile(rb'\{"index": \d+, "deleted": (\d+)')
 
 
-def _key_fields(keys: Iterable[str], count: int) -> str:
-    """Return the ``keys`` field, with as many keys as fit in an audit log line."""
-    kept = []
-    remaining = KEYS_LENGTH
-    for key in keys:
-        text = _as_json(key)
-        remaining -= len(text)
-        if remaining < 0:
-            break
+def _in_lines(texts: Iterable[str]) -> Iterator[str]:
+    """Join JSON values into as few lists as fit into one line each."""
+    kept: list[str] = []
+    length = 0
+    for text in texts:
+        if kept and length + len(text) > KEYS_LENGTH:
+            yield f"[{', '.join(kept)}]"
+            kept.clear()
+            length = 0
         kept.append(text)
-    more = f', "more_keys": {count - len(kept)}' if len(kept) < count else ""
-    return f'"keys": [{", ".join(kept)}]{more}'
+        length += len(text) + len(", ")
+    yield f"[{', '.join(kept)}]"
 
 
-def _ranges(ranges: Sequence[tuple[str, str | None]]) -> str:
-    """Return the audit fields for the first few key ranges, if there are any."""
-    if not ranges:
-        return ""
-    more = len(ranges) - MAX_RANGES
-    fields = f', "ranges": {json.dumps(ranges[:MAX_RANGES])}'
-    return fields + (f', "more_ranges": {more}' if more > 0 else "")
+def _all_names(names: KeysAndRanges) -> list[str]:
+    """Return the fields of as many lines as it takes to name all keys and ranges."""
+    keys = _in_lines(map(_as_json, dict.fromkeys(names.keys)))
+    lines = [f'"keys": {some}' for some in keys]
+    if names.ranges:
+        first, *rest = _in_lines(map(json.dumps, names.ranges))
+        lines[-1] += f', "ranges": {first}'
+        lines += [f'"keys": [], "ranges": {some}' for some in rest]
+    return lines
 
 
-def _target_fields(target: object) -> str:
-    """Return the fields that describe the target of a request."""
+def _first_names(names: KeysAndRanges) -> str:
+    """Return the fields of a single line, so that refusals cannot flood the log."""
+    fields = []
+    for field, items in (
+        ("keys", [*dict.fromkeys(names.keys)]),
+        ("ranges", names.ranges),
+    ):
+        some = next(_in_lines(map(json.dumps, items)))
+        if len(some) > KEYS_LENGTH:
+            some = "[]"
+        if items or field == "keys":
+            fields.append(f'"{field}": {some}')
+        if more := len(items) - len(json.loads(some)):
+            fields.append(f'"more_{field}": {more}')
+    return ", ".join(fields)
+
+
+def _without_values(target: object) -> object:
+    """Reduce pairs or a transaction to the keys that they may change, or else read."""
+    match target:
+        case tuple():
+            return KeysAndRanges([key for key, _ in target], [])
+        case Transaction(conditions, then, otherwise):
+            parts = (*conditions, *then, *otherwise)
+            keys = written_keys((*then, *otherwise)) or [
+                part.key for part in parts if not isinstance(part, Set)
+            ]
+            return KeysAndRanges(keys, [])
+    return target
+
+
+def _target_fields(target: object, request: AnyRequest) -> str:
+    """Return the fields that describe a target other than keys and ranges."""
     match target:
         case str():
             return f'"keys": null, "node": {_as_json(target)}'
-        case tuple():
-            return _key_fields([key for key, _ in target], len(target))
-        case Transaction(conditions, then, otherwise):
-            keys = dict.fromkeys(
-                key
-                for part in (*conditions, *then, *otherwise)
-                for key in (dict(part.pairs) if isinstance(part, Set) else [part.key])
-            )
-            return _key_fields(keys, len(keys))
         case DeletePrefix(prefix):
-            return f'"keys": null, "prefix": {_as_json(prefix)}'
-        case KeysAndRanges(names, ranges):
-            distinct = dict.fromkeys(names)
-            return _key_fields(distinct, len(distinct)) + _ranges(ranges)
+            deleted = _DELETED.match(request.answer_begins)
+            count = f', "deleted": {int(deleted[1])}' if deleted else ""
+            return f'"keys": null, "prefix": {_as_json(prefix)}{count}'
         case UserAndRole(user, role):
             account = {
                 "user": user and user[:_NAME_LENGTH],
@@ -103,12 +126,11 @@ def _target_fields(target: object) -> str:
 class _Request(Request):
     """A request that keeps the information needed for its audit log line."""
 
-    #: The fields that describe the target. They are formatted immediately, because
-    #: keeping the pairs of a large body would take a lot of memory.
-    fields = _target_fields(None)
+    #: The target without its values, which can take a lot of memory.
+    named: object = None
 
     def record_target(self, target: object) -> None:
-        self.fields = _target_fields(target)
+        self.named = _without_values(target)
 
     def write(self, data: bytes) -> None:
         self.answer_begins = self.answer_begins or data[:64]
@@ -137,15 +159,16 @@ class AuditLog:
         self._missing = missing
 
     def record(self, request: AnyRequest, code: int | None) -> None:
-        """Write the audit line for a finished request, if it needs one."""
+        """Write the audit lines for a finished request, if it needs any."""
         only_reads = request.only_reads or request.method in _READS
-        if only_reads and code not in (401, 403, 429):
+        if code == 307 or (only_reads and code not in (401, 403, 429)):
             return
+        is_refused = _outcome(code, ran_else=False) == "refused"
         path = request.path
         target = (
-            request.fields
+            request.named
             if isinstance(request, _Request)
-            else _target_fields(request.target)
+            else _without_values(request.target)
         )
         if not path.startswith(b"/"):
             # An absolute URL. Drop the authority, which may contain a password.
@@ -153,7 +176,8 @@ class AuditLog:
         if path.startswith(b"/key/"):
             key = unquote_to_bytes(path[5:]).decode("utf-8", "backslashreplace")
             path = b"/key"
-            target = _key_fields([key], 1)
+            if target is None or is_refused:
+                target = KeysAndRanges([key], [])
         # Only unknown paths are long enough to be truncated.
         line = (b"%b %b" % (request.method, path))[:200]
         begin = _begin(
@@ -161,7 +185,14 @@ class AuditLog:
             request.address,
             line.decode("ascii", "backslashreplace"),
         )
-        self._add(begin + target + _end(request, code))
+        end = _end(request, code)
+        if not isinstance(target, KeysAndRanges):
+            self._add(begin + _target_fields(target, request) + end)
+        elif is_refused:
+            self._add(begin + _first_names(target) + end)
+        else:
+            for fields in _all_names(target):
+                self._add(begin + fields + end)
 
     def metrics(self) -> Iterator[Metric]:
         yield CounterMetricFamily(
