@@ -52,6 +52,7 @@ from hraftd.gateway.backups.restore_quota import RestoreQuota
 from hraftd.gateway.client_requests import snapshot_refusal
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import Consistency, ReadLevel
+from hraftd.interfaces import StorageError
 from hraftd.kv.commands import ETCD_VERSION, BackupChunk, RequireVersion
 from hraftd.kv.etcd.layout import LEASES
 from hraftd.kv.etcd.leases import has_leases
@@ -214,8 +215,12 @@ class Backups:
         try:
             preparing = Deferred.fromCoroutine(backup.prepare(self.clock))
             await preparing.addErrback(snapshot_refusal)
-        except BaseException:
+        except BaseException as error:
             backup.close()
+            if isinstance(error, StorageError):
+                reason = "this node cannot read its snapshot; try another node"
+                _log.warn("a backup has failed: {error}", error=error)
+                raise unavailable(ErrorCode.NOT_READY, reason) from None
             raise
         return backup
 
