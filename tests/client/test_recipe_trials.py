@@ -227,6 +227,8 @@ def fastapi_app(program, names):
 def celery_task(program, names):
     names["print"] = program.work
     names["app"].conf.task_always_eager = True
+    # An eager task ignores its retry delay, and each retry is a recursive call.
+    names["write_report"].on_retry = lambda *_: program.stop.wait(0.2)
     program.repeat(lambda: names["write_report"].apply(["sales"]).get())
 
 
