@@ -8,9 +8,16 @@ from random import Random
 from typing import Any
 
 import pytest
+from twisted.internet.task import Clock
 
+from hraftd.etcd_api.loading import load_etcd_api
+from hraftd.gateway.client_requests import Gateway
+from hraftd.kv.store import KeyValueStore
 from hraftd.node.logs.log_writer import MAX_LENGTH
-from tests.web import SLOW_HEADER
+from hraftd.raft.errors import NotLeader
+from hraftd.web.access.audit import AuditLog
+from hraftd.web.site import HttpSite
+from tests.web import LEADER, SLOW_HEADER, Browser, ScriptedServer
 from tests.web.monitoring import Audited
 from tests.web.secure import request
 
@@ -121,6 +128,19 @@ def test_lease_renewal_is_omitted_and_a_revocation_names_its_keys() -> None:
     assert post(node, "/v3/lease/keepalive", {"ID": 7}) == []
     lines = post(node, "/v3/lease/revoke", {"ID": 7})
     assert named(lines) == ["etcd/key/a", "etcd/lease/7"]
+
+
+@pytest.mark.parametrize(("query", "status"), [("", 421), ("?redirect", 307)])
+def test_redirect_to_the_leader_is_omitted(query: str, status: int) -> None:
+    lines: list[str] = []
+    clock = Clock()
+    server = ScriptedServer(leader=LEADER)
+    server.outcome = NotLeader(LEADER)
+    gateway = Gateway(server, KeyValueStore(), clock)
+    audit = AuditLog(lines.append, int)
+    site = HttpSite(gateway, server, clock, load_etcd_api, audit=audit)
+    answer = Browser(site, clock).start("DELETE", f"/key/a{query}").result
+    assert (answer.code, lines) == (status, [])
 
 
 HELD = [{"key": "lock", "value": "me"}]

@@ -43,6 +43,9 @@ _NAME_LENGTH = 200
 
 _READS = (b"GET", b"HEAD", b"OPTIONS")
 
+#: The statuses with which a follower sends a client to the leader.
+_REDIRECTS = 307, 421
+
 #: Matches the start of the response to a successful write.
 _CHANGED = re.compile(rb'\{"index": (\d+)(, "ran": "else")?')
 _DELETED = re.compile(rb'\{"index": \d+, "deleted": (\d+)')
@@ -161,7 +164,7 @@ class AuditLog:
     def record(self, request: AnyRequest, code: int | None) -> None:
         """Write the audit lines for a finished request, if it needs any."""
         only_reads = request.only_reads or request.method in _READS
-        if code == 307 or (only_reads and code not in (401, 403, 429)):
+        if code in _REDIRECTS or (only_reads and code not in (401, 403, 429)):
             return
         is_refused = _outcome(code, ran_else=False) == "refused"
         path = request.path
