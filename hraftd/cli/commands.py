@@ -161,6 +161,12 @@ COMMANDS = {
         is_write=True,
         is_long=True,
     ),
+    "inspect": CommandSpec(
+        "verify a backup file, and show what it holds",
+        options="arguments.parsing.inspect_options",
+        main="offline.backups.inspect",
+        is_write=False,
+    ),
     "shell": CommandSpec(
         "run commands interactively or from standard input",
         options="arguments.parsing.shell_options",

@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import re
 from argparse import Namespace
+from contextlib import closing
 from typing import TYPE_CHECKING, Any, cast
 
 from hraftd.cli.arguments.parsing import runs_program
@@ -61,6 +62,17 @@ def prepare(name: str, options: Namespace, screen: Screen) -> None:
     """Do a command's blocking work before the reactor starts."""
     if function := COMMANDS[name].prepare:
         load(function)(options, screen)
+    if _reads_backup(options):
+        options.backup_keys = load("offline.backups.BackupKeys").load(options)
+
+
+def _reads_backup(options: Namespace) -> bool:
+    return getattr(options, "backup", None) is not None
+
+
+async def _ask_backup(name: str, options: Namespace, screen: Screen) -> int:
+    with closing(options.backup_keys) as keys:
+        return await _action(name, options)(keys, options, screen)
 
 
 def new_client(
@@ -91,6 +103,8 @@ async def perform(
     agent: IAgent | None = None,
 ) -> int:
     """Run a command with a new client; raise :exc:`CommandError` if it fails."""
+    if _reads_backup(options):
+        return await _ask_backup(name, options, screen)
     client = new_client(options, reactor, agent)
     try:
         return await ask(client, name, options, screen, reactor, agent)
@@ -107,6 +121,8 @@ async def ask(
     agent: IAgent | None = None,
 ) -> int:
     """Run a command like :func:`perform`, but with an existing client."""
+    if _reads_backup(options):
+        return await _ask_backup(name, options, screen)
     waiting = None
     # For commands that use timers or start programs.
     options.reactor = reactor

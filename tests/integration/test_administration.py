@@ -19,7 +19,6 @@ from hraftd.client import Refused
 from hraftd.client.blocking import Client
 from tests.cli import real
 from tests.integration.secure import ATTENTIVE, run, status_of
-from tests.project.pages import blocks, sections, text_of
 from tests.tools.nodes import write
 from tests.tools.ports import free_port
 from tests.tools.processes import DEADLINE, ROOT, command, environment, until
@@ -158,28 +157,38 @@ def test_member_announces_its_new_address_only_if_started_with_the_join_option(
     moved.learns("after", "x")
 
 
-def test_documented_scripts_restore_one_prefix_and_delete_another(
+def test_pipelines_restore_only_what_a_backup_has(
     processes: ProcessCluster, tmp_path: Path
 ) -> None:
     node = processes.start("node0")
-    copy = processes.start("copy", options=["--inmem"])
-    for one in (node, copy):
-        until(one.leads, "it leads")
+    until(node.leads, "it leads")
     sessions = {f"session/{number}": "x" for number in range(1001)}
     backup = str(tmp_path / "hraftd.backup")
-    assert node.set(**{"config/color": "red", "other": "1"}).status == 200
+    assert node.set(**{"config/color": "red"}, other="1", single="1").status == 200
     run("backup", backup, "--endpoint", node.http)
     assert node.set(**sessions, **{"config/color": "blue", "other": "2"}).status == 200
-    run("restore", backup, "--yes", "--endpoint", copy.http)
-    page = sections(text_of("docs/reference/recovery.rst"))
-    for program in blocks(page["Restore some of the keys"], "python"):
-        here = program.replace("localhost:11009", copy.http)
-        here = here.replace("from_env()", f"from_env(endpoints=[{node.http!r}])")
-        done = real.run_line([sys.executable, "-c", here])
-        assert (done.returncode, done.stderr) == (0, "")
+    assert node.set(**{"new/a": "2"}, single="2").status == 200
+    hraftd = [sys.executable, "-m", "hraftd"]
+    importing = [*hraftd, "import", "-", "--endpoint", node.http]
+    damaged = tmp_path / "damaged.backup"
+    damaged.write_bytes((tmp_path / "hraftd.backup").read_bytes()[:-1])
+    for reading, options, is_restored in (
+        (["export", "config", "--backup", damaged], ["--prefix", "config"], False),
+        (["export", "new", "--backup", backup], ["--prefix", "new", "--prune"], False),
+        (["get", "new/a", "--export", "--backup", backup], [], False),
+        (["export", "config", "--backup", backup], ["--prefix", "config"], True),
+        (["get", "single", "--export", "--backup", backup], [], True),
+    ):
+        read = subprocess.run([*hraftd, *reading], capture_output=True, check=False)
+        done = subprocess.run(
+            [*importing, *options], input=read.stdout, capture_output=True, check=False
+        )
+        assert (done.returncode == 0) == is_restored, done.stderr
     run("delete", "--prefix", "session/", "--endpoint", node.http)
     left = node.ask("GET", "/key").content["keys"]
     assert {one["key"]: one["value"] for one in left} == {
         "config/color": "red",
+        "new/a": "2",
         "other": "2",
+        "single": "1",
     }

@@ -206,8 +206,9 @@ def prepare(terminal: Terminal, part: str) -> None:
             start_cluster(terminal)
             for folder in re.findall(r"> ~/(.+)/", text_of(part)):
                 (terminal.folder / folder).mkdir(parents=True)
-        case "Restore some of the keys":
+        case "Read a backup" | "Restore some of the keys":
             start_cluster(terminal)
+            terminal.type(Command("hraftd set config/color red"))
             terminal.type(Command("hraftd set greeting hello"))
             terminal.type(Command("hraftd backup hraftd.backup"))
         case "Replace a dead node":

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 #: The first bytes of a backup, which are followed by its version and a line break, and
 #: the number of bytes to inspect.
 _BACKUP = b"hraftd backup "
-_HEADER_BYTES = len(_BACKUP) + 4
+HEADER_BYTES = len(_BACKUP) + 4
 
 #: The magic number of a gzip file.
 _GZIP = b"\x1f\x8b"
@@ -98,11 +98,11 @@ def check_restore(options: Namespace, screen: Screen) -> None:
                 USAGE, "--yes is required when restoring from standard input"
             )
         given = cast("BufferedReader", sys.stdin.buffer)
-        _check_header("standard input", given.peek()[:_HEADER_BYTES])
+        check_header("standard input", given.peek()[:HEADER_BYTES])
         return
     try:
         with Path(options.file).open("rb") as file:
-            _check_header(options.file, file.read(_HEADER_BYTES))
+            check_header(options.file, file.read(HEADER_BYTES))
     except OSError as error:
         raise CommandError(
             FAILED, f"{options.file}: {error.strerror}; specify a backup file"
@@ -114,13 +114,13 @@ def check_restore(options: Namespace, screen: Screen) -> None:
         raise CommandError(FAILED, "nothing was changed; use --yes to skip the prompt")
 
 
-def _check_header(name: str, header: bytes) -> None:
-    """Check that a file has a backup header. The node validates the rest."""
+def check_header(name: str, header: bytes) -> None:
+    """Check that a file has a backup header. Its reader validates the rest."""
     match header:
         case b"":
             reason = "is empty"
-        case _ if len(header) < _HEADER_BYTES:
-            # The first read from a pipe may be short. Leave the check to the node.
+        case _ if len(header) < HEADER_BYTES:
+            # The first read from a pipe may be short. Leave the check to the reader.
             return
         case _ if header.startswith(_GZIP):
             reason = "is compressed; decompress it first"

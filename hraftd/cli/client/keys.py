@@ -80,7 +80,12 @@ async def get(client: Client, options: Namespace, screen: Screen) -> int:
     if found is None:
         after = f" after {options.wait:g} s" if options.wait else ""
         raise CommandError(CONDITION_FAILED, f"key {options.key!r} not found{after}")
-    if options.json:
+    if options.export:
+        if found.ttl is not None:
+            reason = f"key {options.key!r} has a TTL, which an import would remove"
+            raise CommandError(FAILED, reason)
+        screen.json({options.key: found.value})
+    elif options.json:
         screen.json({"key": options.key, **asdict(found)})
     elif options.raw:
         screen.exact(found.value)

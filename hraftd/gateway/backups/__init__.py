@@ -5,4 +5,5 @@ Backs up and restores the whole state of a cluster.
 refuses a restore that has no room, and :mod:`.stale_uploads` drops an abandoned one.
 :mod:`.redaction` keeps secrets out of a backup, :mod:`.origin` recognizes an unrelated
 cluster's backup, and :mod:`.lock_repair` keeps locks across a restore.
+:mod:`.contents` reads the keys in a backup for the command line.
 """

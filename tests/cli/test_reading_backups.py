@@ -1,0 +1,146 @@
+"""``hraftd inspect`` and ``--backup`` read a backup file without a node."""
+
+from __future__ import annotations
+
+import io
+import json
+from hashlib import blake2b
+from pathlib import Path
+from zipfile import ZipFile
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+
+from hraftd.cli.arguments.parsing import read_options
+from hraftd.cli.dispatch import perform, prepare
+from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, USAGE, CommandError
+from hraftd.cli.offline.backups import inspect
+from hraftd.cli.output import Screen
+from hraftd.gateway.backups.backup_file import BackupHeader, BackupReader, frame
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Set, Timestamped
+from hraftd.kv.store import KeyValueStore
+from tests.released.stored import listing
+
+RELEASED = Path(__file__).parent.parent / "released"
+PAIRS = {"app/db/host": "h", "app/db/pört": "1\0", "app/name": "n", "apple": "fruit"}
+
+
+def run(name: str, *arguments: str | Path) -> tuple[int, str]:
+    """Return a command's status and output. Its clock can make no connections."""
+    out = io.StringIO()
+    screen = Screen(out, io.StringIO())
+    statuses: list = []
+    try:
+        options = read_options(name, [*map(str, arguments)])
+        if name == "inspect":
+            return inspect(options, screen), out.getvalue()
+        prepare(name, options, screen)
+    except CommandError as error:
+        return error.status, out.getvalue()
+    running = Deferred.fromCoroutine(perform(name, options, screen, Clock()))
+    running.addErrback(lambda failure: failure.value.status).addBoth(statuses.append)
+    return statuses[0], out.getvalue()
+
+
+def backup_of(chunks: list[bytes]) -> bytes:
+    data = b"".join(chunks)
+    header = BackupHeader("c1", 2, 1, len(data), blake2b(data, digest_size=32).digest())
+    return header.encode() + b"".join(map(frame, chunks))
+
+
+@pytest.fixture
+def backup(tmp_path: Path) -> Path:
+    store = KeyValueStore()
+    store.apply(1, encode_command(Set(tuple(PAIRS.items()))))
+    store.apply(2, encode_command(Timestamped(5000, Set((("lock", "me"),), 30_000))))
+    path = tmp_path / "backup"
+    path.write_bytes(backup_of([*store.snapshot()]))
+    return path
+
+
+def test_get_prints_a_key_for_an_import_unless_it_is_missing_or_expires(
+    backup: Path,
+) -> None:
+    get = "get", "--backup", backup
+    assert run(*get, "apple") == (0, "fruit\n")
+    assert run(*get, "apple", "--export") == (0, '{"apple": "fruit"}\n')
+    assert run(*get, "app", "--export") == (CONDITION_FAILED, "")
+    assert run(*get, "lock", "--export") == (FAILED, "")
+    found = json.loads(run(*get, "lock", "--json")[1])
+    assert found == {"key": "lock", "value": "me", "index": 2, "ttl": 30}
+
+
+def test_list_and_export_select_keys_as_in_a_cluster(backup: Path) -> None:
+    options = "--after", "app/db/host", "--limit", "2", "--keys"
+    assert run("list", "--backup", backup, *options) == (0, "app/db/pört\napp/name\n")
+    _, exported = run("export", "app/db", "--backup", backup)
+    assert json.loads(exported) == {"host": "h", "pört": "1\0"}
+
+
+@pytest.mark.parametrize("option", ["--wait=1s", "--level=local"])
+def test_options_that_need_a_cluster_are_refused(backup: Path, option: str) -> None:
+    assert run("get", "apple", "--backup", backup, option) == (USAGE, "")
+
+
+def test_inspect_counts_keys_and_bytes_by_prefix(backup: Path) -> None:
+    in_db = len("app/db/hosthapp/db/pört1\0".encode())
+    others = len("app/namen")
+    assert json.loads(run("inspect", backup, "app", "--json")[1]) == {
+        "cluster": "c1",
+        "index": 2,
+        "keys": 3,
+        "bytes": in_db + others,
+        "prefixes": [
+            {"prefix": "app/db/", "keys": 2, "bytes": in_db},
+            {"prefix": "app/", "keys": 1, "bytes": others},
+        ],
+    }
+
+
+def test_damage_to_any_byte_of_the_data_fails_without_output(backup: Path) -> None:
+    intact = backup.read_bytes()
+    start = intact.index(b"}\n") + 1
+    damaged = [b"", intact[:20], intact + b"\0", backup_of([b"\xff newer format"])]
+    for at in range(start, len(intact)):
+        flipped = bytes([intact[at] ^ 1])
+        damaged += intact[:at], intact[:at] + flipped + intact[at + 1 :]
+    for number, data in enumerate(damaged):
+        backup.write_bytes(data)
+        command = [
+            ("get", "apple", "--backup"),
+            ("list", "--backup"),
+            ("export", "app", "--backup"),
+            ("inspect",),
+        ][number // 2 % 4]
+        assert run(*command, backup) == (FAILED, "")
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "release", sorted(it.parent.name for it in RELEASED.glob("*/data.zip"))
+)
+def test_released_backups_show_the_keys_that_a_store_loads(
+    release: str, tmp_path: Path
+) -> None:
+    for archive in (RELEASED / release).glob("*.zip"):
+        with ZipFile(archive) as files:
+            for name in files.namelist():
+                if name.endswith(".backup"):
+                    files.extract(name, tmp_path / archive.stem)
+    backups = [*tmp_path.rglob("*.backup")]
+    assert backups
+    for backup in backups:
+        store = KeyValueStore()
+        restoration = store.restore()
+        for chunk in BackupReader().feed(backup.read_bytes()):
+            restoration.add(chunk)
+        restoration.finish()
+        status, output = run("list", "--json", "--backup", backup)
+        items = [json.loads(line) for line in output.split("\n")[:-1]]
+        assert status == 0
+        assert [[it["key"], it["value"], it["index"]] for it in items] == listing(store)
+        assert [round((it["ttl"] or 0) * 1000) for it in items] == [
+            store.left(it["key"]) for it in items
+        ]
