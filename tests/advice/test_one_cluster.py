@@ -177,6 +177,27 @@ def test_running_program_follows_a_rebuilt_cluster(hosts, given):
     assert (program.read("k"), program.read("kept")) == ("new", None)
 
 
+@pytest.mark.parametrize("first_call", ["read", "watch"])
+def test_running_program_follows_a_cluster_rebuilt_without_its_node(hosts, first_call):
+    a, b, c = hosts.cluster()
+    program = Program(hosts, a, b, c)
+    if first_call == "read":
+        program.read()
+    else:
+        program.call(lambda it: it.watch().__aenter__()).close()
+    a.kill()
+    c.empty().join = [b]
+    b.empty().join = ()
+    hosts.until_members(b.start(), c.start())
+    hosts.write(b, kept="second")
+    assert program.read() == "second"
+    # The successor has named its own members too.
+    b.kill()
+    c.empty().join = ()
+    hosts.write(c.start(), kept="third")
+    assert program.read() == "third"
+
+
 def test_running_program_follows_a_recovery_at_an_address_that_it_has_never_used(hosts):
     a, b, c = hosts.cluster()
     program = Program(hosts, a, b, c)

@@ -14,7 +14,7 @@ from __future__ import annotations
 from logging import getLogger
 from typing import TYPE_CHECKING
 
-from attrs import define, field
+from attrs import define, field, frozen
 
 from hraftd.client.responses import InvalidResponse
 
@@ -35,12 +35,26 @@ _ROUNDS = 3
 _SILENT_SECONDS = 2.0
 
 
+def _members_in(reply: Reply) -> list[str]:
+    """Return the members' addresses, which a node sends along with its cluster's id."""
+    return reply.headers.get("hraftd-members", "").split()
+
+
+@frozen
+class _Successor:
+    """A cluster that has refused a request for the ``former`` one."""
+
+    former: str
+    cluster: str
+    addresses: list[str]
+
+
 @define(eq=False)
 class ClusterPin:
     """The cluster that a client uses. Threads share this object."""
 
     cluster: str = field(default=ANY, init=False)
-    #: The addresses at which that cluster has served a request.
+    #: The addresses at which that cluster has responded, or has said it has members.
     addresses: set[str] = field(factory=set, init=False)
     _silent_since: float | None = field(default=None, init=False)
 
@@ -53,13 +67,15 @@ class ClusterPin:
         """
         served_by = expected
         if expected == ANY:
-            served_by = reply.headers.get("hraftd-cluster", ANY)
+            served_by = reply.headers.get("hraftd-cluster") or ANY
             if self.cluster == ANY:
                 self.cluster = served_by
             elif served_by not in (ANY, self.cluster):
                 raise InvalidResponse(f"it belongs to another cluster, {served_by}")
         if served_by == self.cluster != ANY:
             self.addresses.add(address)
+            if expected == ANY:
+                self.addresses.update(_members_in(reply))
             self.record_life()
 
     def record_life(self) -> None:
@@ -73,13 +89,14 @@ class ClusterPin:
             since = self._silent_since = now
         return now - since >= _SILENT_SECONDS
 
-    def move(self, former: str, successor: str) -> None:
+    def move(self, successor: _Successor) -> None:
         """Pin a successor, unless a concurrent request has already moved the pin."""
+        former = successor.former
         if self.cluster == former:
-            self.cluster = successor
-            self.addresses = set()
+            self.cluster = successor.cluster
+            self.addresses = set(successor.addresses)
             self.record_life()
-            _log.warning("cluster %s has been replaced by %s", former, successor)
+            _log.warning("cluster %s has been replaced by %s", former, self.cluster)
 
 
 @define(eq=False)
@@ -87,9 +104,9 @@ class SuccessorSearch:
     """Moves the pin if the refusals that one request gets show a successor."""
 
     _pin: ClusterPin
-    #: The pinned cluster and its successor, if this round has found one.
-    _recovery: tuple[str, str] | None = field(default=None, init=False)
-    _takeover: tuple[str, str] | None = field(default=None, init=False)
+    #: The successors that this round has found.
+    _recovery: _Successor | None = field(default=None, init=False)
+    _takeover: _Successor | None = field(default=None, init=False)
     #: How many rounds in a row have found one.
     _rounds: int = field(default=0, init=False)
 
@@ -97,10 +114,13 @@ class SuccessorSearch:
         """Record the error that a request for the ``expected`` cluster has got."""
         if reply.code == "wrong_cluster":
             other = reply.content.get("cluster")
-            if isinstance(other, str) and reply.content.get("recovered"):
-                self._recovery = expected, other
-            elif isinstance(other, str) and address in self._pin.addresses:
-                self._takeover = expected, other
+            if not isinstance(other, str):
+                return
+            successor = _Successor(expected, other, [address, *_members_in(reply)])
+            if reply.content.get("recovered"):
+                self._recovery = successor
+            elif address in self._pin.addresses:
+                self._takeover = successor
         # A node that is still joining belongs to neither cluster.
         elif reply.code not in (None, "not_member"):
             self._pin.record_life()
@@ -111,5 +131,5 @@ class SuccessorSearch:
         is_gone = self._pin.is_gone(now)
         found = self._recovery or (self._takeover if is_gone else None)
         if found and self._rounds >= _ROUNDS:
-            self._pin.move(*found)
+            self._pin.move(found)
         self._recovery = self._takeover = None

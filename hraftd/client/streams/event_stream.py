@@ -294,8 +294,8 @@ class StreamRequest:
         if response.code == 200 and kind.startswith("text/event-stream"):
             cluster = self._after.cluster
             self._stream = EventStream(self._session, address, response, cluster)
-            named = _header(response, _CLUSTER)
-            return Reply(200, {_CLUSTER.lower(): named} if named else {}, {})
+            names = _CLUSTER, "Hraftd-Members"
+            return Reply(200, {it.lower(): _header(response, it) for it in names}, {})
         reply = await connections.read(response, seconds)
         if reply.status == 410 and reply.is_error:
             first = reply.content.get("first")

@@ -83,7 +83,7 @@ _HEADERS = (
 )
 _READABLE = (
     b"ETag, Location, Retry-After, Hraftd-Cluster, Hraftd-Heartbeat, Hraftd-TTL, "
-    b"Hraftd-Index"
+    b"Hraftd-Index, Hraftd-Members"
 )
 
 

@@ -1,0 +1,28 @@
+"""Who learns the members' addresses by sending ``Hraftd-If-Cluster``."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.web.secure import SecureNodes
+
+pytestmark = pytest.mark.medium
+
+
+@pytest.mark.parametrize("cluster", ["*", "another"])
+@pytest.mark.parametrize(
+    ("line", "user", "is_told"),
+    [
+        ("GET /key/app%2Fk", "app", True),
+        ("GET /key/app%2Fk", None, False),
+        ("GET /key/public%2Fk", None, False),
+        ("GET /healthz", None, False),
+    ],
+)
+def test_only_an_authenticated_user_learns_the_members(
+    cluster: str, line: str, user: str | None, is_told: bool
+) -> None:
+    nodes = SecureNodes(app="write:app/", anyone="read:public/")
+    answer = nodes.ask(line, user, "", f"Hraftd-If-Cluster: {cluster}")
+    [member] = nodes.nodes[0].server.configuration.servers
+    assert answer.headers.get("Hraftd-Members") == (member.http if is_told else None)
