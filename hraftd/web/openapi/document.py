@@ -445,23 +445,30 @@ def _probe(path: str) -> Json:
     return operation
 
 
+def _listing() -> Json:
+    operation = _operation(
+        operation_id="listKeys",
+        summary="List keys in byte order",
+        response=_success("Page"),
+        errors=(410, 503),
+        parameters=(
+            "prefix",
+            "after_key",
+            "at",
+            "at_cluster",
+            "limit",
+            "level",
+            "freshness",
+        ),
+    )
+    # Unlike a watch, a listing has no ``first`` index at which it could continue.
+    operation["responses"]["410"] = _response(_ERRORS["410"][0], "Error")
+    return operation
+
+
 _PATHS: Json = {
     "/key": {
-        "get": _operation(
-            operation_id="listKeys",
-            summary="List keys in byte order",
-            response=_success("Page"),
-            errors=(410, 503),
-            parameters=(
-                "prefix",
-                "after_key",
-                "at",
-                "at_cluster",
-                "limit",
-                "level",
-                "freshness",
-            ),
-        ),
+        "get": _listing(),
         "post": _operation(
             operation_id="setKeys",
             summary="Set several keys atomically",
