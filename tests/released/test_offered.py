@@ -46,6 +46,18 @@ CORRECTED = {
     *("//key/{key}/delete/responses/409", "//txn/post/responses/409"),
 }
 
+#: A backup holds no deleted value, so after a restore, the response to the retry of an
+#: earlier write may lack a value that the write has read.
+_BODY = "content/application/json/schema"
+_RESULT_OF_GET = "properties/results/items/oneOf/2"
+WITHHELD = {
+    f"//txn/post/responses/200/{_BODY}/{_RESULT_OF_GET}/required: value",
+    *(
+        f"//key/{{key}}/{method}/responses/412/{_BODY}/required: value"
+        for method in ("get", "put", "patch", "delete")
+    ),
+}
+
 #: Classes that only a client may instantiate, as their docstrings have always said.
 MADE_BY_CLIENTS = {
     *("hraftd.client.Lock", "hraftd.client.Election"),
@@ -321,4 +333,4 @@ def test_released_routes_keep_their_parameters_statuses_and_fields(
         without_references(now["paths"], now),
         "",
     )
-    assert set(gone) <= CORRECTED
+    assert set(gone) <= CORRECTED | WITHHELD
