@@ -80,11 +80,17 @@ def find_locks(state: StoreState) -> Generator[None, None, dict[str, bytes]]:
 
 
 def plan_repairs(
-    live: StoreState, restored: StoreState, now: int
+    live: StoreState, restored: StoreState, now: int, *, is_foreign: bool
 ) -> Generator[None, None, list[bytes]]:
-    """Return the encoded repairs for a restore that completes at the time ``now``."""
+    """
+    Return the encoded repairs for a restore that completes at the time ``now``.
+
+    :param is_foreign: whether this is the first backup from some other cluster, as
+        after a rebuild. The live state then does not show who still holds that
+        cluster's locks, so they stay until their TTLs end.
+    """
     held = yield from find_locks(live)
-    former = yield from find_locks(restored)
+    former = {} if is_foreign else (yield from find_locks(restored))
     repairs = []
     operations: list[Set | Delete] = []
     size = 0

@@ -4,9 +4,11 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from hraftd.client import Get
-from hraftd.kv.codec import encode_command
+from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import BackupChunk, Delete, Set, Timestamped, Transaction
 from hraftd.kv.conditions import Absent
+from hraftd.kv.records import versioned
+from hraftd.kv.staged_backup import encode_restore_name
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.errors import TransferInProgress
 from tests.kv.backups import Restored
@@ -166,6 +168,28 @@ def restored_beside(locks):
     node.put("name", chunk)
     node.apply(Timestamped(11_000, BackupChunk("name", 1, b"")))
     return node
+
+
+def test_rebuilt_cluster_keeps_the_locks_of_its_first_backup():
+    """Their holders may still be running, and the new cluster has not heard of them."""
+    lost = KeyValueStore()
+    pairs = ("job", HOLDER), ("job0", HOLDER + " else")
+    lost.apply(1, encode_command(Timestamped(10_000, Set(pairs, ttl=5000))))
+    chunks = [*lost.snapshot(), b""]
+    node = Restored()
+    node.apply(Timestamped(10_000, Set((("job0", HOLDER),), ttl=5000)))
+
+    def restore_locks(name):
+        node.put(encode_restore_name(name, 0, ["lost"]), *chunks)
+        for repair in [*node.store.lock_repairs]:
+            node.apply(decode_command(repair))
+        records = node.store.records("", None)
+        return {key: versioned(record).value for key, record in records}
+
+    assert restore_locks("first") == {"job": HOLDER, "job0": HOLDER}
+    assert node.store.left("job") == 5000
+    node.apply(Delete("job"))
+    assert restore_locks("second") == {"job0": HOLDER}
 
 
 def test_repairs_are_small_and_keep_the_deadlines():
