@@ -62,6 +62,9 @@ class HostedApplication(Protocol):
     def is_disputed(self) -> bool:
         """Whether the copies of the object differ, and no majority agrees."""
 
+    def refuse_if_halted(self) -> None:
+        """Raise ``Refusal`` if this member has halted, because the copies differ."""
+
     def until_ready(self) -> Deferred[None]:
         """
         Wait until the application has caught up with the node's store.

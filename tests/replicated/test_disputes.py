@@ -9,6 +9,7 @@ from uuid import uuid4
 
 import pytest
 
+from hraftd import Client
 from hraftd.replicated import Member, Remote, Unavailable, command, query
 from hraftd.replicated.journal import versions
 from hraftd.replicated.runtime.disputes import PATIENCE_SECONDS
@@ -190,6 +191,11 @@ def test_following_the_advice_keeps_the_chosen_copy(tmp_path):
                 remote.read(Shop.numbers)
             with pytest.raises(Unavailable, match="uuid4"):
                 remote.call(Shop.put, "1")
+        with (
+            Client(trusted.address, timeout=0.5) as client,
+            pytest.raises(Unavailable, match="uuid4"),
+        ):
+            client.backup(len)
 
         given = {"FILE": str(tmp_path / "backup"), "ADDRESS": trusted.address}
         for line in re.findall("`(hraftd .*?)`", error_of(trusted)):

@@ -190,6 +190,8 @@ class Backups:
         if is_default:
             availability.require(self.server, Need.DEFAULT_BACKUP)
         if (hosted := self.hosted()) is not None:
+            if consistency.level is not ReadLevel.NONE:
+                hosted.refuse_if_halted()
             await hosted.prepare_backup()
         store = self.gateway.store
         while True:
