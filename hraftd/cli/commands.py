@@ -104,17 +104,17 @@ COMMANDS = {
         is_long=True,
     ),
     "import": CommandSpec(
-        "set keys from a JSON, TOML, YAML, .env or .properties file",
+        "set keys from JSON, TOML, YAML, .env or .properties files",
         options="arguments.parsing.import_options",
-        prepare="config_files.actions.prepare_import",
-        action="config_files.actions.import_keys",
+        prepare="config_files.importing.prepare_import",
+        action="config_files.importing.import_keys",
         needs_one_cluster=True,
         is_write=True,
     ),
     "export": CommandSpec(
         "export the keys under a prefix as JSON",
         options="arguments.parsing.export_options",
-        action="config_files.actions.export_keys",
+        action="config_files.exporting.export_keys",
         is_write=False,
     ),
     "status": CommandSpec(

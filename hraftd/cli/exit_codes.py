@@ -22,6 +22,8 @@ UNKNOWN = 4
 #: No node was reachable, or the cluster is temporarily unavailable; nothing was
 #: changed.
 UNAVAILABLE = 5
+#: ``import --check`` has found that the store differs from the files.
+DIFFERENT = 6
 
 # Commands that run a program pass on its status. Their own statuses are high numbers,
 # which few programs use; 125 to 127 mean the same for env, timeout and docker run.

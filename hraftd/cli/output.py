@@ -41,6 +41,8 @@ _MIN_WIDTH = 12
 #: The space between two columns.
 _GAP = "  "
 
+_to_json = json.JSONEncoder(ensure_ascii=False).encode
+
 #: Whatever ends a line for ``str.splitlines``, and so for some reader.
 _LINE_BREAK = re.compile("[\n\r\v\f\x1c-\x1e\x85\u2028\u2029]")
 
@@ -163,14 +165,17 @@ class Screen:
 
     def json(self, *documents: object) -> None:
         """Write JSON documents, each on one line."""
-        self.exact("".join(f"{self._as_json(document)}\n" for document in documents))
+        self.exact("".join(f"{self.as_json(document)}\n" for document in documents))
 
-    def _as_json(self, document: object) -> str:
-        text = json.dumps(document, ensure_ascii=False)
+    def as_json(self, document: object) -> str:
+        """Return JSON that takes one line, and is safe to show on a terminal."""
+        text = _to_json(document)
         if self.is_terminal and not text.isprintable():
             # Use JSON's own escapes for characters that could move the cursor.
             return json.dumps(document)
-        # JSON allows some line breaks in a string.
+        if text.isascii():
+            return text
+        # JSON allows the other line breaks in a string.
         return _LINE_BREAK.sub(lambda it: json.dumps(it[0])[1:-1], text)
 
     def table(

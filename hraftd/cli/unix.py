@@ -35,6 +35,16 @@ def die_on_ctrl_c() -> Iterator[None]:
         raise
 
 
+@contextmanager
+def fatal_ctrl_c() -> Iterator[None]:
+    """Let Ctrl-C end the process while the block keeps the reactor from handling it."""
+    handler = signal.signal(signal.SIGINT, signal.SIG_DFL)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, handler)
+
+
 def stop_ignoring_ctrl_c() -> None:
     """Handle SIGINT as usual, although a shell has disabled it for a background job."""
     signal.signal(signal.SIGINT, signal.default_int_handler)

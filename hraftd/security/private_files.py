@@ -9,6 +9,7 @@ from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING
 
+from hraftd.common.paths import read_text_file
 from hraftd.common.redaction import may_be_secret
 from hraftd.security.errors import SecurityError
 
@@ -29,7 +30,7 @@ def check_path(path: str | Path) -> None:
 
 def read_as_utf8(path: Path) -> bytes:
     """Read a text file, drop its byte order mark, and convert any UTF-16."""
-    content = path.read_bytes()
+    content = read_text_file(path)
     if content.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         with suppress(UnicodeError):
             return content.decode("utf-16").encode()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import sys
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,8 +14,15 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from hraftd.cli.config_files import changes
-from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, USAGE
-from hraftd.client import Client
+from hraftd.cli.config_files.importing import SIZEABLE
+from hraftd.cli.exit_codes import (
+    CONDITION_FAILED,
+    DIFFERENT,
+    FAILED,
+    UNAVAILABLE,
+    USAGE,
+)
+from hraftd.client import Client, Compacted
 from hraftd.client.failover.retry import Session
 from hraftd.gateway.limits import Limits
 
@@ -85,9 +93,9 @@ def test_export_is_sorted_with_one_key_per_line(shell: Shell) -> None:
     assert shell.run("export app/") == Ran(0, expected, "")
     assert shell.run("export app").out == expected
     assert shell.run("export app --json").out.count("\n") == 1
-    assert shell.run("export app/b/c:") == Ran(
-        0, "{}\n", "hraftd export: warning: no keys found with prefix 'app/b/c:'\n"
-    )
+    empty = shell.run("export app/b/c:")
+    assert (empty.status, empty.out) == (CONDITION_FAILED, "")
+    assert shell.run("export app/b/c: --allow-empty") == Ran(0, "{}\n", "")
     assert shell.run("export").status == USAGE
 
 
@@ -151,7 +159,11 @@ def test_import_dry_run_prints_a_diff_and_changes_nothing(shell: Shell) -> None:
     load(shell, {"a": 1, "b": 1, "text": "x\ny"}, "--prefix p/")
     before = stored(shell)
     document = {"a": 2, "c": "1\n2", "text": "x\nz"}
-    assert load(shell, document, "--prefix p/ --prune --dry-run").out.splitlines() == [
+    options = "--prefix p/ --prune --dry-run"
+    assert load(shell, document, options).out.splitlines()[:-1] == [
+        *("changed p/a", "deleted p/b", "added   p/c", "changed p/text")
+    ]
+    assert load(shell, document, f"{options} --show-values").out.splitlines() == [
         "- p/a = 1",
         "+ p/a = 2",
         "- p/b = 1",
@@ -205,14 +217,116 @@ def test_prune_refuses_an_empty_prefix_or_an_empty_document(
     assert stored(shell) == {"app/key": "1"}
 
 
-def test_import_preserves_the_ttl_of_a_changed_key(shell: Shell) -> None:
-    shell.run("set brief 1 --ttl 1h")
-    shell.run("set permanent 1")
-    load(shell, {"brief": 2, "permanent": 2})
-    found = json.loads(shell.run("get brief --json").out)
-    assert found["value"] == "2"
-    assert 3590 < found["ttl"] < 3600
-    assert shell.run("ttl permanent").out == "none\n"
+@pytest.mark.parametrize("value", [1, 2])
+def test_imported_key_is_permanent(shell: Shell, value: int) -> None:
+    shell.run("set pool 1 --ttl 1h")
+    checked = load(shell, {"pool": value}, "--check")
+    assert (checked.status, "loses its TTL" in checked.out) == (DIFFERENT, True)
+    load(shell, {"pool": value})
+    assert shell.run("ttl pool").out == "none\n"
+    assert load(shell, {"pool": value}, "--check").status == 0
+
+
+def test_keys_that_expire_are_neither_exported_nor_pruned(shell: Shell) -> None:
+    transient = {"p/login": "anna", "p/lock": f"{'0' * 32} a holder"}
+    for key, value in transient.items():
+        shell.run(f"set {key} '{value}' --ttl 1h")
+    shell.run("set p/pool 'hraftd semaphore 2'")
+    assert shell.run("export p").status == CONDITION_FAILED
+    assert load(shell, {"a": 1}, "--prefix p --prune").status == 0
+    exported = shell.run("export p")
+    assert (json.loads(exported.out), "3 keys" in exported.err) == ({"a": "1"}, True)
+    assert "in use as a lock" in load(shell, {"lock": 1}, "--prefix p").err
+    assert stored(shell).items() > transient.items()
+
+
+def test_etcd_keys_with_a_lease_are_not_imported(shell: Shell) -> None:
+    kvs = [{"key": "YQ==", "value": "MQ=="}, {"key": "Yg==", "value": "", "lease": 7}]
+    ran = load(shell, {"header": {"cluster_id": 1, "revision": 1}, "kvs": kvs})
+    assert (stored(shell), "1 key with a lease" in ran.err) == ({"a": "1"}, True)
+
+
+def test_later_files_win_and_all_are_one_transaction(shell: Shell) -> None:
+    Path("base.yaml").write_text("db: {host: a, port: 1}", "utf-8")
+    Path("prod.json").write_text('{"db/host": "b"}', "utf-8")
+    Path("empty.yaml").touch()
+    line = "import base.yaml prod.json --prefix app --prune"
+    assert shell.run(f"{line} --check").status == DIFFERENT
+    assert shell.run(f"{line} empty.yaml").status == FAILED
+    assert stored(shell) == {}
+    assert shell.run(f"{line} empty.yaml --allow-empty").status == 0
+    assert stored(shell) == {"app/db/host": "b", "app/db/port": "1"}
+    rows = shell.run("list --json").out.splitlines()
+    assert len({json.loads(row)["index"] for row in rows}) == 1
+    assert shell.run(f"{line} --check").status == 0
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("excluded", ["secret", "secret/", "app/secret", "*et/*"])
+def test_excluded_keys_are_neither_imported_nor_pruned(
+    shell: Shell, excluded: str
+) -> None:
+    load(shell, {"secret/a": 0, "secret/b": 0, "secrets": 0}, "--prefix app")
+    document = {"secret/a": 1, "x": 1}
+    load(shell, document, f"--prefix app --prune --exclude '{excluded}'")
+    assert stored(shell) == {"app/secret/a": "0", "app/secret/b": "0", "app/x": "1"}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("existing", "kept", "asks"),
+    [
+        (SIZEABLE, SIZEABLE // 2 - 1, True),
+        (SIZEABLE, SIZEABLE // 2, False),
+        (SIZEABLE - 1, 1, False),
+    ],
+)
+def test_prune_asks_before_it_deletes_most_of_a_sizeable_prefix(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch, existing: int, kept: int, asks: bool
+) -> None:
+    everything = dict.fromkeys(map(str, range(existing)), 1)
+    part = dict.fromkeys(map(str, range(kept)), 1)
+    answers = [(io.StringIO("yes\n"), "", False), (Terminal("no\n"), "", False)]
+    answers += [(Terminal("yes\n"), "", True), (io.StringIO(), "--yes", True)]
+    for stdin, option, agrees in answers:
+        load(shell, everything, "--prefix p")
+        monkeypatch.setattr(sys, "stdin", stdin)
+        is_pruned = agrees or not asks
+        ran = load(shell, part, f"--prefix p --prune {option}")
+        assert ran.status == (0 if is_pruned else FAILED)
+        assert len(stored(shell)) == (kept if is_pruned else existing)
+
+
+@pytest.mark.medium
+def test_import_of_two_keys_does_not_read_the_keys_between_them(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    last = "\ue000"
+    load(shell, {"a": 1, last: 1, **dict.fromkeys(map(chr, range(0x100, 0x500)), 1)})
+    monkeypatch.setattr(Session, "page_keys", 1000)
+    original, read = Client.list, []
+
+    def count_keys(client: Client, *arguments: Any, **options: Any) -> Deferred[Any]:
+        listing = original(client, *arguments, **options)
+        return listing.addCallback(lambda page: read.extend(page.items) or page)
+
+    monkeypatch.setattr(Client, "list", count_keys)
+    assert "2 unchanged" in load(shell, {"a": 1, last: 1}).out
+    assert len(read) == len(("a", "the key after it", last))
+
+
+def test_export_that_fails_halfway_is_not_valid_json(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    load(shell, dict.fromkeys("abcdef", 1))
+
+    async def fail_later(client: Client, call: int) -> None:
+        if call:
+            raise Compacted("forgotten", None)
+
+    before_each_page(monkeypatch, fail_later)
+    ran = shell.run("export ''")
+    assert (ran.status, ran.out) == (UNAVAILABLE, '{\n  "a": "1",\n  "b": "1"')
 
 
 @pytest.mark.medium

@@ -55,7 +55,7 @@ def test_json_values_are_imported_as_written() -> None:
         "a/b": "1.10",
         "a/c": "-0",
         "a/d": "1E3",
-        "e": "null",
+        "e": "",
         "f": "true",
         "list": '[1.10, "ü", null, {"x": ["NaN"]}]',
         "empty": "[]",
@@ -113,7 +113,7 @@ list: [1.10, 0755, no, "1", !!str 2, null, {a: }]
         "version": "1.10",
         "mode": "0755",
         "on": "no",
-        "010": "~",
+        "010": "",
         "blank": "",
         "text": "two\nlines\n",
         "list": '[1.10, "0755", "no", "1", "2", null, {"a": null}]',
@@ -131,23 +131,59 @@ c: {y: 3, <<: [*a, *b], "<<": *one}
     assert merged == {"c/x": "1", "c/y": "3", "c/z": "2", "c/<<": "1"}
 
 
-def test_variables_in_env_files_are_not_expanded() -> None:
+def test_null_is_an_empty_value_unless_it_is_quoted() -> None:
+    text = "a: null\nb: NULL\nc: 'null'\nd: '~'\nnull: [~, Null]"
+    expected = {"a": "", "b": "", "c": "null", "d": "~", "null": "[null, null]"}
+    assert read("a.yaml", text) == expected
+
+
+def test_variables_in_env_files_are_expanded_from_the_file() -> None:
     text = """# A comment.
-export A=$HOME/${B}
-B = "two\\nlines $A" # a comment
+export A='$HOME/${B}'
+B = "two\\nlines ${A}" # a comment
 C='it is # not one'
 D=
-E=a#b=c
+E=a${D}b=${C}
 F= # nothing
 """
     assert read(".env", text) == {
         "A": "$HOME/${B}",
-        "B": "two\nlines $A",
+        "B": "two\nlines $HOME/${B}",
         "C": "it is # not one",
         "D": "",
-        "E": "a#b=c",
+        "E": "ab=it is # not one",
         "F": "",
     }
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        *(
+            "${PATH}",
+            "${LATER}",
+            "${A}",
+            "$X",
+            "${X:-y}",
+            "$${X}",
+            "a#b",
+            "`id`",
+            "~/a",
+        ),
+        *(r'"\${X}"', r'"a\tb"', r'"C:\new"', r'"C:\data\reports"'),
+    ],
+)
+def test_env_value_that_tools_read_differently_is_refused(value: str) -> None:
+    message = error(".env", f"X=1\nA={value}\nLATER=1")
+    assert message.startswith(".env, line 2: ")
+    assert "single quotes" in message
+    bare = value.strip('"')
+    assert read(".env", f"A='{bare}'") == {"A": bare}
+
+
+def test_variables_cannot_expand_without_bound() -> None:
+    lines = [f"V{it + 1}={f'${{V{it}}}' * 10}" for it in range(30)]
+    assert "too much data" in error(".env", "\n".join(["V0=x", *lines]))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
@@ -345,6 +381,8 @@ def test_oversized_files_are_not_parsed(monkeypatch: pytest.MonkeyPatch) -> None
     # The limits: 1 MiB of TOML, 8 MiB of properties, 400,000 nodes (a line is a key and
     # a value), and 1000 %TAG lines.
     assert "TOML file is limited to" in error("a.toml", "?" * (2 << 20))
+    assert "split it" in error("a.toml", f"a=[{'1,' * 500_000}]")
+    assert "split it" in error("a.toml", f"{'a.' * 40}b=1\n" * 10_000)
     assert "split it" in error("a.env", "?\n" * 300_000)
     assert "split it" in error("a.properties", "?\n" * 300_000)
     assert "limited to 8 MiB" in error("a.properties", "?" * (9 << 20))
@@ -368,8 +406,8 @@ def test_single_quotes_in_env_files_keep_backslashes(value: str) -> None:
 
 
 def test_escaped_quotes_in_env_files() -> None:
-    text = "\n".join([r"A='it\'s'", r'B="\"\\n\d\\"', "C=#1 #2"])
-    assert read(".env", text) == {"A": "it's", "B": '"\\n\\d\\', "C": "#1"}
+    text = "\n".join([r"A='it\'s'", r'B="\d"'])
+    assert read(".env", text) == {"A": "it's", "B": "\\d"}
 
 
 @pytest.mark.parametrize("name", ["appsettings.json", "a.jsonc", "settings"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.cli.config_files.reading import read_settings
-from hraftd.cli.exit_codes import CommandError
+from hraftd.cli.exit_codes import FAILED, CommandError
 
 from . import Shell
 
@@ -29,7 +30,8 @@ def generated_files() -> list[str]:
     rng = Random(1)
     values = ["".join(pair) for pair in product(["", *PIECES], repeat=2)]
     values += ["".join(rng.choices(PIECES, k=4)) for _ in range(300)]
-    return [f"A={quote}{value}{quote}\n" for value in values for quote in ("", *"'\"")]
+    quotes = "", "'", '"'
+    return [f"X='a b'\nA={it}{value}{it}\n" for value in values for it in quotes]
 
 
 def read_with_python(files: list[str], directory: Path) -> list[str | None]:
@@ -73,9 +75,17 @@ def read_with_bash(files: list[str], directory: Path) -> list[str | None]:
     return [value[1:] if value else None for value in output.decode().split("\0")[:-1]]
 
 
+#: The forms that are accepted although this tool reads them differently from the rest.
+_ONE_TOOL_LACKS = {
+    read_with_python: re.compile(r"(?s)\nA=\s*'.*(\\[\\']|\$\{)"),
+    read_with_node: re.compile(r"(?s)\$\{X\}|\nA=\s*'.*\\'"),
+    read_with_bash: re.compile(r'(?s)\nA=".*\\n'),
+}
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("judge", [read_with_python, read_with_node, read_with_bash])
-def test_value_without_a_warning_is_what_the_other_tools_read(judge, tmp_path) -> None:
+@pytest.mark.parametrize("judge", _ONE_TOOL_LACKS)
+def test_accepted_value_is_what_the_other_tools_read(judge, tmp_path) -> None:
     files, path, compared = generated_files(), tmp_path / ".env", 0
     for text, theirs in zip(files, judge(files, tmp_path), strict=True):
         path.write_bytes(text.encode())
@@ -83,13 +93,13 @@ def test_value_without_a_warning_is_what_the_other_tools_read(judge, tmp_path) -
             ours = read_settings(str(path), None, "")["A"]
         except CommandError:
             continue
-        if ours.warning is None and theirs is not None:
+        if theirs is not None and not _ONE_TOOL_LACKS[judge].search(text):
             assert ours.value == theirs, text
             compared += 1
     assert compared > len(files) / 4
 
 
-def test_only_disputed_lines_get_a_warning(
+def test_only_a_disputed_line_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -104,7 +114,7 @@ def test_only_disputed_lines_get_a_warning(
     ]
     (tmp_path / ".env").write_text("\n".join(lines), "utf-8")
     ran = Shell().run("import .env")
-    assert (ran.status, ran.err.count("warning")) == (0, 1)
+    assert ran.status == FAILED
     # The value of TEXT takes up two lines.
     assert ".env, line 8: the value of 'SECRET'" in ran.err
     assert "abc" not in ran.err

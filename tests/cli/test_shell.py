@@ -69,6 +69,15 @@ def test_script_may_use_lf_crlf_or_cr_line_endings(run: Run, end: str) -> None:
     assert "line 6: hraftd get" in error
 
 
+def test_command_beyond_the_size_limit_is_refused(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("hraftd.cli.client.shell.MAX_COMMAND_BYTES", len("set a 1\r"))
+    assert run("set a 1\r" * 3)[0] == DONE
+    for script in ("set a 12\n", "set a '\n1\n'"):
+        assert "line 1 exceeds" in run(script)[2][0]
+
+
 def test_exit_command_ends_a_script(run: Run) -> None:
     assert run("exit\nget nothing\n") == (DONE, [], [])
 

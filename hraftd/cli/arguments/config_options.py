@@ -27,14 +27,18 @@ def add_export_options(parser: ArgumentParser) -> None:
         help="export the keys under this prefix, with the prefix removed; app means "
         "app/, and '' means all keys",
     )
+    parser.add_argument(
+        "--allow-empty", action="store_true", help="accept a prefix that has no keys"
+    )
 
 
 def add_import_options(parser: ArgumentParser) -> None:
     parser.add_argument(
-        "file",
+        "files",
+        nargs="+",
         metavar="FILE",
         help="a JSON, TOML, YAML, .env or .properties file, or the output of consul kv "
-        "export or etcdctl get -w json; - reads standard input",
+        "export or etcdctl get -w json; - reads standard input. Later files win",
     )
     parser.add_argument(
         "--prefix",
@@ -52,10 +56,37 @@ def add_import_options(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--prune",
         action="store_true",
-        help="delete keys under the prefix that are not in the file",
+        help="delete the permanent keys under the prefix that are not in the files",
     )
     parser.add_argument(
-        "--dry-run", action="store_true", help="show a diff without changing anything"
+        "--yes",
+        action="store_true",
+        help="do not ask before --prune deletes most of the keys",
+    )
+    parser.add_argument(
+        "--exclude",
+        type=text,
+        action="append",
+        default=[],
+        metavar="KEYS",
+        help="neither import nor prune this key, this prefix, or a pattern such as "
+        "'*/password'; may be repeated",
+    )
+    parser.add_argument(
+        "--allow-empty", action="store_true", help="accept a file that has no keys"
+    )
+    parser.add_argument(
+        "--dry-run", action="store_true", help="only show what would change"
+    )
+    parser.add_argument(
+        "--check",
+        action="store_true",
+        help="like --dry-run, but exit with status 6 if anything would change",
+    )
+    parser.add_argument(
+        "--show-values",
+        action="store_true",
+        help="show values in a dry run even if the output is not a terminal",
     )
     parser.add_argument(
         "--format", choices=FORMATS, help="file format [detected from the file name]"

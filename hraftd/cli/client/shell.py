@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
+from functools import partial
+from io import TextIOWrapper
 from typing import TYPE_CHECKING
 
 from attrs import define
@@ -29,6 +31,9 @@ if TYPE_CHECKING:
 
     from hraftd.cli.output import Screen
     from hraftd.client import Client
+
+#: The size limit of a command in a script: the largest value, with room for quoting.
+MAX_COMMAND_BYTES = 16 << 20
 
 #: The commands that the shell offers.
 _AVAILABLE = [name for name, command in COMMANDS.items() if command.action]
@@ -135,11 +140,17 @@ def _commands_in(file: BinaryIO) -> Iterator[tuple[int, list[str]]]:
     :raises CommandError: if a line is not UTF-8, or a quote is never closed.
     """
     lines = Lines()
-    began = 0
-    # Iterating over a binary file splits only at LF, so split at CR here.
-    raw_lines = (line for chunk in file for line in chunk.splitlines(keepends=True))
-    for number, line in enumerate(raw_lines, 1):
+    began = size = 0
+    # Latin-1 keeps the bytes, and this splits them at LF, CRLF or CR.
+    text_file = TextIOWrapper(file, "latin-1", newline="")
+    raw_lines = iter(partial(text_file.readline, MAX_COMMAND_BYTES + 1), "")
+    for number, raw_line in enumerate(raw_lines, 1):
+        line = raw_line.encode("latin-1")
         began = began if lines else number
+        size = len(line) + (size if lines else 0)
+        if size > MAX_COMMAND_BYTES:
+            limit = f"{MAX_COMMAND_BYTES >> 20} MiB"
+            raise CommandError(FAILED, f"the command on line {began} exceeds {limit}")
         try:
             text = line.decode("utf-8-sig" if number == 1 else "utf-8")
         except UnicodeDecodeError:

@@ -8,9 +8,10 @@ An import passes through these modules, in this order:
    :mod:`.env_format` or :mod:`.properties_format`. Each returns the same kind of
    :mod:`.tree`.
 2. :mod:`.flattening` turns the tree into keys and values.
-3. :mod:`.changes` compares them with the store, and builds the transaction.
-4. :mod:`.report` prints the result.
+3. :mod:`.merging` combines the files.
+4. :mod:`.changes` compares the result with the keys that :mod:`.stored` reads, and
+   builds the transaction.
+5. :mod:`.report` prints the result.
 
-Both commands start in
-:mod:`.actions`. To keep startup fast, that module imports the others only when needed.
+The commands start in :mod:`.importing` and :mod:`.exporting`.
 """

@@ -8,25 +8,34 @@ are omitted. An import that changes more than 5,000 keys omits all conditions.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from hraftd.cli.config_files.tree import InvalidFile
+from hraftd.cli.config_files.stored import is_setting, read_keys
+from hraftd.cli.config_files.tree import InvalidFile, quoted
 from hraftd.client import Absent, ChangedAt, Delete, Set
 from hraftd.client.transactions import as_body
 from hraftd.gateway.limits import Limits
+from hraftd.kv.locks import looks_like_lock
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Callable, Mapping
 
     from hraftd.client import Client, Item
     from hraftd.client.transactions import Condition, Operation
 
 _LIMITS = Limits()
-#: The TTL to keep for a key that is about to expire, since a TTL cannot be 0.
-_SHORTEST_TTL = 0.001
+
+
+class TooManyChanges(InvalidFile):
+    """The changes do not fit into one transaction."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            f"a single import can change at most {_LIMITS.max_operations:,} keys and "
+            f"{_LIMITS.max_body_bytes >> 20} MiB; split the file"
+        )
 
 
 @frozen
@@ -53,28 +62,45 @@ class Plan:
     conditions: list[Condition]
     operations: list[Operation]
 
+    @property
+    def deleted(self) -> int:
+        return sum(change.new is None for change in self.changes)
+
+    @property
+    def existing(self) -> int:
+        """How many stored keys the import covers."""
+        return self.unchanged + sum(change.old is not None for change in self.changes)
+
 
 async def make_plan(
-    client: Client, values: Mapping[str, str], prune_prefix: str | None
+    client: Client,
+    values: Mapping[str, str],
+    prune_prefix: str | None,
+    is_excluded: Callable[[str], bool],
 ) -> Plan:
     """
     Read the current keys, and work out the changes needed to import ``values``.
 
-    :param prune_prefix: if given, keys with this prefix that are not in ``values`` are
-        deleted.
-    :raises InvalidFile: if the changes do not fit into a transaction.
+    :param prune_prefix: if given, the settings with this prefix are deleted, unless
+        they are in ``values`` or excluded.
+    :raises InvalidFile: if the changes do not fit into a transaction, or would replace
+        a lock.
     """
     if prune_prefix is None:
-        stored = await _read_keys(client, values)
+        stored = await read_keys(client, values)
     else:
-        stored = await _read_prefix(client, prune_prefix, len(values))
+        stored = await _read_prefix(client, prune_prefix, values, is_excluded)
     changes = []
     unchanged = []
     for key in sorted(values.keys() | stored.keys()):
         old = stored.get(key)
         new = values.get(key)
-        if old is not None and old.value == new:
+        if old is not None and old.value == new and old.ttl is None:
             unchanged.append(ChangedAt(key, old.index))
+        elif (
+            old is not None and old.ttl is not None and looks_like_lock(key, old.value)
+        ):
+            raise InvalidFile(f"{quoted(key)} is in use as a lock")
         else:
             changes.append(Change(key, old, new))
     operations = [_operation(change) for change in changes]
@@ -84,57 +110,26 @@ async def make_plan(
     for conditions in choices:
         if _fits(conditions, operations):
             return Plan(changes, len(unchanged), conditions, operations)
-    raise _too_large()
+    raise TooManyChanges
 
 
-async def _read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
+async def _read_prefix(
+    client: Client,
+    prefix: str,
+    values: Mapping[str, str],
+    is_excluded: Callable[[str], bool],
+) -> dict[str, Item]:
     """
-    Fetch the given keys by listing one state of the store, a page at a time.
+    List the keys under a prefix that are imported, or that may be pruned.
 
-    Each page starts just before the next wanted key, so long runs of unrelated keys are
-    skipped.
-    """
-    ordered = sorted(keys)
-    wanted = set(ordered)
-    reader = client._page_reader(_common_prefix(ordered), "linearizable")
-    stored: dict[str, Item] = {}
-    position = 0
-    last = ""
-    while position < len(ordered):
-        # A key without its last character sorts before the key.
-        after = max(last, ordered[position][:-1]) or None
-        page = await reader.read(after)
-        stored |= {item.key: item for item in page.items if item.key in wanted}
-        if not page.more or not page.items:
-            break
-        last = page.items[-1].key
-        position = bisect_right(ordered, last)
-    return stored
-
-
-def _common_prefix(ordered: list[str]) -> str:
-    """Return the longest common prefix of these sorted keys."""
-    if not ordered:
-        return ""
-    first, last = ordered[0], ordered[-1]
-    for position, (one, other) in enumerate(zip(first, last, strict=False)):
-        if one != other:
-            return first[:position]
-    return first
-
-
-async def _read_prefix(client: Client, prefix: str, kept: int) -> dict[str, Item]:
-    """
-    List the keys under a prefix.
-
-    :param kept: the number of keys in the imported file.
-    :raises InvalidFile: as soon as there are too many keys to prune in one transaction.
+    :raises TooManyChanges: as soon as there are too many to prune in one transaction.
     """
     stored = {}
     async for item in client.items(prefix, level="linearizable"):
-        stored[item.key] = item
-        if len(stored) - kept > _LIMITS.max_operations:
-            raise _too_large()
+        if item.key in values or (is_setting(item) and not is_excluded(item.key)):
+            stored[item.key] = item
+        if len(stored) - len(values) > _LIMITS.max_operations:
+            raise TooManyChanges
     return stored
 
 
@@ -145,23 +140,11 @@ def _guard(change: Change) -> Condition:
 
 
 def _operation(change: Change) -> Operation:
-    if change.new is None:
-        return Delete(change.key)
-    if change.old is None or change.old.ttl is None:
-        return Set(change.key, change.new)
-    # Avoid keep_ttl, which a cluster refuses while any member is older than 0.4.0.
-    return Set(change.key, change.new, max(change.old.ttl, _SHORTEST_TTL))
+    return Delete(change.key) if change.new is None else Set(change.key, change.new)
 
 
 def _fits(conditions: list[Condition], operations: list[Operation]) -> bool:
     return (
         len(conditions) + len(operations) <= _LIMITS.max_operations
         and len(as_body(conditions, operations, ())) <= _LIMITS.max_body_bytes
-    )
-
-
-def _too_large() -> InvalidFile:
-    return InvalidFile(
-        f"a single import can change at most {_LIMITS.max_operations:,} keys and "
-        f"{_LIMITS.max_body_bytes >> 20} MiB; split the file"
     )

@@ -82,7 +82,8 @@ def _value(key: str, entry: Table) -> TableEntry:
     text = ""
     if "value" in entry and entry["value"].value != _NULL:
         text = _decoded(entry["value"], f"the value of {quoted(key)}")
-    return TableEntry(Scalar(text), entry["key"].line)
+    # etcdctl omits a lease of 0.
+    return TableEntry(Scalar(text), entry["key"].line, expires="lease" in entry)
 
 
 def _string(member: TableEntry, what: str) -> str:

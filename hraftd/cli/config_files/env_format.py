@@ -1,18 +1,20 @@
-"""
+r"""
 Parses ``.env`` files.
 
-The format has no standard. A value gets a warning if it contains syntax that bash,
-python-dotenv and Node's dotenv do not all read alike, because the file does not say
-which of them it was written for. Bash has no say about a line that it would run as a
-command, such as ``NAME=two words``.
+The format has no standard, and a file does not say whether it was written for bash,
+python-dotenv or Node's dotenv. So a value is refused if it contains syntax that they do
+not all read alike: most escapes, ``$NAME`` and backticks, and quotes, ``#`` and shell
+syntax such as ``;`` in an unquoted value. Bash has no say about a line that it would
+run as a command, such as ``NAME=two words``.
 
-python-dotenv is not used, because it drops backslashes in single quotes, takes
-quadratic time for a run of spaces, and needs hundreds of bytes per quoted character.
+Three forms have only one sensible meaning, although one of the tools lacks each:
 
-The three tools disagree about escapes, variables and backticks, and about quotes, ``#``
-and shell syntax such as ``;`` in unquoted values. Single quotes avoid the warning,
-unless the value contains a single quote, two backslashes or ``${``, or ends in a
-backslash.
+- ``${NAME}`` stands for a value that is set earlier in the file.
+- In double quotes, ``\n`` and ``\r`` are line breaks.
+- Single quotes keep every character.
+
+python-dotenv is not used, because it drops backslashes in single quotes, reads the
+environment, and needs hundreds of bytes per quoted character.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from typing import TYPE_CHECKING
 
 from hraftd.cli.config_files.tree import (
     MAX_NODES,
+    MAX_SIZE,
     TOO_MANY,
     InvalidFile,
     Scalar,
@@ -32,7 +35,7 @@ from hraftd.cli.config_files.tree import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from hraftd.cli.config_files.tree import Table
 
@@ -42,28 +45,27 @@ _ASSIGNMENT = re.compile(
 #: The rest of a line that holds nothing but a comment, if that.
 _LINE_END = re.compile(r"[^\S\n]*(?:#.*)?(?:\n|\Z)")
 _UNQUOTED_END = re.compile(r"(?<=\s)#|\n|\Z")
-_ESCAPES = dict(zip("'\"abfnrtv", "'\"\a\b\f\n\r\t\v", strict=True))
+_REFERENCE = re.compile(r"(?<!\\)\$\{([A-Za-z_][A-Za-z0-9_]*)\}")
 
 _EXPANSION = r"\$[\w{(\[@*#?$!-]|`"
-#: For each kind of quoting, the syntax that the tools disagree about.
+#: For double quotes and for none, the syntax that the tools disagree about.
 _DISPUTED = {
-    "'": {
-        "a backslash": re.compile(r"\\[\\']"),
-        "a variable": re.compile(r"\$\{"),
-    },
     '"': {
-        "a backslash": re.compile(r"""\\[\\'"abfnrtv$`\n]"""),
-        "a variable or a backtick": re.compile(_EXPANSION),
+        "a backslash": re.compile(r"""\\[\\'"abftv$`\n]"""),
+        "a Windows path": re.compile(r'(?s)^"(?:[A-Za-z]:|\.+)(?:\\.*)?\\[nr]'),
+        "a backtick or a variable other than ${NAME}": re.compile(_EXPANSION),
     },
     "": {
         "a backslash": re.compile(r"\\"),
-        "a variable or a backtick": re.compile(_EXPANSION),
+        "a backtick or a variable other than ${NAME}": re.compile(_EXPANSION),
         "a quote": re.compile(r"""['"]"""),
         "a '#' without a space before it": re.compile("#"),
         "shell syntax": re.compile(r"^[~(]|:~|[;<>]|&&|\|\||\s\w+="),
         "an unusual space": re.compile(r"[^\S \t]"),
     },
 }
+
+_ADVICE = "to keep it as text, put the value in single quotes"
 
 # The message does not echo the line, as it may contain a secret.
 _MALFORMED = "expected NAME=VALUE, with balanced quotes"
@@ -79,35 +81,58 @@ def parse(text: str) -> Table:
 
 def _members(text: str) -> Iterator[tuple[str, TableEntry]]:
     masked = mask_escapes(text, "'\"")
+    values: dict[str, str] = {}
+    room = MAX_SIZE
     position = 0
     line = 1
     while position < len(text):
         end = position
-        if assignment := _ASSIGNMENT.match(text, position):
+        assignment = _ASSIGNMENT.match(text, position)
+        if assignment:
             value, end = _value(text, masked, assignment.end(), line)
-            name = assignment["name"]
-            start = text.index("=", position) + 1
-            syntax = _disputed_syntax(text, start, end)
-            warning = syntax and (
-                f"the value of {quoted(name)} has {syntax}, which shells and dotenv "
-                "libraries read differently; check it with --dry-run"
-            )
-            yield name, TableEntry(Scalar(value), line, warning)
         rest = _LINE_END.match(text, end)
         if rest is None:
             raise InvalidFile(_MALFORMED, line)
+        if assignment:
+            name = assignment["name"]
+            if syntax := _disputed_syntax(text, text.index("=", position) + 1, end):
+                raise InvalidFile(
+                    f"the value of {quoted(name)} has {syntax}, which shells and "
+                    f"dotenv libraries read differently; {_ADVICE}",
+                    line,
+                )
+            if not text.startswith("'", assignment.end()):
+                value = _expand(value, values, room, line)
+            values[name] = value
+            room -= len(value)
+            yield name, TableEntry(Scalar(value), line)
         line += text.count("\n", position, rest.end())
         position = rest.end()
+
+
+def _expand(value: str, earlier: Mapping[str, str], room: int, line: int) -> str:
+    """Replace each ``${NAME}``, unless the result exceeds ``room`` characters."""
+    for reference in _REFERENCE.finditer(value):
+        if reference[1] not in earlier:
+            raise InvalidFile(
+                f"{quoted(reference[0])} is not set earlier in this file; {_ADVICE}",
+                line,
+            )
+        room -= len(earlier[reference[1]])
+    if room < 0:
+        raise InvalidFile("the variables expand to too much data", line)
+    return _REFERENCE.sub(lambda reference: earlier[reference[1]], value)
 
 
 def _disputed_syntax(text: str, start: int, end: int) -> str | None:
     """Describe what the tools disagree about in the value at ``text[start:end]``."""
     written = text[start:end].strip(" \t")
-    quote = written[:1] if written[:1] in _DISPUTED else ""
+    quote = written[:1] if written[:1] in ("'", '"') else ""
     if quote and text.startswith("#", end):
         return "a '#' directly after its closing quote"
-    for syntax, pattern in _DISPUTED[quote].items():
-        if pattern.search(written):
+    plain = _REFERENCE.sub("x", written)
+    for syntax, pattern in _DISPUTED.get(quote, {}).items():
+        if pattern.search(plain):
             return syntax
     return None
 
@@ -127,18 +152,10 @@ def _value(text: str, masked: str, start: int, line: int) -> tuple[str, int]:
     if end < 0:
         raise InvalidFile(_MALFORMED, line)
     if quote == '"':
-        return _unescape(text[start + 1 : end]), end + 1
+        return text[start + 1 : end].replace("\\n", "\n").replace("\\r", "\r"), end + 1
     # A shell rejects 'it\'s', but python-dotenv writes it. Any other backslash in such
     # a value could be either an escape or text.
     value = text[start + 1 : end].replace("\\'", "'")
     if "\\" in value:
         raise InvalidFile(f"{_MALFORMED}; put this value in double quotes", line)
     return value, end + 1
-
-
-def _unescape(value: str) -> str:
-    # NUL can stand in for a backslash, because a file that contains it is rejected.
-    value = value.replace("\\\\", "\0")
-    for letter, character in _ESCAPES.items():
-        value = value.replace(f"\\{letter}", character)
-    return value.replace("\0", "\\")

@@ -31,7 +31,7 @@ class Setting:
 
     value: str
     line: int
-    warning: str | None = None
+    expires: bool = False
 
 
 def flatten(table: Table, prefix: str) -> dict[str, Setting]:
@@ -77,8 +77,9 @@ def _settings(table: Table, path: tuple[str, ...]) -> Iterator[tuple[str, Settin
         match member.value:
             case dict() as nested:
                 yield from _settings(nested, (*path, f"{name}/"))
-            case Scalar(text):
-                yield "".join([*path, name]), Setting(text, member.line, member.warning)
+            case Scalar(text) as scalar:
+                text = "" if scalar.is_null else text
+                yield "".join([*path, name]), Setting(text, member.line, member.expires)
             case items:
                 text = _as_json(items, depth + 1, member.line)
                 yield "".join([*path, name]), Setting(text, member.line)
@@ -86,8 +87,7 @@ def _settings(table: Table, path: tuple[str, ...]) -> Iterator[tuple[str, Settin
 
 def _as_json(node: Node, depth: int, line: int) -> str:
     if isinstance(node, Scalar):
-        if node == Scalar("", is_string=False):
-            # An empty YAML value means null, and has no spelling to preserve.
+        if node.is_null:
             return "null"
         return node.text if node.is_json_literal else _json_string(node.text)
     if depth > MAX_DEPTH:

@@ -17,20 +17,19 @@ def print_json(plan: Plan, index: int | None, screen: Screen) -> None:
     screen.json({"index": index, **_keys_by_kind(plan)})
 
 
-def print_changes(plan: Plan, index: int | None, screen: Screen) -> None:
+def print_keys(plan: Plan, outcome: str, screen: Screen) -> None:
     """Print the changed keys, but not their values, which may be secrets."""
-    screen.lines(
-        screen.readable(f"{change.kind:<7} {change.key}") for change in plan.changes
-    )
-    outcome = "nothing to do" if index is None else f"done, index {index}"
+    screen.lines(f"{it.kind:<7} {it.key}{_ttl_note(it)}" for it in plan.changes)
     screen.line(f"{outcome}: {_counts(plan)}")
 
 
 def print_diff(plan: Plan, screen: Screen) -> None:
-    screen.lines(
-        screen.readable(line) for change in plan.changes for line in _diff(change)
-    )
+    screen.lines(line for change in plan.changes for line in _diff(change))
     screen.line(f"dry run: {_counts(plan)}")
+
+
+def _ttl_note(change: Change) -> str:
+    return " (loses its TTL)" if change.old and change.old.ttl is not None else ""
 
 
 def _keys_by_kind(plan: Plan) -> dict[str, list[str]]:
@@ -49,12 +48,12 @@ def _diff(change: Change) -> Iterator[str]:
     old = None if change.old is None else change.old.value
     new = change.new
     if old is not None and new is not None and "\n" in old and "\n" in new:
-        yield f"~ {change.key}"
+        yield f"~ {change.key}{_ttl_note(change)}"
         lines = unified_diff(old.split("\n"), new.split("\n"), lineterm="")
         # The first two lines would name files.
         yield from (f"    {line}" for line in islice(lines, 2, None))
         return
     if old is not None:
-        yield f"- {change.key} = {old}"
+        yield f"- {change.key} = {old}{_ttl_note(change)}"
     if new is not None:
         yield f"+ {change.key} = {new}"

@@ -17,7 +17,9 @@ from tomlkit import items
 from tomlkit.exceptions import ParseError, TOMLKitError
 
 from hraftd.cli.config_files.tree import (
+    MAX_NODES,
     TOO_DEEP,
+    TOO_MANY,
     InvalidFile,
     Scalar,
     TableEntry,
@@ -40,7 +42,7 @@ MAX_CHARACTERS = 1 << 20
 _TOKEN = re.compile(
     r'"{3}(?s:.*?)(?:"{3,5}|\Z)|"[^"\n]*"?|'
     r"'{3}(?s:.*?)(?:'{3,5}|\Z)|'[^'\n]*'?|"
-    r"#.*|[][{}=\n]"
+    r"#.*|[][{}=,.\n]"
 )
 
 
@@ -53,7 +55,10 @@ def parse(text: str) -> Table:
     section = root
     outline = []
     line = 1
-    for statement, name in _statements(text):
+    statements = list(_statements(text))
+    if sum(nodes for *_, nodes in statements) > MAX_NODES:
+        raise InvalidFile(TOO_MANY)
+    for statement, name, _ in statements:
         if statement.strip(" \t\n"):
             table = _parse_statement(statement, line)
             is_header = statement.lstrip().startswith("[")
@@ -68,23 +73,34 @@ def parse(text: str) -> Table:
     return root
 
 
-def _statements(text: str) -> Iterator[tuple[str, str | None]]:
-    """Yield each statement and, if it is an assignment, the text before its ``=``."""
-    start = depth = 0
+def _statements(text: str) -> Iterator[tuple[str, str | None, int]]:
+    """
+    Yield each statement, the text before any ``=``, and a count of names and values.
+
+    The count leaves out the parts of dotted names in inline tables.
+    """
+    start = depth = nodes = 0
     name = None
     for token in _TOKEN.finditer(mask_escapes(text, '"')):
         symbol = text[token.start()]
         if symbol in "[{":
             depth += 1
+            nodes += 1
         elif symbol in "]}":
             depth -= 1
-        elif symbol == "=" and name is None:
-            name = text[start : token.start()]
+        elif symbol == ",":
+            nodes += 1
+        elif symbol in "=." and name is None:
+            nodes += 2
+            name = text[start : token.start()] if symbol == "=" else None
+        elif symbol == "=":
+            nodes += 1
         elif symbol == "\n" and depth <= 0:
-            yield text[start : token.end()], name
+            yield text[start : token.end()], name, nodes
             start = token.end()
             name = None
-    yield text[start:], name
+            nodes = 0
+    yield text[start:], name, nodes
 
 
 def _parse_statement(statement: str, line: int) -> Table:

@@ -45,6 +45,11 @@ class Scalar:
     is_string: bool = True
 
     @property
+    def is_null(self) -> bool:
+        """Whether this is one of the ways in which YAML or JSON write "no value"."""
+        return not self.is_string and self.text in ("", "~", "null", "Null", "NULL")
+
+    @property
     def is_json_literal(self) -> bool:
         """Whether the text is valid in JSON without quotes, like ``42`` or ``true``."""
         return not self.is_string and _JSON_LITERAL.fullmatch(self.text) is not None
@@ -56,8 +61,8 @@ class TableEntry:
 
     value: Node
     line: int
-    #: Why the value may not be what the file's author meant, if there is a doubt.
-    warning: str | None = None
+    #: Whether the key had a lease in the store that it was exported from.
+    expires: bool = False
 
 
 Table: TypeAlias = dict[str, TableEntry]

@@ -13,6 +13,7 @@ from twisted.logger import Logger
 from hraftd.cli.etcd import flags
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.common.parsing import parse_go_boolean
+from hraftd.common.paths import read_text_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -127,7 +128,7 @@ def _replace_with_file(others: dict[str, str]) -> dict[str, str]:
     """Return the flags in the configuration file, which overrides all others."""
     path = others.pop("config-file")
     try:
-        document = yaml.safe_load(Path(path).read_bytes())
+        document = yaml.safe_load(read_text_file(Path(path)))
     except (OSError, ValueError, RecursionError, yaml.YAMLError) as error:
         raise FlagError(f"--config-file: {' '.join(str(error).split())}") from error
     if isinstance(document, dict) and "log-format" in document:

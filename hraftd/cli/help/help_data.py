@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 #: The synopsis format of a positional argument, by its ``nargs``.
-_ARGUMENTS = {None: "{}", "?": "[{}]", "*": "[{} ...]"}
+_ARGUMENTS = {None: "{}", "?": "[{}]", "*": "[{} ...]", "+": "{} ..."}
 
 
 @frozen

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from hraftd.cli.config_files.json_format import to_strict_json
 from hraftd.cli.config_files.tree import InvalidFile
 from hraftd.common.addresses import dialled_address
+from hraftd.common.paths import read_text_file
 from hraftd.node.recovery import CannotRecover
 from hraftd.raft.configuration import Server, Suffrage, check_server_id
 
@@ -27,7 +28,7 @@ def read_members(file: Path) -> list[Server]:
     """
     try:
         # This also reads UTF-16, as written on Windows, and skips byte order marks.
-        data = file.read_bytes()
+        data = read_text_file(file)
         text, _ = to_strict_json(data.decode(json.detect_encoding(data)))
         document = json.loads(text, object_pairs_hook=_reject_duplicates)
         if not isinstance(document, list):

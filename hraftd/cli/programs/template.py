@@ -13,13 +13,11 @@ from typing import TYPE_CHECKING
 from jinja2 import Environment, FunctionLoader, StrictUndefined, TemplateSyntaxError
 
 from hraftd.cli.programs.settings import UnusableKeys
+from hraftd.common.paths import read_text_file
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
-
-#: The size limit of each template file.
-MAX_TEMPLATE_BYTES = 1 << 20
 
 #: The size limit of the result, in characters.
 MAX_OUTPUT_CHARACTERS = 256 << 20
@@ -64,10 +62,7 @@ class Template:
     def _read(self, name: str) -> tuple[str, str, None]:
         path = self._path.parent / name
         try:
-            with path.open("rb") as file:
-                data = file.read(MAX_TEMPLATE_BYTES + 1)
-            if len(data) > MAX_TEMPLATE_BYTES:
-                raise InvalidTemplate(f"{path} exceeds {MAX_TEMPLATE_BYTES} bytes")
+            data = read_text_file(path)
             # This is not specific to JSON: it only tells UTF-8, 16 and 32 apart.
             text = data.decode(json.detect_encoding(data))
         except OSError as error:

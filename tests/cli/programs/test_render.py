@@ -12,6 +12,7 @@ from hraftd.cli.exit_codes import NOT_RUN, USAGE
 from hraftd.cli.programs import template
 from hraftd.cli.programs.settings import UnusableKeys
 from hraftd.cli.programs.template import InvalidTemplate, Template
+from hraftd.common.paths import MAX_TEXT_FILE_BYTES
 from tests.cli.programs import posix_only
 from tests.cli.programs.world import world
 
@@ -84,9 +85,9 @@ def test_invalid_and_oversized_templates_are_refused(monkeypatch):
         rendered("\n{% if %}")
     with pytest.raises(InvalidTemplate, match="not valid UTF-8"):
         rendered("caf\xe9 au lait", "latin-1")
-    assert rendered("x" * template.MAX_TEMPLATE_BYTES)
-    with pytest.raises(InvalidTemplate, match="exceeds"):
-        rendered("x" * (template.MAX_TEMPLATE_BYTES + 1))
+    assert rendered("x" * MAX_TEXT_FILE_BYTES)
+    with pytest.raises(InvalidTemplate, match="larger than 8 MiB"):
+        rendered("x" * (MAX_TEXT_FILE_BYTES + 1))
     monkeypatch.setattr(template, "MAX_OUTPUT_CHARACTERS", 100)
     with pytest.raises(UnusableKeys, match="too large"):
         rendered("{% for _ in range(10**12) %}x{% endfor %}")

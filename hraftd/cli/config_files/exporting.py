@@ -1,0 +1,61 @@
+"""
+``hraftd export``: prints the settings under a prefix as one JSON object.
+
+It prints each page as it arrives. After an error the object is never closed, so no
+parser mistakes a part of the keys for all of them.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hraftd.cli.config_files.stored import is_setting
+from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, UNAVAILABLE, CommandError
+from hraftd.cli.output import count_keys
+from hraftd.client import Compacted
+from hraftd.client.responses import pages
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+
+    from hraftd.cli.output import Screen
+    from hraftd.client import Client, Item
+
+
+def _member(item: Item, prefix: str, screen: Screen) -> str:
+    name = item.key.removeprefix(prefix)
+    return f"{screen.as_json(name)}: {screen.as_json(item.value)}"
+
+
+async def export_keys(client: Client, options: Namespace, screen: Screen) -> int:
+    """Print one state of the settings, in the order of their keys."""
+    prefix = options.prefix
+    start, separator, end = (
+        ("{", ", ", "}") if options.json else ("{\n  ", ",\n  ", "\n}")
+    )
+    exported = left_out = 0
+    try:
+        async for page in pages(client._page_reader(prefix, "linearizable").read):
+            members = [
+                _member(it, prefix, screen) for it in page.items if is_setting(it)
+            ]
+            if members:
+                screen.exact(
+                    (separator if exported else start) + separator.join(members)
+                )
+            exported += len(members)
+            left_out += len(page.items) - len(members)
+    except Compacted as error:
+        raise CommandError(UNAVAILABLE, str(error)) from None
+    if left_out:
+        screen.error(
+            f"hraftd export: left out {count_keys(left_out)} with a TTL or of a lock"
+        )
+    if not (exported or options.allow_empty):
+        raise CommandError(
+            CONDITION_FAILED,
+            f"there are no keys with the prefix {prefix!r} (--allow-empty accepts "
+            "that)",
+        )
+    screen.exact(f"{end}\n" if exported else "{}\n")
+    return DONE

@@ -1,0 +1,84 @@
+"""Merges the files of one import, and leaves out the keys that it must not touch."""
+
+from __future__ import annotations
+
+from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from hraftd.cli.config_files.reading import location, read_settings
+from hraftd.cli.config_files.tree import quoted
+from hraftd.cli.exit_codes import FAILED, USAGE, CommandError
+from hraftd.cli.output import count_keys
+from hraftd.cli.prefixes import complete_prefix
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+
+    from hraftd.cli.config_files.flattening import Setting
+    from hraftd.cli.output import Screen
+
+
+@frozen
+class Source:
+    """A setting, and the file that it comes from."""
+
+    file: str
+    setting: Setting
+
+    @property
+    def location(self) -> str:
+        return location(self.file, self.setting.line)
+
+
+def is_excluded(key: str, options: Namespace) -> bool:
+    """
+    Return whether ``--exclude`` covers a key.
+
+    It may be written with or without the import's prefix. If only one of those counted,
+    the other would silently protect nothing.
+    """
+    return any(
+        fnmatchcase(name, typed)
+        or name == typed
+        or name.startswith(complete_prefix(typed, is_literal=options.literal))
+        for typed in options.exclude
+        for name in (key, key.removeprefix(options.prefix))
+    )
+
+
+def merge_files(options: Namespace, screen: Screen) -> dict[str, Source]:
+    """Return the settings by their full keys, or raise :exc:`CommandError`."""
+    if options.document is not None and len(options.files) > 1:
+        raise CommandError(USAGE, "--document works only with a single file")
+    merged = {}
+    for file in options.files:
+        for key, setting in _read_file(file, options, screen).items():
+            source = Source(file, setting)
+            if not key.startswith(options.prefix):
+                raise CommandError(
+                    FAILED,
+                    f"{source.location}: {quoted(key)} does not begin with "
+                    f"{options.prefix!r}, as --full-keys requires",
+                )
+            if not is_excluded(key, options):
+                merged[key] = source
+    if not (merged or options.allow_empty):
+        raise CommandError(
+            FAILED, "--exclude leaves no keys (--allow-empty accepts that)"
+        )
+    return merged
+
+
+def _read_file(file: str, options: Namespace, screen: Screen) -> dict[str, Setting]:
+    added_prefix = "" if options.full_keys else options.prefix
+    found = read_settings(file, options.format, added_prefix, options.document)
+    settings = {key: setting for key, setting in found.items() if not setting.expires}
+    if leased := len(found) - len(settings):
+        screen.error(f"hraftd import: left out {count_keys(leased)} with a lease")
+    if not (settings or options.allow_empty):
+        raise CommandError(
+            FAILED, f"{location(file)} contains no keys (--allow-empty accepts that)"
+        )
+    return settings

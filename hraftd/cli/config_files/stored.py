@@ -1,0 +1,59 @@
+"""Reads the stored keys that an import compares with its files."""
+
+from __future__ import annotations
+
+import sys
+from bisect import bisect_right
+from os.path import commonprefix
+from typing import TYPE_CHECKING
+
+from hraftd.kv.locks import LIMIT_VALUE
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from hraftd.client import Client, Item
+
+#: The neighbours of the surrogates, which cannot be encoded.
+_LAST_BEFORE_SURROGATES = "\ud7ff"
+_FIRST_AFTER_SURROGATES = "\ue000"
+
+
+def is_setting(item: Item) -> bool:
+    """Return whether a key is permanent, and not the marker of a semaphore."""
+    return item.ttl is None and not item.value.startswith(LIMIT_VALUE)
+
+
+async def read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
+    """
+    Fetch the given keys from one state of the store.
+
+    Each page starts just before the next wanted key, and is no longer than the number
+    of keys that are still wanted, so unrelated keys are mostly skipped.
+    """
+    ordered = sorted(keys)
+    wanted = set(ordered)
+    # This function compares characters, and is not specific to paths.
+    reader = client._page_reader(commonprefix(ordered), "linearizable")  # noqa: RUF071
+    stored: dict[str, Item] = {}
+    position = 0
+    last = ""
+    while position < len(ordered):
+        after = max(last, _just_before(ordered[position])) or None
+        page = await reader.read(after, len(ordered) - position)
+        stored |= {item.key: item for item in page.items if item.key in wanted}
+        if not page.more or not page.items:
+            break
+        last = page.items[-1].key
+        position = bisect_right(ordered, last)
+    return stored
+
+
+def _just_before(key: str) -> str:
+    """Return a text that sorts before a key, with hardly any key between them."""
+    stem, last = key[:-1], key[-1]
+    if last == "\0":
+        return stem
+    is_gap = last == _FIRST_AFTER_SURROGATES
+    previous = _LAST_BEFORE_SURROGATES if is_gap else chr(ord(last) - 1)
+    return stem + previous + chr(sys.maxunicode)
