@@ -111,7 +111,9 @@ def parts() -> dict[str, str]:
     "part",
     [
         pytest.param(part, marks=pytest.mark.every_change)
-        if part.startswith(("README", "docs/guide/first-cluster"))
+        if part.startswith(
+            ("README", "docs/guide/first-cluster", "docs/guide/settings")
+        )
         else part
         for part in parts()
     ],
@@ -185,8 +187,16 @@ def prepare(terminal: Terminal, part: str) -> None:
             (terminal.folder / "total.py").write_text(terminal.here(total))
         case "docs/classes/remote-calls.rst":
             start_member(terminal, blocks(text_of(part), "python")[0])
+        case "docs/guide/settings.rst":
+            start_cluster(terminal)
+            texts = *blocks(text_of(part), "yaml"), *blocks(text_of(part), "jinja")
+            names = "base.yaml", "prod.yaml", "site.conf.j2"
+            for name, text in zip(names, texts, strict=True):
+                (terminal.folder / name).write_text(text)
         case "docs/reference/config-files.rst":
             start_cluster(terminal)
+            for name in ("base.yaml", "prod.yaml"):
+                (terminal.folder / name).write_text("db: {port: 5432}\n")
             terminal.type(Command("hraftd set staging/debug yes"))
             (terminal.folder / "app.toml").write_text("[db]\nport = 5432\n")
             for tool in ("consul", "etcdctl"):

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 SHORT_PAGE_WORDS = 1500
 
 #: The most words that the pages of the guide may have together.
-GUIDE_WORDS = 5200
+GUIDE_WORDS = 5600
 
 
 @pytest.mark.medium
