@@ -62,6 +62,7 @@ class ClusterChanges:
         :return: fires with the index of the configuration that contains the server. For
             a voter, it fires only once the server has caught up and been promoted.
         """
+        self._server.health.record_newcomer()
         is_voter = newcomer.suffrage is not Suffrage.NONVOTER
         rank = "voter" if is_voter else "member"
         return self._change(

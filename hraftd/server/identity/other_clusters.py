@@ -15,7 +15,8 @@ if TYPE_CHECKING:
 #: No cluster id is this long, so a longer text does not come from hraftd.
 _MAX_ID_LENGTH = 256
 
-#: Seconds for which a :func:`claim` holds. Its cluster connects again every second.
+#: Seconds for which a :func:`claim` also keeps new nodes out. Its cluster connects
+#: again every second.
 CLAIM_SECONDS = 5.0
 
 
@@ -62,12 +63,13 @@ def claim(server_id: str, ours: str, theirs: str, spelling: Spelling) -> str | N
     if is_related or not is_another(ours, theirs):
         return None
     return (
-        f"{server_id} is a member of cluster {theirs}, which keeps connecting to this "
+        f"{server_id} is a member of cluster {theirs}, which has connected to this "
         "address, but this node has none of that cluster's data. Was it started in the "
         "wrong folder? Restart it with its own data directory. If that is lost, run "
         f"`hraftd remove {server_id}` against the other members, move this node's data "
         f"directory aside, and start it with {spelling.joining()}. If you are "
-        "replacing that cluster on purpose, stop all of its nodes"
+        "replacing that cluster on purpose, stop all of its nodes, and then restart "
+        "this node or let a new one join it"
     )
 
 
