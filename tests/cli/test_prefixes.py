@@ -61,7 +61,7 @@ def test_history_shows_each_change_with_its_value_and_ends():
         ["set", "db/port", "=", "2"],
         ["delete", "db/port"],
     ]
-    assert "complete from index 1 " in ran.err
+    assert "complete from index 1\n" in ran.err
     assert shell.run(f"history db --after {first[0]}").out.count("\n") == len(rows) - 1
     unknown = shell.run("history nothing")
     assert (unknown.status, unknown.out) == (0, "")
@@ -75,7 +75,7 @@ def test_history_says_where_it_begins_once_older_changes_are_gone(tmp_path):
     index = json.loads(shell.run("set db/port 2 --json").out)["index"]
     ran = shell.run("history db")
     assert ran.out == f"{index}  set     db/port = 2\n"
-    assert f"complete from index {index} " in ran.err
+    assert f"complete from index {index}\n" in ran.err
 
 
 @pytest.mark.parametrize(

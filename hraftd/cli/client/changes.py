@@ -71,13 +71,13 @@ async def history(client: Client, options: Namespace, screen: Screen) -> int:
     changes = await _oldest_watch(client, options, end)
     async with changes:
         start = (changes.index or 0) + 1
-        screen.error(f"hraftd history: complete from index {start} to {end}")
         changes.expect(end)
         while (changes.index or 0) < end:
             await changes.advance()
             while (event := changes.take()) is not None:
                 if event.index <= end and selection.includes(event):
                     _print(event, options, screen)
+    screen.error(f"hraftd history: complete from index {start}")
     return DONE
 
 
