@@ -23,6 +23,6 @@ def test_every_command_is_documented() -> None:
 
 def test_documented_exit_statuses_match_the_program() -> None:
     """The page explains every exit status, and no others."""
-    listed = [int(number) for number in re.findall(r"^(\d+)  +\w", TEXT, re.M)]
+    listed = [int(number) for number in re.findall(r"^(\d+)  +\S", TEXT, re.M)]
     numbers = [value for value in vars(exit_codes).values() if type(value) is int]
     assert listed == sorted([*numbers, BROKEN_PIPE])
