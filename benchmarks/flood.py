@@ -226,7 +226,7 @@ class _HttpConnection:
         """Read what has arrived of a response; return whether more may follow."""
         try:
             data = self._socket.recv(1 << 18)
-        except (ssl.SSLWantReadError, BlockingIOError):
+        except ssl.SSLWantReadError, BlockingIOError:
             return False
         except OSError:
             data = b""

@@ -107,7 +107,9 @@ def _table(results: Results) -> str:
     rows.append((last, ours, theirs))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     rule = "  ".join("=" * width for width in widths)
-    header, *body = ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    header, *body = (
+        "  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows
+    )
     return "\n".join([rule, header, rule, *body, rule])
 
 

@@ -1,5 +1,5 @@
-# The quick and medium tests on each system and each version of Python that hraftd supports, and
-# the checks of types and style.
+# The quick and medium tests on each system that hraftd supports, and the checks of types and
+# style.
 name: tests
 
 on:
@@ -21,12 +21,11 @@ jobs:
       fail-fast: false
       matrix:
         system: [ubuntu-latest, macos-latest, windows-latest]
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
           cache: pip
           cache-dependency-path: setup.py
       - run: python -m pip install -e ".[test]"
@@ -42,7 +41,7 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
           cache: pip
           cache-dependency-path: setup.py
       - run: python -m pip install ".[dev]"

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from attrs import frozen
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
@@ -37,11 +37,11 @@ if TYPE_CHECKING:
 
 #: Receives a chunk of a backup. If it returns an awaitable, that is awaited before the
 #: next chunk is read.
-Write: TypeAlias = Callable[[bytes], object]
+type Write = Callable[[bytes], object]
 
 #: Returns at most the given number of bytes of a backup, or ``b""`` at its end. May
 #: return an awaitable.
-Read: TypeAlias = Callable[[int], Awaitable[bytes] | bytes]
+type Read = Callable[[int], Awaitable[bytes] | bytes]
 
 #: Bytes to read from the program at a time.
 _CHUNK_BYTES = 64 * 1024

@@ -59,11 +59,11 @@ class Election(Lock):
             lambda found: None if found is None else parse_holder(found.value)
         )
 
-    def observe(self) -> AsyncGenerator[Elected, None]:
+    def observe(self) -> AsyncGenerator[Elected]:
         """Yield the current leader, then each new leader as it is elected."""
         return AsyncLazyIterator(self._observe())
 
-    async def _observe(self) -> AsyncGenerator[Elected, None]:
+    async def _observe(self) -> AsyncGenerator[Elected]:
         name = self.name
         has_yielded = False
         value: str | None = None

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from attrs import field, frozen
@@ -21,7 +21,6 @@ from hraftd.common.causes import Cause, read_cause
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable
 
-_T = TypeVar("_T")
 
 #: A proxy that compresses a response may weaken the tag, or append the encoding to it.
 _ETAG = re.compile(r'(?:W/)?"([1-9][0-9]{0,18})(?:-(?:gzip|deflate|br|zstd))?"')
@@ -86,7 +85,7 @@ class Page:
 
 async def pages(
     read: Callable[[str | None], Awaitable[Page]],
-) -> AsyncGenerator[Page, None]:
+) -> AsyncGenerator[Page]:
     """
     Yield all pages of a listing, reading each on demand.
 
@@ -164,7 +163,7 @@ class Reply:
         """Create a reply from an HTTP response, parsing its body as JSON."""
         try:
             content = json.loads(body.decode(errors="surrogatepass"))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             content = {}
         if not isinstance(content, dict):
             content = {}
@@ -212,7 +211,7 @@ class Reply:
         return f"{text}; it sent {' '.join(words)[:_QUOTED]!r}" if words else text
 
 
-def read(part: object, kind: type[_T]) -> _T:
+def read[T](part: object, kind: type[T]) -> T:
     """
     Convert part of a response to the given type.
 

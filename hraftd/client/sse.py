@@ -132,7 +132,7 @@ class EventStreamParser:
         if "data" in message:
             try:
                 content = json.loads(message["data"])
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 content = None
             if not isinstance(content, dict):
                 raise InvalidResponse(

@@ -6,7 +6,7 @@ Their names follow those of ``POST /txn`` in docs/reference/http-api.rst.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias, assert_never
+from typing import TYPE_CHECKING, Any, Literal, assert_never
 
 from attrs import field, frozen
 
@@ -94,8 +94,8 @@ class Get:
     key: str
 
 
-Condition: TypeAlias = Exists | Absent | HasValue | ChangedAt
-Operation: TypeAlias = Set | Expire | Delete | Get
+Condition = Exists | Absent | HasValue | ChangedAt
+Operation = Set | Expire | Delete | Get
 
 
 @frozen
@@ -178,7 +178,7 @@ def parse_result(
     raw_results = read(reply.content.get("results"), list[dict[str, Any]])
     if len(raw_results) != len(operations):
         raise InvalidResponse("the response has the wrong number of results")
-    results = tuple(map(_result, operations, raw_results))
+    results = tuple(map(_result, operations, raw_results, strict=False))
     return TransactionResult(index_in(reply.content), branch == "then", results)
 
 

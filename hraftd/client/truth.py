@@ -9,12 +9,11 @@ may it be false, or ``with lock or nullcontext()`` would silently take no lock.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Generator
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
-_T = TypeVar("_T")
 
 LOCK_ADVICE = "use it in a with block, or test acquire() or is_held"
 
@@ -34,35 +33,35 @@ class NoTruthValue:
         )
 
 
-class LazyIterator(NoTruthValue, Generator[_T, None, None]):
+class LazyIterator[T](NoTruthValue, Generator[T]):
     """A generator that has no truth value."""
 
-    def __init__(self, generator: Generator[_T, None, None]) -> None:
+    def __init__(self, generator: Generator[T]) -> None:
         self._generator = generator
 
-    def __next__(self) -> _T:
+    def __next__(self) -> T:
         return next(self._generator)
 
-    def send(self, value: None) -> _T:
+    def send(self, value: None) -> T:
         return self._generator.send(value)
 
-    def throw(self, *error: Any) -> _T:
+    def throw(self, *error: Any) -> T:
         return self._generator.throw(*error)
 
 
-class AsyncLazyIterator(NoTruthValue, AsyncGenerator[_T, None]):
+class AsyncLazyIterator[T](NoTruthValue, AsyncGenerator[T]):
     """An asynchronous generator that has no truth value."""
 
-    def __init__(self, generator: AsyncGenerator[_T, None]) -> None:
+    def __init__(self, generator: AsyncGenerator[T]) -> None:
         self._generator = generator
 
-    def __anext__(self) -> Coroutine[Any, Any, _T]:
+    def __anext__(self) -> Coroutine[Any, Any, T]:
         return self._generator.__anext__()
 
-    def asend(self, value: None) -> Coroutine[Any, Any, _T]:
+    def asend(self, value: None) -> Coroutine[Any, Any, T]:
         return self._generator.asend(value)
 
-    def athrow(self, *error: Any) -> Coroutine[Any, Any, _T]:
+    def athrow(self, *error: Any) -> Coroutine[Any, Any, T]:
         return self._generator.athrow(*error)
 
     def aclose(self) -> Coroutine[Any, Any, None]:

@@ -6,7 +6,7 @@ Such a generator yields wherever other work may run, and returns its result.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import CancelledError, Deferred
 
@@ -17,24 +17,23 @@ if TYPE_CHECKING:
 
     CallLater = Callable[[float, Callable[[], object]], IDelayedCall]
 
-_T = TypeVar("_T")
 
 #: Seconds between two steps. The reactor runs whatever else is due and then continues
 #: immediately. It is not 0, so that a test clock can stop between steps.
 STEP_DELAY_SECONDS = 1e-6
 
 
-def run_to_completion(steps: Generator[None, None, _T]) -> _T:
+def run_to_completion[T](steps: Generator[None, None, T]) -> T:
     """Run a generator without pausing, and return its result."""
     while True:
         try:
             next(steps)
         except StopIteration as end:
-            result: _T = end.value
+            result: T = end.value
             return result
 
 
-async def run_in_steps(steps: Generator[None, None, _T], call_later: CallLater) -> _T:
+async def run_in_steps[T](steps: Generator[None, None, T], call_later: CallLater) -> T:
     """
     Run a generator, letting the reactor do other work whenever it yields.
 
@@ -46,7 +45,7 @@ async def run_in_steps(steps: Generator[None, None, _T], call_later: CallLater) 
         try:
             next(steps)
         except StopIteration as end:
-            result: _T = end.value
+            result: T = end.value
             return result
         try:
             await pause(call_later)

@@ -9,7 +9,7 @@ passed, and of their callers, until the cycle collector finds it.
 from __future__ import annotations
 
 from inspect import currentframe
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import CancelledError, Deferred
 
@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine
 
     from twisted.python.failure import Failure
-
-_T = TypeVar("_T")
 
 
 def clear_traceback(error: BaseException) -> None:
@@ -53,9 +51,9 @@ def without_traceback(failure: Failure, *expected: type[BaseException]) -> Failu
     return failure
 
 
-def start_coroutine(
-    coroutine: Coroutine[Any, Any, _T], *expected: type[BaseException]
-) -> Deferred[_T]:
+def start_coroutine[T](
+    coroutine: Coroutine[Any, Any, T], *expected: type[BaseException]
+) -> Deferred[T]:
     """Run a coroutine; a cancellation or an expected error loses its traceback."""
     running = Deferred.fromCoroutine(coroutine)
     return running.addErrback(without_traceback, CancelledError, *expected)

@@ -26,11 +26,10 @@ from __future__ import annotations
 
 import struct
 from struct import Struct
-from typing import TypeAlias
 
 from hraftd.encoding.entries import CodecError
 
-PlainValue: TypeAlias = (
+type PlainValue = (
     "str | int | float | bool | list[PlainValue] | dict[str, PlainValue] | None"
 )
 

@@ -7,7 +7,7 @@ that stayed would block its queue for as long as the client renews its lease.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
     from twisted.python.failure import Failure
-
-_T = TypeVar("_T")
 
 
 class Waiters:
@@ -37,7 +35,7 @@ class Waiters:
         if self._is_stopping:
             raise unavailable(ErrorCode.STOPPING, "this node is stopping")
 
-    async def wait(self, coroutine: Coroutine[Any, Any, _T]) -> _T:
+    async def wait[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Return a coroutine's result; raise ``Refusal`` if the node stops first."""
         waiting = Pending.run(coroutine).as_deferred()
         self._waits[waiting] = None
@@ -51,14 +49,14 @@ class Waiters:
         finally:
             del self._waits[waiting]
 
-    def write(
+    def write[T](
         self,
-        coroutine: Coroutine[Any, Any, _T],
-        listener: Callable[[_T | Failure], object] = lambda _: None,
+        coroutine: Coroutine[Any, Any, T],
+        listener: Callable[[T | Failure], object] = lambda _: None,
     ) -> None:
         """Start a write that outlives its call, and pass its outcome to a listener."""
 
-        def written(outcome: _T | Failure) -> None:
+        def written(outcome: T | Failure) -> None:
             # The listener may start another write.
             listener(outcome)
             self._writes -= 1

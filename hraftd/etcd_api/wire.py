@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from functools import cache, lru_cache
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
 import msgspec
 
@@ -30,16 +30,15 @@ if TYPE_CHECKING:
     from hraftd.web.any_request import AnyRequest
 
     #: A response without its header, as the state machine writes it, and its revision.
-    Answer: TypeAlias = tuple[str, int]
+    type Answer = tuple[str, int]
     #: Takes a request and its fields. A stream returns the rest of its HTTP body.
-    Handler: TypeAlias = Callable[[Any, Any], Awaitable[Answer | bytes]]
+    type Handler = Callable[[Any, Any], Awaitable[Answer | bytes]]
     #: For each path, the type of its request's fields, and its handler.
-    Methods: TypeAlias = dict[str, tuple[type[Fields], Handler]]
+    type Methods = dict[str, tuple[type[Fields], Handler]]
 
-_Fields = TypeVar("_Fields", bound=Fields)
 
 #: A response's cluster id, member id, revision and term.
-Header: TypeAlias = tuple[int, int, int, int]
+type Header = tuple[int, int, int, int]
 HEADER = b'{"cluster_id":"%d","member_id":"%d","revision":"%d","raft_term":"%d"}'
 
 #: The average number of containers (objects and lists) and of fields allowed for each
@@ -149,7 +148,9 @@ class Watch(Fields):
     create_request: WatchCreation | None = None
 
 
-def decode(body: bytes, kind: type[_Fields], max_operations: int) -> Steps[_Fields]:
+def decode[FieldsT: Fields](
+    body: bytes, kind: type[FieldsT], max_operations: int
+) -> Steps[FieldsT]:
     """
     Decode a request's JSON body into an instance of ``kind``.
 
@@ -169,7 +170,7 @@ def decode(body: bytes, kind: type[_Fields], max_operations: int) -> Steps[_Fiel
         yield
     try:
         try:
-            fields: _Fields = _decoder(kind).decode(body or b"{}")
+            fields: FieldsT = _decoder(kind).decode(body or b"{}")
         except msgspec.ValidationError:
             if is_long:
                 yield

@@ -12,7 +12,7 @@ instance as immutable, and edit a :meth:`~Accounts.successor`.
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Literal
 
 import msgspec
 
@@ -26,7 +26,7 @@ ROOT = "root"
 MAX_USERS = MAX_ROLES = 1000
 MAX_BYTES = 512 << 10
 
-AccessType: TypeAlias = Literal["READ", "WRITE", "READWRITE"]
+AccessType = Literal["READ", "WRITE", "READWRITE"]
 ACCESS_TYPES: tuple[AccessType, ...] = "READ", "WRITE", "READWRITE"
 
 

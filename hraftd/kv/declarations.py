@@ -22,7 +22,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from functools import cache
 from operator import attrgetter, itemgetter
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
@@ -61,11 +61,10 @@ if TYPE_CHECKING:
     from hraftd.kv.conditions import Condition
 
     #: A command, or anything that a command can contain.
-    Part: TypeAlias = Command | Operation | Condition | etcd.Request | etcd.Compare
+    type Part = Command | Operation | Condition | etcd.Request | etcd.Compare
     #: The keys that a write may change, and the keys that it may read.
-    Keys: TypeAlias = tuple[list[str], list[str]]
+    type Keys = tuple[list[str], list[str]]
 
-_Part = TypeVar("_Part", bound=msgspec.Struct)
 
 #: Returns the key of a pair.
 _KEY = itemgetter(0)
@@ -110,18 +109,18 @@ class Syntax(msgspec.Struct, frozen=True):
     result_field: str = ""
 
 
-class Declaration(msgspec.Struct, Generic[_Part], frozen=True):
+class Declaration[PartT: msgspec.Struct](msgspec.Struct, frozen=True):
     """The properties of one class of command or part, regardless of its parts."""
 
-    kind: type[_Part]
+    kind: type[PartT]
     #: The oldest wire version whose servers can apply it.
     version: int
     clock: Clock
     when_full: WhenFull
     #: Returns its keys. Required for everything that can be part of a batch.
-    keys: Callable[[_Part], Keys] | None = None
+    keys: Callable[[PartT], Keys] | None = None
     #: Returns the parts that it contains directly.
-    parts: Callable[[_Part], Sequence[Part]] | None = None
+    parts: Callable[[PartT], Sequence[Part]] | None = None
     #: The letter of a command whose class has no MessagePack tag (:func:`letter_of`).
     letter: str | None = None
     #: For each operation but those of ``set``, whose fields select one of two classes.

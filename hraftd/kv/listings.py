@@ -140,7 +140,7 @@ class Listings:
                 return found
             yield
 
-    def _catch_up(self, pin: _Pin) -> Generator[None, None, None]:
+    def _catch_up(self, pin: _Pin) -> Generator[None]:
         """Add what the store has replaced, up to its state after the last step."""
         store = self._store
         step = store.tuning.many_keys

@@ -21,7 +21,7 @@ each class also has a JSON object form, which :func:`plain` returns and
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -41,7 +41,7 @@ MAX_RESULT_BYTES = 8 << 20
 #: The result of an operation: ``None`` for either kind of set; for a ``Delete`` or an
 #: ``Expire``, whether the key existed; for a ``Get``, the key's value, or ``None`` if
 #: there is no such key.
-OperationResult: TypeAlias = bool | Versioned | None
+OperationResult = bool | Versioned | None
 
 
 class TransactionResult(msgspec.Struct, frozen=True):
@@ -107,8 +107,8 @@ class BackupRejected(msgspec.Struct, frozen=True, rename={"reason": "unusable"})
     reason: str
 
 
-WriteResult: TypeAlias = bool | TransactionResult | Removed | TooLarge | None
-Result: TypeAlias = (
+WriteResult = bool | TransactionResult | Removed | TooLarge | None
+Result = (
     WriteResult
     | RecordedResult
     | IdempotencyKeyReused

@@ -12,7 +12,7 @@ from __future__ import annotations
 from bisect import bisect_right, insort
 from collections import defaultdict, deque
 from operator import itemgetter
-from typing import Any, TypeAlias
+from typing import Any
 
 from attrs import define, field
 
@@ -34,7 +34,7 @@ _STATE_CHANGES = ("role", "process", "wires", "disk")
 _timestamp = itemgetter("at")
 
 #: An event for the page, as JSON.
-Event: TypeAlias = dict[str, Any]
+type Event = dict[str, Any]
 
 
 @define

@@ -47,7 +47,7 @@ class OutsideNodes:
         try:
             reply = await self._connections.ask(plan.http, _STATUS, _TIMEOUT)
             report = _as_report(reply.content)
-        except (NotSent, ResponseLost, LookupError, TypeError):
+        except NotSent, ResponseLost, LookupError, TypeError:
             # Nothing listens there, or it is another program.
             report = {}
         self._being_asked.remove(plan.id)

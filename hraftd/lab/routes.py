@@ -22,7 +22,7 @@ from __future__ import annotations
 import json
 from hmac import compare_digest
 from inspect import signature
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IPushProducer
@@ -67,7 +67,7 @@ _BUSY_INTERVAL = 0.1
 _IDLE_INTERVAL = 0.2
 
 #: A twisted.web request. Much of the API used here has no type annotations.
-Request: TypeAlias = Any
+type Request = Any
 
 _encode_json = json.JSONEncoder(separators=(",", ":")).encode
 
@@ -257,7 +257,7 @@ class Routes:
         names = list(signature(change).parameters)
         try:
             arguments = json.loads(_read_body(request))
-        except (RecursionError, ValueError):
+        except RecursionError, ValueError:
             arguments = None
         if not isinstance(arguments, dict) or set(arguments) != set(names):
             raise invalid(

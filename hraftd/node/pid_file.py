@@ -68,6 +68,6 @@ def _command_line(pid: int) -> list[str]:
             timeout=5,
             check=False,
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ["twistd"]
     return os.fsdecode(found.stdout).split()

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import deque
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from attrs import define, field
 from twisted.internet.defer import CancelledError
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
 
-_T = TypeVar("_T")
 
 #: An admitted write should spend no more than this many seconds behind others.
 TARGET_SECONDS = 0.25
@@ -156,7 +155,7 @@ class ConcurrencyLimit:
         self._unsent = 0.0
         self.on_change()
 
-    def track(self, weight: int, size: int, command: Deferred[_T]) -> Deferred[_T]:
+    def track[T](self, weight: int, size: int, command: Deferred[T]) -> Deferred[T]:
         """Count a command until it has an outcome, and return it."""
         work = weight + size // _BYTES_PER_UNIT
         flight = _Flight(
@@ -172,7 +171,7 @@ class ConcurrencyLimit:
         self.on_change()
         return command
 
-    def _ended(self, outcome: _T, flight: _Flight) -> _T:
+    def _ended[T](self, outcome: T, flight: _Flight) -> T:
         self._in_flight -= flight.work
         self._bytes_in_flight -= flight.size
         if not isinstance(outcome, Failure):

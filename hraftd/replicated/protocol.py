@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Concatenate, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from random import Random
 
-_State_co = TypeVar("_State_co", covariant=True)
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
-
-class MemberProtocol(Protocol[_State_co]):
+class MemberProtocol[State](Protocol):
     """
     An ``AsyncMember``, a ``TwistedMember`` or a ``SimulatedMember``.
 
@@ -39,27 +35,27 @@ class MemberProtocol(Protocol[_State_co]):
     async def sleep(self, seconds: float) -> None:
         """See :meth:`Member.sleep`."""
 
-    async def call(
+    async def call[**P, T](
         self,
-        command: Callable[Concatenate[_State_co, _P], _T],
+        command: Callable[Concatenate[State, P], T],
         /,
-        *args: _P.args,
-        **kwargs: _P.kwargs,
-    ) -> _T:
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
         """See :meth:`Member.call`."""
 
-    def peek(self, query: Callable[[_State_co], _T]) -> _T:
+    def peek[T](self, query: Callable[[State], T]) -> T:
         """See :meth:`Member.peek`."""
 
-    async def read(
+    async def read[**P, T](
         self,
-        query: Callable[Concatenate[_State_co, _P], _T],
-        *args: _P.args,
-        **kwargs: _P.kwargs,
-    ) -> _T:
+        query: Callable[Concatenate[State, P], T],
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
         """See :meth:`Member.read`."""
 
-    async def wait(
-        self, query: Callable[[_State_co], _T], timeout: float | None = None
-    ) -> _T:
+    async def wait[T](
+        self, query: Callable[[State], T], timeout: float | None = None
+    ) -> T:
         """See :meth:`Member.wait`."""

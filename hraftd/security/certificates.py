@@ -201,7 +201,7 @@ def _load_key(pem: bytes, name: str) -> CertificateIssuerPrivateKeyTypes:
         raise SecurityError(
             f"the key in {name} is protected by a passphrase, which is not supported"
         ) from None
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise SecurityError(f"{name} does not contain a PEM private key") from None
     if not hasattr(key, "sign"):
         raise SecurityError(f"the key in {name} cannot be used for signing")
@@ -320,7 +320,7 @@ def is_in_date(der: bytes) -> bool:
         certificate = x509.load_der_x509_certificate(der)
         begins = certificate.not_valid_before_utc
         ends = certificate.not_valid_after_utc
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return False
     return begins <= datetime.now(UTC) <= ends
 
@@ -405,7 +405,7 @@ def certificate_of_node(pem: bytes, ca_pem: bytes) -> Certificate:
         for authority in authorities:
             try:
                 certificate.verify_directly_issued_by(authority)
-            except (InvalidSignature, TypeError, ValueError):
+            except InvalidSignature, TypeError, ValueError:
                 continue
             return evolve(found, ends=min(found.ends, authority.not_valid_after_utc))
     raise SecurityError(

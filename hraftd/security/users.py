@@ -231,7 +231,7 @@ class CertificateEntry:
             der = b64decode(encoded, validate=True)
             # Check it now, so that the file is either used or rejected as a whole.
             ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_verify_locations(cadata=der)
-        except (ValueError, ssl.SSLError):
+        except ValueError, ssl.SSLError:
             raise SecurityError("the certificate is damaged") from None
         return cls(name, digest, der)
 

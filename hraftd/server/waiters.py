@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, fail
 
@@ -12,11 +12,8 @@ from hraftd.errors import Overloaded
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_Answer = TypeVar("_Answer")
-_Key = TypeVar("_Key")
 
-
-class Waiters(dict["Deferred[_Answer]", _Key]):
+class Waiters[Answer, Key](dict[Deferred[Answer], Key]):
     """
     Maps each waiting caller's Deferred to a key that says what it is waiting for.
 
@@ -27,7 +24,7 @@ class Waiters(dict["Deferred[_Answer]", _Key]):
         super().__init__()
         self._limit = limit
 
-    def add(self, key: _Key) -> Deferred[_Answer]:
+    def add(self, key: Key) -> Deferred[Answer]:
         """
         Return a Deferred that fires when a call to :meth:`answer` selects ``key``.
 
@@ -36,17 +33,17 @@ class Waiters(dict["Deferred[_Answer]", _Key]):
         """
         if len(self) >= self._limit:
             return fail(Overloaded())
-        answer: Deferred[_Answer] = Deferred(self._forget)
+        answer: Deferred[Answer] = Deferred(self._forget)
         self[answer] = key
         return answer
 
-    def _forget(self, answer: Deferred[_Answer]) -> None:
+    def _forget(self, answer: Deferred[Answer]) -> None:
         self.pop(answer, None)
 
     def answer(
         self,
-        result: _Answer | BaseException,
-        concerns: Callable[[_Key], bool] = lambda _: True,
+        result: Answer | BaseException,
+        concerns: Callable[[Key], bool] = lambda _: True,
     ) -> None:
         """Fire and remove the Deferreds whose keys match the predicate ``concerns``."""
         answered = [answer for answer, key in self.items() if concerns(key)]

@@ -10,7 +10,7 @@ from __future__ import annotations
 from itertools import combinations, product
 from math import inf
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from hraftd.lab.stage_files import as_one_file
 from hraftd.server.timers import TICK
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from hraftd.simulator.recording import Recording
 
-_Event: TypeAlias = dict[str, Any]
+type _Event = dict[str, Any]
 
 
 def write_page(recording: Recording, text: str, **question: object) -> str:

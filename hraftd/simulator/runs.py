@@ -14,7 +14,7 @@ from concurrent.futures import ProcessPoolExecutor
 from itertools import count, islice, takewhile
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 from twisted.logger import globalLogBeginner
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.schedule import WholeSchedule
 
 #: Builds the schedule for a seed, at either level.
-Factory: TypeAlias = "Callable[[int], Schedule | WholeSchedule]"
+type Factory = "Callable[[int], Schedule | WholeSchedule]"
 
 
 @frozen

@@ -8,7 +8,7 @@ It rejects the same invalid calls as
 from __future__ import annotations
 
 from functools import wraps
-from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Concatenate
 
 from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
 from zope.interface import implementer
@@ -24,19 +24,16 @@ if TYPE_CHECKING:
 
     from hraftd.raft.messages import Entry, Piece, Snapshot
 
-_T = TypeVar("_T")
-_P = ParamSpec("_P")
 
-
-def _returns_deferred(
-    method: Callable[Concatenate[MemoryStorage, _P], _T],
-) -> Callable[Concatenate[MemoryStorage, _P], Deferred[_T]]:
+def _returns_deferred[**P, T](
+    method: Callable[Concatenate[MemoryStorage, P], T],
+) -> Callable[Concatenate[MemoryStorage, P], Deferred[T]]:
     """Make a method return a Deferred, which fails if the storage is closed."""
 
     @wraps(method)
     def wrapper(
-        self: MemoryStorage, /, *args: _P.args, **kwargs: _P.kwargs
-    ) -> Deferred[_T]:
+        self: MemoryStorage, /, *args: P.args, **kwargs: P.kwargs
+    ) -> Deferred[T]:
         if not self.is_loaded:
             return fail(StorageError("the in-memory storage is closed"))
         return maybeDeferred(method, self, *args, **kwargs)

@@ -23,10 +23,7 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Concatenate,
-    ParamSpec,
     Protocol,
-    TypeAlias,
-    TypeVar,
 )
 
 from attrs import define, evolve, field
@@ -60,34 +57,32 @@ _GROWTH_BYTES = 512 << 10
 
 _log = Logger()
 
-_T = TypeVar("_T")
-_P = ParamSpec("_P")
 
 #: A function, and the Deferred for its result.
-_Job: TypeAlias = "tuple[Callable[[], Any], Deferred[Any]]"
+type _Job = "tuple[Callable[[], Any], Deferred[Any]]"
 
 
 class Worker(Protocol):
     """Runs a storage's jobs; see :class:`DiskThread`."""
 
-    def run(
-        self, work: Callable[[], _T], *, is_urgent: bool = False
-    ) -> Deferred[_T]: ...
+    def run[T](
+        self, work: Callable[[], T], *, is_urgent: bool = False
+    ) -> Deferred[T]: ...
 
-    def run_last(self, work: Callable[[], _T]) -> Deferred[_T]: ...
+    def run_last[T](self, work: Callable[[], T]) -> Deferred[T]: ...
 
     def stop(self) -> None: ...
 
 
-def _on_thread(
-    method: Callable[Concatenate[Database, _P], _T], *, is_urgent: bool = False
-) -> Callable[Concatenate[SqliteStorage, _P], Deferred[_T]]:
+def _on_thread[**P, T](
+    method: Callable[Concatenate[Database, P], T], *, is_urgent: bool = False
+) -> Callable[Concatenate[SqliteStorage, P], Deferred[T]]:
     """Wrap a method of the database so that it runs on the disk thread."""
 
     @wraps(method)
     def submit(
-        self: SqliteStorage, /, *args: _P.args, **kwargs: _P.kwargs
-    ) -> Deferred[_T]:
+        self: SqliteStorage, /, *args: P.args, **kwargs: P.kwargs
+    ) -> Deferred[T]:
         if self._is_closed:
             return fail(StorageError(f"{self._database.file} is closed"))
         if not self._is_loaded:
@@ -272,7 +267,7 @@ class DiskThread:
     _calls: SimpleQueue[bool] = field(factory=SimpleQueue)
     _thread: Thread | None = None
 
-    def run(self, work: Callable[[], _T], *, is_urgent: bool = False) -> Deferred[_T]:
+    def run[T](self, work: Callable[[], T], *, is_urgent: bool = False) -> Deferred[T]:
         """
         Add a job to its queue, and return a Deferred with its result.
 
@@ -283,12 +278,12 @@ class DiskThread:
             # storage. SQLite recovers from such an exit.
             self._thread = Thread(target=self._run, name="hraftd disk", daemon=True)
             self._thread.start()
-        done = Deferred[_T]()
+        done = Deferred[T]()
         (self._urgent if is_urgent else self._others).append((work, done))
         self._calls.put(True)
         return done
 
-    def run_last(self, work: Callable[[], _T]) -> Deferred[_T]:
+    def run_last[T](self, work: Callable[[], T]) -> Deferred[T]:
         """Add the last job, which runs after all others."""
         self._is_ending = True
         return self.run(work)

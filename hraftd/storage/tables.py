@@ -18,7 +18,7 @@ import json
 import struct
 from collections.abc import Sequence
 from struct import Struct
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 import msgspec
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 #: SQL, and its parameters.
-Statement: TypeAlias = tuple[str, Sequence[object]]
+type Statement = tuple[str, Sequence[object]]
 
 #: The version of everything described in these modules. Version 4 dates from hraftd
 #: 0.1.0, the first release, and will always be readable.
@@ -118,7 +118,7 @@ def is_intact(crc: object, *columns: Any) -> bool:
     """
     try:
         return bytes_checksum(*columns) == crc
-    except (TypeError, AttributeError, struct.error):
+    except TypeError, AttributeError, struct.error:
         return False
 
 

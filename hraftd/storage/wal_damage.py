@@ -43,7 +43,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from struct import Struct, iter_unpack, unpack
-from typing import TYPE_CHECKING, BinaryIO, TypeAlias
+from typing import TYPE_CHECKING, BinaryIO
 
 import msgspec
 
@@ -51,8 +51,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-_Checksum: TypeAlias = tuple[int, int]
-_Salts: TypeAlias = tuple[int, int]
+type _Checksum = tuple[int, int]
+type _Salts = tuple[int, int]
 
 HEADER = Struct(">8I")
 FRAME_HEADER = Struct(">6I")

@@ -8,7 +8,7 @@ node would end them with ``Compacted``.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
     from hraftd.client.mirrors import Mirror
 
-_T = TypeVar("_T")
 
 #: Seconds to wait for each mirror.
 _MIRROR_TIMEOUT = 10.0
@@ -53,7 +52,7 @@ def clear(endpoint: str) -> None:
             thread.wait(partial(_settle, mirror, index))
 
 
-def _alive(objects: WeakValueDictionary[int, _T]) -> list[_T]:
+def _alive[T](objects: WeakValueDictionary[int, T]) -> list[T]:
     """Return the values of a dictionary that another thread may be adding to."""
     return [value for ref in objects.valuerefs() if (value := ref()) is not None]
 

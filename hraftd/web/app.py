@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from klein import Klein
 from werkzeug.exceptions import MethodNotAllowed, NotFound
@@ -16,13 +16,14 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
 
-_Handler = TypeVar("_Handler")
+class _Decorator(Protocol):
+    def __call__[Handler](self, handler: Handler, /) -> Handler: ...
 
 
 class App(Klein):
     """A Klein application whose routes may also return a :class:`.PendingResponse`."""
 
-    route: Callable[..., Callable[[_Handler], _Handler]]
+    route: Callable[..., _Decorator]
 
     def execute_endpoint(
         self, endpoint: str, request: Any, *args: Any, **kwargs: Any

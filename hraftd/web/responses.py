@@ -14,7 +14,7 @@ linearizable read could return a stale value.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 from twisted.logger import Logger
@@ -89,7 +89,7 @@ REVALIDATE = b"no-cache"
 #: A key, its record, and a function that returns whether this node's state is fresh
 #: enough. A response built from them stays valid while the store holds that same record
 #: and is fresh.
-Dependency: TypeAlias = "tuple[str, bytes | None, Callable[[], bool]]"
+type Dependency = "tuple[str, bytes | None, Callable[[], bool]]"
 
 
 class Reply(Protocol):

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from itertools import product
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from attrs import define, evolve, field, frozen
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from tests.crashes.recording import Call
 
 #: What is in a directory: names with a file's content, or ``None`` for a directory.
-Image: TypeAlias = "dict[str, bytes | None]"
+type Image = "dict[str, bytes | None]"
 
 SECTOR = 512
 

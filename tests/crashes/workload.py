@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Event, current_thread, main_thread
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from attrs import astuple, evolve, frozen
 from twisted.python.failure import Failure
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from hraftd.raft.messages import Piece
 
 #: One operation on a storage.
-Step: TypeAlias = "Callable[[Any], Deferred[Any]]"
+type Step = "Callable[[Any], Deferred[Any]]"
 
 #: Bytes by which the write-ahead log grows at a time in these tests.
 WAL_GROWTH = 20_000

@@ -8,7 +8,7 @@ it is given. Half of the time a fault targets the leader, where it has the most 
 from __future__ import annotations
 
 from contextlib import ExitStack, contextmanager, suppress
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from tests.integration.wall_clock import WHY_NO_WALL_CLOCK
 from tests.tools.nodes import TERMINATED, ended_with_one_line
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from .cluster import FaultyCluster
     from .wires import Condition, Direction
 
-    Kind: TypeAlias = Callable[[FaultyCluster, Random], AbstractContextManager[None]]
+    type Kind = Callable[[FaultyCluster, Random], AbstractContextManager[None]]
 
 #: How many seconds to wait at most for a node with a hung disk to stall.
 _STALL_SECONDS = 8.0

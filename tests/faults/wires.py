@@ -30,7 +30,7 @@ import struct
 from contextlib import suppress
 from random import Random
 from threading import Thread
-from typing import TYPE_CHECKING, TypeAlias, assert_never
+from typing import TYPE_CHECKING, assert_never
 
 from attrs import define, frozen
 from twisted.protocols import amp
@@ -94,9 +94,9 @@ class Refused:
     """There are no connections."""
 
 
-Condition: TypeAlias = Clear | Slow | Throttled | Stalled | Lost | Torn | Refused
+type Condition = Clear | Slow | Throttled | Stalled | Lost | Torn | Refused
 #: A source node and a destination node.
-Direction: TypeAlias = tuple[str, str]
+type Direction = tuple[str, str]
 
 
 @define(eq=False)
@@ -233,7 +233,7 @@ class Wires:
                 self._carry(connection, (caller, called), reader, onward, hello),
                 self._carry(connection, (called, caller), back, writer, b""),
             )
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             # One side has gone, for example because its process was killed.
             _reset(writer)
         finally:

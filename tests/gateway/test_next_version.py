@@ -35,7 +35,7 @@ NEW_WRITES, OLD_WRITES = 6, 3
 INSERTIONS = [
     ("common/releases.py", "\nRELEASES = {", f'{NEXT}: "9.9.9", '),
     # An operation.
-    ("kv/commands.py", "\nOperation: TypeAlias = ", "FutureAppend | Count | "),
+    ("kv/commands.py", "\nOperation = ", "FutureAppend | Count | "),
     (
         "kv/commands.py",
         "le=MAX_MILLISECONDS)]\n",
@@ -64,9 +64,9 @@ class Count(msgspec.Struct, frozen=True, array_like=True, tag="y"):
                 results.append(versioned(record).value.count(letter))
 """,
     ),
-    ("kv/results.py", "\nOperationResult: TypeAlias = ", "int | "),
+    ("kv/results.py", "\nOperationResult = ", "int | "),
     # A condition.
-    ("kv/conditions.py", "\nCondition: TypeAlias = ", "IsEmpty | "),
+    ("kv/conditions.py", "\nCondition = ", "IsEmpty | "),
     (
         "kv/conditions.py",
         "import INDEX_BYTES, index_in\n",
@@ -84,14 +84,14 @@ class IsEmpty(msgspec.Struct, frozen=True, array_like=True, tag="e"):
 """,
     ),
     # An etcd request.
-    ("kv/etcd/requests.py", "\nWriteRequest: TypeAlias = ", "Ping | "),
+    ("kv/etcd/requests.py", "\nWriteRequest = ", "Ping | "),
     ("kv/etcd/requests.py", "    lease: str\n", "class Ping(Fields): pass\n"),
     ("kv/etcd/commands.py", "\nfrom hraftd.kv.etcd.requests import (", "Ping,"),
     ("kv/etcd/commands.py", "Sweep | None = None\n", "    ping: Ping | None = None\n"),
     ("kv/etcd/commands.py", "\n_FIELDS = {", 'Ping: "ping",'),
     ("kv/etcd/commands.py", "    match request:\n", "        case Ping(): return {}\n"),
     # A command.
-    ("kv/commands.py", "\nCommand: TypeAlias = (", "Pause |"),
+    ("kv/commands.py", "\nCommand = (", "Pause |"),
     (
         "kv/commands.py",
         "    payload: bytes\n",

@@ -137,7 +137,7 @@ class ReadinessTests(SynchronousTestCase):
         self.group.join("node2")
         busy = set(self.group.servers)
 
-        def steps(server_id: str, *_: object) -> Generator[None, None, None]:
+        def steps(server_id: str, *_: object) -> Generator[None]:
             while server_id in busy:
                 yield
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from base64 import b64decode, b64encode, encodebytes
 from enum import Enum
 from itertools import permutations
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from attrs import define, field, frozen
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from random import Random
 
 #: A request or a part of it. Unlike JSON, it has bytes, enumerations and revisions.
-Fields: TypeAlias = dict[str, Any]
+type Fields = dict[str, Any]
 
 SortOrder = Enum("SortOrder", "NONE ASCEND DESCEND", start=0)
 SortTarget = Enum("SortTarget", "KEY VERSION CREATE MOD VALUE", start=0)

@@ -40,7 +40,7 @@ def own_processes() -> list[str]:
     unshare += ["--mount-proc", "--kill-child"]
     try:
         subprocess.run([*unshare, "true"], check=True, capture_output=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip("needs namespaces, as containers have them")
     return unshare
 

@@ -167,7 +167,9 @@ class Terminal:
             _WORD.findall(_MEASURED.sub("N", self.here(text)))
             for text in (shown, printed)
         )
-        return len(ours) == len(theirs) and all(map(self._is_same, ours, theirs))
+        return len(ours) == len(theirs) and all(
+            map(self._is_same, ours, theirs, strict=False)
+        )
 
     def _is_same(self, shown: str, printed: str) -> bool:
         if _RANDOM.fullmatch(shown) and _RANDOM.fullmatch(printed):

@@ -149,7 +149,7 @@ class Writes:
                     )
                     response = connection.getresponse()
                     content = json.loads(response.read())
-                except (OSError, HTTPException):
+                except OSError, HTTPException:
                     continue
                 finally:
                     connection.close()

@@ -188,7 +188,7 @@ def test_watchers_are_not_notified_of_a_partly_applied_command() -> None:
 def test_incremental_encoding_matches_one_shot_encoding(command: Command) -> None:
     encoded: list[bytes] = []
 
-    def steps() -> Generator[None, None, None]:
+    def steps() -> Generator[None]:
         encoded.append((yield from encode_in_steps(command, 3)))
 
     for _ in steps():

@@ -327,7 +327,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.store = KeyValueStore(self.tuning)
         self.model = StoreModel()
         self.index = 0
-        self.reading: Generator[bytes, None, None] | None = None
+        self.reading: Generator[bytes] | None = None
         self.pieces: list[bytes] = []
         self.at_snapshot = StoreModel()
         self.last: tuple[list[bytes], StoreModel] | None = None

@@ -126,6 +126,6 @@ def test_argument_exceeding_its_size_limit_is_rejected() -> None:
 def test_only_the_canonical_encoding_is_accepted(strings: dict[bytes, bytes]) -> None:
     try:
         packed = reassemble(strings)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return
     assert pieces(packed) == strings

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import json
 import re
 import runpy
 import sys
@@ -15,7 +14,6 @@ import pytest
 from packaging.requirements import Requirement
 
 from tests.project.pages import text_of
-from tests.tools.oldest import constraints
 
 ROOT = Path(__file__).parents[2]
 
@@ -46,18 +44,17 @@ def test_old_python_is_told_which_version_it_needs(declared: dict[str, Any]) -> 
 def test_supported_pythons_are_the_tested_ones(declared: dict[str, Any]) -> None:
     runpy.run_path(str(ROOT / "setup.py"))
     listed = re.findall(r"Python :: (3\.\d+)", "\n".join(declared["classifiers"]))
-    oldest, *_, newest = listed
-    assert declared["python_requires"] == f">={oldest}"
-    assert f"python: {json.dumps(listed)}" in text_of(".github/workflows/tests.yml")
-    assert f"\nversion={newest}\n" in text_of("tests/tools/newest_python.sh")
-    assert f"{oldest} to {newest}" in text_of("docs/reference/compatibility.rst")
+    tested = text_of(".python-version").strip()
+    assert listed == [tested]
+    assert declared["python_requires"] == f">={tested}"
+    assert f"CPython {tested}" in text_of("docs/reference/compatibility.rst")
 
 
 @pytest.mark.parametrize(
     ("system", "machine", "has_wheel"),
     [("darwin", "x86_64", False), ("darwin", "arm64", True), ("linux", "x86_64", True)],
 )
-def test_cryptography_49_is_allowed_only_where_it_has_a_wheel(
+def test_newest_cryptography_is_allowed_only_where_it_has_a_wheel(
     declared: dict[str, Any], system: str, machine: str, has_wheel: bool
 ) -> None:
     runpy.run_path(str(ROOT / "setup.py"))
@@ -68,13 +65,9 @@ def test_cryptography_49_is_allowed_only_where_it_has_a_wheel(
         if each.name == "cryptography"
         and (each.marker is None or each.marker.evaluate(platform))
     ]
-    assert all("48.0.1" in each for each in ranges)
-    assert all("49.0.0" in each for each in ranges) == has_wheel
-
-
-def test_oldest_versions_pin_each_dependency_once() -> None:
-    pins = constraints((ROOT / "setup.py").read_text("utf-8"))
-    assert [pin for pin in pins if "cryptography" in pin] == ["cryptography==42"]
+    [allowed] = ranges
+    assert ("99.0" in allowed) == has_wheel
+    assert ("48.0.1" in allowed) != has_wheel
 
 
 @pytest.mark.medium

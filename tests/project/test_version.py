@@ -22,7 +22,7 @@ def changed_since(version):
         listed = subprocess.run(
             [*git, "--", *PRODUCT], check=True, capture_output=True, text=True
         )
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip(f"needs git and the commit {RELEASED[version]}")
     return set(listed.stdout.splitlines())
 

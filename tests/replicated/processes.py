@@ -38,7 +38,7 @@ class RemoteMember(NodeProcess):
         try:
             with ServerProxy(f"http://127.0.0.1:{self.control_port}") as proxy:
                 return getattr(proxy, name)(*arguments)
-        except (OSError, HTTPException, ExpatError, ResponseError):
+        except OSError, HTTPException, ExpatError, ResponseError:
             return "disconnected", None
 
     def request(self, name, *arguments):

@@ -36,10 +36,10 @@ class Journal(KeyValueStore):
         self.applied.append((index, command))
         return len(self.applied)
 
-    def snapshot(self) -> Generator[bytes, None, None]:
+    def snapshot(self) -> Generator[bytes]:
         return self._chunks(list(self.applied))
 
-    def _chunks(self, applied: list[tuple[int, bytes]]) -> Generator[bytes, None, None]:
+    def _chunks(self, applied: list[tuple[int, bytes]]) -> Generator[bytes]:
         self.being_read += 1
         try:
             yield b"journal"

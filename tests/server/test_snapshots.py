@@ -385,7 +385,7 @@ class OnDemandTests(SingleServerTestCase):
         assert self.group.failures == ["no state"]
 
 
-def one_piece_and_no_more() -> Generator[bytes, None, None]:
+def one_piece_and_no_more() -> Generator[bytes]:
     yield b"journal"
     raise RuntimeError("no state")
 

@@ -279,7 +279,7 @@ def test_turn_applies_a_bounded_weight_even_after_a_slow_save():
         group.tell()
     group.disk("c").release()
     group.until(lambda: store.work == 9000)
-    assert max(map(int.__sub__, turns[1:], turns)) <= MAX_COMMITTED
+    assert max(map(int.__sub__, turns[1:], turns, strict=False)) <= MAX_COMMITTED
 
 
 def test_leader_refuses_commands_only_beyond_the_pending_weight():

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from tests.tools.nodes import NodeProcess
 
 #: A request, a response or a part of either.
-Message: TypeAlias = dict[str, Any]
+type Message = dict[str, Any]
 
 #: The fields that hold bytes.
 _BYTES = {"key", "keys", "range_end", "value"}

@@ -38,7 +38,7 @@ import math
 from collections import defaultdict
 from itertools import takewhile
 from operator import le
-from typing import TYPE_CHECKING, Final, TypeAlias, assert_never
+from typing import TYPE_CHECKING, Final, assert_never
 
 from attrs import evolve, field, frozen
 
@@ -93,8 +93,8 @@ class Unknown:
     """The operation may have taken effect, may do so later, or may never."""
 
 
-Action: TypeAlias = Write | Delete | Read | CompareAndSet
-Outcome: TypeAlias = Ok | Failed | Unknown
+type Action = Write | Delete | Read | CompareAndSet
+type Outcome = Ok | Failed | Unknown
 
 
 class Undecided(Exception):
@@ -416,7 +416,7 @@ class _Search:
                 return True
             # The floor follows from the completed steps.
             before = explored[at.first, at.done, at.value]
-            if any(all(map(le, less, at.used)) for less in before):
+            if any(all(map(le, less, at.used, strict=False)) for less in before):
                 continue
             if budget == 0:
                 raise Undecided("the search for an order takes too long")

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from itertools import combinations, permutations
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import pytest
 from attrs import frozen
@@ -312,7 +312,7 @@ class Stage:
         return [decode_command(command) for command, _ in self.server.proposed]
 
 
-Node: TypeAlias = LeaderAndFollower | Stage
+type Node = LeaderAndFollower | Stage
 
 
 def compare(fast: Node, slow: Node, steps: Sequence[Step]) -> None:

@@ -12,7 +12,7 @@ from argparse import ArgumentTypeError
 from math import inf
 from os.path import expanduser
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from hraftd.common.parsing import parse_duration, parse_whole_number
 
@@ -20,10 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-_T = TypeVar("_T")
-
-
-def _read(parse: Callable[[str], _T], text: str) -> _T:
+def _read[T](parse: Callable[[str], T], text: str) -> T:
     """Call ``parse``, and convert its ``ValueError`` to an argparse error."""
     try:
         return parse(text)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_right
-from os.path import commonprefix
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 from hraftd.kv.locks import LIMIT_VALUE
@@ -24,6 +24,11 @@ def is_setting(item: Item) -> bool:
     return item.ttl is None and not item.value.startswith(LIMIT_VALUE)
 
 
+def _common_prefix(keys: list[str]) -> str:
+    columns = map(set, zip(*keys, strict=False))
+    return "".join(map(set.pop, takewhile(lambda column: len(column) == 1, columns)))
+
+
 async def read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
     """
     Fetch the given keys from one state of the store.
@@ -33,8 +38,7 @@ async def read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
     """
     ordered = sorted(keys)
     wanted = set(ordered)
-    # This function compares characters, and is not specific to paths.
-    reader = client._page_reader(commonprefix(ordered), "linearizable")  # noqa: RUF071
+    reader = client._page_reader(_common_prefix(ordered), "linearizable")
     stored: dict[str, Item] = {}
     position = 0
     last = ""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from attrs import frozen
 
@@ -65,8 +65,8 @@ class TableEntry:
     expires: bool = False
 
 
-Table: TypeAlias = dict[str, TableEntry]
-Node: TypeAlias = "Scalar | list[Node] | Table"
+type Table = dict[str, TableEntry]
+type Node = "Scalar | list[Node] | Table"
 
 
 @frozen

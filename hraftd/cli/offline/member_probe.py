@@ -129,5 +129,5 @@ def _request(
         with connection.getresponse() as response:
             try:
                 return response.status, json.loads(response.read(_MAX_STATUS_BYTES))
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 return response.status, None

@@ -109,7 +109,7 @@ def _group_of(pid: int) -> int | None:
 def _group_exists(leader: int) -> bool:
     try:
         os.killpg(leader, 0)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         # macOS reports a group of zombies as a lack of permission.
         return False
     return True

@@ -17,7 +17,7 @@ import os
 import signal
 import sys
 from threading import Event, Thread
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 from twisted.internet.defer import Deferred
@@ -27,7 +27,6 @@ from hraftd.cli.exit_codes import CommandError
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
-_T = TypeVar("_T")
 
 #: Signals that request termination.
 _ENDING = ("SIGINT", "SIGTERM", "SIGQUIT", "SIGBREAK")
@@ -129,7 +128,7 @@ class Signals:
         for listener in list(self.listeners):
             listener(received)
 
-    async def interruptible(self, work: Coroutine[Any, Any, _T]) -> _T:
+    async def interruptible[T](self, work: Coroutine[Any, Any, T]) -> T:
         """
         Run a coroutine, and cancel it if a termination signal arrives.
 

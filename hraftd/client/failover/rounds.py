@@ -12,7 +12,7 @@ adapts it:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from hraftd.client.failover.probes import RELAXED_INTERVAL
 from hraftd.client.messages.request import RequestKind
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from hraftd.client.failover.endpoints import Endpoints
 
 #: A node's address, and whether that node should forward the request to the leader.
-Target: TypeAlias = tuple[str, bool]
+type Target = tuple[str, bool]
 
 
 class Round:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Coroutine, Generator
 from functools import partial
 from types import coroutine
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, fail
 from twisted.python.failure import Failure
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from hraftd.client.locking.held_key import HeldKey
     from hraftd.client.locking.sharing import Sharing
 
-_T = TypeVar("_T")
-
 
 def released_early(name: str) -> LockLost:
     """Return the error for guarded work whose lock has been released."""
@@ -29,7 +27,7 @@ def released_early(name: str) -> LockLost:
     )
 
 
-def guard(held: HeldKey, sharing: Sharing, work: Awaitable[_T]) -> Deferred[_T]:
+def guard[T](held: HeldKey, sharing: Sharing, work: Awaitable[T]) -> Deferred[T]:
     """See :meth:`hraftd.client.locks.Lock.guard`."""
     loss = held.loss()
     if loss is not None:
@@ -40,7 +38,7 @@ def guard(held: HeldKey, sharing: Sharing, work: Awaitable[_T]) -> Deferred[_T]:
         return fail(loss)
     if isinstance(work, Coroutine):
         work = sharing.as_holder(work)
-    running: Deferred[_T] = ensureDeferred(work)  # type: ignore[arg-type]
+    running: Deferred[T] = ensureDeferred(work)  # type: ignore[arg-type]
     losses: list[LockLost] = []
 
     def done(result: Any) -> Any:
@@ -56,7 +54,7 @@ def guard(held: HeldKey, sharing: Sharing, work: Awaitable[_T]) -> Deferred[_T]:
 
 
 @coroutine
-def guard_inline(held: HeldKey, work: Awaitable[_T]) -> Generator[Any, Any, _T]:
+def guard_inline[T](held: HeldKey, work: Awaitable[T]) -> Generator[Any, Any, T]:
     """Like :func:`guard`, but in the caller's coroutine, and so in its context."""
     steps = work.__await__()
     awaited: Any = None
@@ -79,7 +77,7 @@ def guard_inline(held: HeldKey, work: Awaitable[_T]) -> Generator[Any, Any, _T]:
         if losses:
             raise losses.pop() from None
         if isinstance(end, StopIteration):
-            return cast("_T", end.value)
+            return cast("T", end.value)
         raise
     finally:
         lost.cancel()

@@ -239,7 +239,7 @@ class HeldKey:
                     Set(self.key, self.value, max(self._ttl, self._hold_until - began)),
                     timeout=max(self._valid_until - began, PAUSE),
                 )
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 renewal = self._seconds() + PAUSE
             else:
                 if not outcome.succeeded:

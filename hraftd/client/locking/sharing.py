@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import sys
 from math import inf
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary, WeakSet
 
 from twisted.internet.defer import CancelledError, DeferredLock
@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from hraftd.client.failover.retry import Session
     from hraftd.client.locking.held_key import HeldKey
     from hraftd.client.locking.tasks import Blocks, Caller
-
-_T = TypeVar("_T")
 
 
 class _Reentered(NotAcquired, RuntimeError):
@@ -86,7 +84,7 @@ class Sharing:
         if not caller.is_generator:
             self._acquirer.add(caller.task)
 
-    async def as_holder(self, work: Awaitable[_T]) -> _T:
+    async def as_holder[T](self, work: Awaitable[T]) -> T:
         """Await guarded work, which ends before the holder releases the mutex."""
         task = current_task()
         self._blocks[task] = {sys._getframe(): -1}

@@ -12,7 +12,7 @@ import sys
 from contextvars import ContextVar, Token
 from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR
 from traceback import walk_stack
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 from weakref import ref
 
 from attrs import frozen
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from types import CodeType, FrameType
 
 #: Frames with a ``with`` statement, each with the instruction that entered the block.
-Blocks: TypeAlias = "dict[FrameType, int]"
+type Blocks = "dict[FrameType, int]"
 
 _GENERATOR = CO_GENERATOR | CO_ASYNC_GENERATOR
 _ENTER = frozenset(("__enter__", "__aenter__"))
@@ -95,7 +95,7 @@ def current_task() -> object:
         task = _current.get()
         # A new coroutine inherits the variable, but cannot use its parent's token.
         _current.reset(task.token)
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         task = _Task()
     task.token = _current.set(task)
     return task

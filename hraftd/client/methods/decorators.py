@@ -22,12 +22,8 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Concatenate,
-    Generic,
     NoReturn,
-    ParamSpec,
     Self,
-    TypeAlias,
-    TypeVar,
     Unpack,
     overload,
 )
@@ -50,9 +46,6 @@ if TYPE_CHECKING:
 
     from hraftd.client.failover.retry import Call, Session
     from hraftd.client.methods.options import ClientOptions
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 
 class Methods:
@@ -127,11 +120,11 @@ class Methods:
         return copy
 
 
-def checks_positional_arguments(init: Callable[_P, None]) -> Callable[_P, None]:
+def checks_positional_arguments[**P](init: Callable[P, None]) -> Callable[P, None]:
     """Make a client's ``__init__`` explain a call such as ``Client(host, port)``."""
 
     @wraps(init)
-    def checked(*args: _P.args, **kwargs: _P.kwargs) -> None:
+    def checked(*args: P.args, **kwargs: P.kwargs) -> None:
         if args[2:]:
             raise TypeError(
                 "Client() takes one positional argument: an address such as "
@@ -152,7 +145,7 @@ class CoroutineMethods(Methods):
     """The base class for clients whose methods are asyncio coroutine functions."""
 
 
-class _ClientMethod(Generic[_P, _T]):
+class _ClientMethod[**P, T]:
     """
     A descriptor for a method that is shared by all three clients.
 
@@ -166,44 +159,44 @@ class _ClientMethod(Generic[_P, _T]):
     @overload
     def __get__(
         self, client: None, kind: type
-    ) -> Callable[Concatenate[Any, _P], Any]: ...
+    ) -> Callable[Concatenate[Any, P], Any]: ...
     @overload
-    def __get__(self, client: WaitingMethods, kind: type) -> Callable[_P, _T]: ...
+    def __get__(self, client: WaitingMethods, kind: type) -> Callable[P, T]: ...
     @overload
     def __get__(
         self, client: CoroutineMethods, kind: type
-    ) -> Callable[_P, Coroutine[Any, Any, _T]]: ...
+    ) -> Callable[P, Coroutine[Any, Any, T]]: ...
     @overload
-    def __get__(self, client: Methods, kind: type) -> Callable[_P, Deferred[_T]]: ...
+    def __get__(self, client: Methods, kind: type) -> Callable[P, Deferred[T]]: ...
 
     def __get__(self, client: Methods | None, kind: type) -> Any:
         return self.function.__get__(client, kind)
 
 
-class RequestMethod(_ClientMethod[_P, _T]):
+class RequestMethod[**P, T](_ClientMethod[P, T]):
     """A decorator for client methods that make exactly one request."""
 
-    def __init__(self, function: Callable[Concatenate[Any, _P], Call[_T]]) -> None:
+    def __init__(self, function: Callable[Concatenate[Any, P], Call[T]]) -> None:
         self.function = function
 
 
-class Method(_ClientMethod[_P, _T]):
+class Method[**P, T](_ClientMethod[P, T]):
     """A decorator for client methods that need the reactor's thread."""
 
     #: Whether the outcome is unknown if the client is closed before the response.
     may_change_something = True
 
-    def __init__(self, function: Callable[Concatenate[Any, _P], Deferred[_T]]) -> None:
+    def __init__(self, function: Callable[Concatenate[Any, P], Deferred[T]]) -> None:
         self.function = function
 
 
-class ReadMethod(Method[_P, _T]):
+class ReadMethod[**P, T](Method[P, T]):
     """A decorator for read-only client methods that need the reactor's thread."""
 
     may_change_something = False
 
 
-AnyMethod: TypeAlias = Method[..., Any] | RequestMethod[..., Any]
+type AnyMethod = Method[..., Any] | RequestMethod[..., Any]
 
 
 def result_type(method: Callable[..., Any]) -> str:

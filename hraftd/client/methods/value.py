@@ -7,7 +7,7 @@ so the overloads are declared here.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from hraftd.client.methods.decorators import RequestMethod
 
@@ -23,11 +23,8 @@ if TYPE_CHECKING:
         WaitingMethods,
     )
 
-_WithDefault_co = TypeVar("_WithDefault_co", covariant=True)
-_WithoutDefault_co = TypeVar("_WithoutDefault_co", covariant=True)
 
-
-class _Value(Protocol[_WithDefault_co, _WithoutDefault_co]):
+class _Value[WithDefault, WithoutDefault](Protocol):
     """The bound method, given its return types with and without a default."""
 
     @overload
@@ -38,7 +35,7 @@ class _Value(Protocol[_WithDefault_co, _WithoutDefault_co]):
         *,
         level: Level | None = None,
         timeout: Duration | None = None,
-    ) -> _WithDefault_co: ...
+    ) -> WithDefault: ...
     @overload
     def __call__(
         self,
@@ -47,7 +44,7 @@ class _Value(Protocol[_WithDefault_co, _WithoutDefault_co]):
         *,
         level: Level | None = None,
         timeout: Duration | None = None,
-    ) -> _WithoutDefault_co: ...
+    ) -> WithoutDefault: ...
 
 
 class ValueMethod(RequestMethod[..., str | None]):

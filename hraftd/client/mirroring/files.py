@@ -276,7 +276,7 @@ def _read_each(
     for path in sorted(paths, key=lambda it: (written_at(it), it), reverse=True):
         try:
             yield path, _read(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             pass
         except (OSError, ValueError) as error:
             problems[path] = getattr(error, "strerror", None) or error

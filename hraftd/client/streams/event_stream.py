@@ -10,7 +10,7 @@ staleness add up to :data:`STALE_SECONDS`.
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from attrs import define, field, frozen
 from twisted.internet.defer import CancelledError
@@ -71,7 +71,7 @@ _CLUSTER = "Hraftd-Cluster"
 _HEARTBEAT = "Hraftd-Heartbeat"
 
 #: The changes of one log entry, and the index up to which all changes have arrived.
-Entry: TypeAlias = tuple[tuple[Event, ...], int]
+type Entry = tuple[tuple[Event, ...], int]
 
 
 @frozen

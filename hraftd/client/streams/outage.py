@@ -8,7 +8,7 @@ only decides when to make the next call, and when to give up.
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from attrs import define, field
 
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
     from hraftd.client.failover.retry import Session
 
-_T = TypeVar("_T")
 
 #: A call gets at least this many seconds, so that it can find out why it fails.
 _SHORTEST_CALL = 0.05
@@ -70,7 +69,7 @@ class Outage:
         self._failures = 0
         self._began = None
 
-    async def retry(self, call: Callable[[float], Awaitable[_T]]) -> _T:
+    async def retry[T](self, call: Callable[[float], Awaitable[T]]) -> T:
         """
         Make a call until it succeeds, backing off after each failure.
 

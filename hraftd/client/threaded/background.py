@@ -37,7 +37,7 @@ from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
 from threading import Event, Lock, RLock, Thread, current_thread, get_ident
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from attrs import define, field, frozen
@@ -61,11 +61,10 @@ if TYPE_CHECKING:
 
     from twisted.internet.base import ReactorBase
 
-_T = TypeVar("_T")
 
 #: Receives the messages of a call, in the reactor's thread: first any questions, then
 #: the result or a :class:`~twisted.python.failure.Failure`.
-Notify: TypeAlias = Callable[[Any], object]
+type Notify = Callable[[Any], object]
 
 #: Seconds between checks for closed descriptors while a thread waits. On Windows, only
 #: these checks let a signal interrupt the wait.
@@ -99,10 +98,10 @@ _DISPATCH_METHODS = ("runUntilCurrent", "_doReadOrWrite")
 
 
 @frozen
-class CallbackRequest(Generic[_T]):
+class CallbackRequest[T]:
     """A request to run an application callback in the caller's thread."""
 
-    function: Callable[[Any], _T]
+    function: Callable[[Any], T]
     argument: Any
     #: Receives the function's result, or its error as a ``Failure``.
     answer: Callable[[Any], object]
@@ -236,13 +235,13 @@ class Background:
             raise
         return cancel
 
-    def wait(
+    def wait[T](
         self,
-        work: Callable[..., Awaitable[_T]],
+        work: Callable[..., Awaitable[T]],
         undo: Callable[[], Any] | None = None,
         *,
         asks: bool = False,
-    ) -> _T:
+    ) -> T:
         """
         Run work in the reactor's thread, and block until it has a result.
 
@@ -266,7 +265,7 @@ class Background:
                 except Exception:
                     answer = Failure()
                 message.answer(answer)
-            result: _T = result_of(message)
+            result: T = result_of(message)
             return result
         except BaseException:
             self.reactor.callFromThread(job.cancel)

@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from contextlib import suppress
 from socket import SHUT_RDWR
 from threading import Lock, RLock
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import CancelledError
 
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from hraftd.client.threaded.background import Background
     from hraftd.client.transport.connection_limit import Ticket
 
-_T = TypeVar("_T")
 
 #: The longest that a thread waits for admission at a time, in seconds. On Windows, a
 #: signal does not interrupt the wait.
@@ -57,7 +56,7 @@ class CallerWaiter(ABC):
         """See :attr:`hraftd.client.transport.waiters.Waiter.limit`."""
         return self._limit
 
-    async def send(self, call: Call[_T]) -> _T:
+    async def send[T](self, call: Call[T]) -> T:
         """Send a request, retrying as needed, and return its result."""
         self._background.check_usable()
         if self._is_interrupted or self._session.is_closed:
@@ -118,10 +117,10 @@ class CallerWaiter(ABC):
         if self._is_interrupted:
             raise CancelledError
 
-    async def run_in_reactor(self, work: Callable[[], Deferred[_T]]) -> _T:
+    async def run_in_reactor[T](self, work: Callable[[], Deferred[T]]) -> T:
         """See :meth:`hraftd.client.transport.waiters.Waiter.run_in_reactor`."""
 
-        async def step() -> _T:
+        async def step() -> T:
             return await work()
 
         try:
@@ -140,7 +139,7 @@ class CallerWaiter(ABC):
         """
 
     @abstractmethod
-    async def _wait_for_reactor(self, work: Callable[[], Awaitable[_T]]) -> _T:
+    async def _wait_for_reactor[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """
         Run ``work`` in the background thread, and wait for its result.
 

@@ -9,7 +9,7 @@ delay, and the node's time is extended by as much. The caller's deadline never m
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from twisted.python.failure import Failure
 
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
     from hraftd.client.transport.transport_errors import NotSent, ResponseLost
 
-_T = TypeVar("_T")
 
 #: Seconds between two check-ins.
 CHECK_IN_SECONDS = 0.05
@@ -96,13 +95,13 @@ class AttemptTimeout:
         seconds = max(self.seconds - self.own_delay, self._silence)
         return timed_out(seconds, is_unsent=is_unsent)
 
-    def enforce(
+    def enforce[T](
         self,
         reactor: IReactorTime,
         elapsed: Callable[[], float],
-        pending: Deferred[_T],
+        pending: Deferred[T],
         is_unsent: Callable[[], bool],
-    ) -> Deferred[_T]:
+    ) -> Deferred[T]:
         """
         Wait for a Deferred while checking in; cancel it if the attempt times out.
 

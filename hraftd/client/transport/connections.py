@@ -22,7 +22,7 @@ uses it through :mod:`hraftd.node.joining.survey`.
 from __future__ import annotations
 
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, succeed
@@ -67,7 +67,6 @@ __all__ = [
     "new_agent",
 ]
 
-_T = TypeVar("_T")
 
 #: The largest response that hraftd sends, apart from backups: a transaction that reads
 #: 8 MiB of values, with every byte escaped.
@@ -214,7 +213,7 @@ class Connections:
 
         try:
             reply = await self._with_timeout(whole(), seconds)
-        except (NotSent, ResponseLost):
+        except NotSent, ResponseLost:
             return False
         return reply.status < 500
 
@@ -310,7 +309,9 @@ class Connections:
         reading = self._with_timeout(body.next(), seconds)
         return reading.addErrback(_blame, body.peer)
 
-    def _with_timeout(self, work: Awaitable[_T], seconds: float | None) -> Deferred[_T]:
+    def _with_timeout[T](
+        self, work: Awaitable[T], seconds: float | None
+    ) -> Deferred[T]:
         """Await one step of a request, with a timeout; see :func:`_translated`."""
 
         def on_timeout() -> Failure:
@@ -391,7 +392,7 @@ def _blame(failure: Failure, peer: Peer) -> Failure:
     return failure
 
 
-async def _translated(work: Awaitable[_T], body: RequestBody | None = None) -> _T:
+async def _translated[T](work: Awaitable[T], body: RequestBody | None = None) -> T:
     """
     Await one step of a request; convert its errors to ``NotSent`` or ``ResponseLost``.
 
@@ -401,7 +402,7 @@ async def _translated(work: Awaitable[_T], body: RequestBody | None = None) -> _
     """
     try:
         return await work
-    except (CancelledError, NotSent, ResponseLost):
+    except CancelledError, NotSent, ResponseLost:
         raise
     except Exception as error:
         from hraftd.client.transport.agents import cause_of

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Generator
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING
 
 from attrs import frozen
 
@@ -24,10 +24,9 @@ from hraftd.client.transport.transport_errors import (
 if TYPE_CHECKING:
     from hraftd.client.messages.request import Request
 
-_T = TypeVar("_T")
 
 #: A step of the parser. It yields whenever it needs more bytes.
-_Parsing: TypeAlias = Generator[None, None, _T]
+type _Parsing[T] = Generator[None, None, T]
 
 #: The maximum size of a response's head, and of each line around its chunks.
 MAX_HEAD_BYTES = 64 * 1024

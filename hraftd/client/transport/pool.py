@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from hraftd.client.transport.connection_limit import MAX_IN_FLIGHT
@@ -30,7 +30,7 @@ MAX_IDLE = MAX_IN_FLIGHT
 IDLE_SECONDS = 30.0
 
 #: Connections with the time at which each expires, the oldest first.
-_Idle: TypeAlias = "deque[tuple[Connection, float]]"
+type _Idle = "deque[tuple[Connection, float]]"
 
 
 class ConnectionPool:

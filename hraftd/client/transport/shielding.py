@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorCore, IReactorTime
 
 from hraftd.common.timeouts import with_timeout
 
-_T = TypeVar("_T")
-
 #: Seconds for which a stopping reactor waits for the cleanup.
 _END_SECONDS = 1.5
 
 
-def shield(pending: Deferred[_T]) -> Deferred[_T]:
+def shield[T](pending: Deferred[T]) -> Deferred[T]:
     """
     Return a Deferred for the result of ``pending``, like ``asyncio.shield``.
 
     Cancelling the returned Deferred does not cancel ``pending``.
     """
-    waiting: Deferred[_T] = Deferred()
+    waiting: Deferred[T] = Deferred()
     pending.addBoth(waiting.callback)
     return waiting
 

@@ -9,7 +9,7 @@ module has the waiter for Twisted; the others are in :mod:`hraftd.client.blockin
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReadWriteDescriptor
@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hraftd.client.transport.connection_limit import Ticket
-
-_T = TypeVar("_T")
 
 
 def sleep(reactor: IReactorTime, seconds: float) -> Deferred[None]:
@@ -61,7 +59,7 @@ class Waiter(Protocol):
         :param sending: whether to return when the socket is writable, too.
         """
 
-    def run_in_reactor(self, work: Callable[[], Deferred[_T]]) -> Awaitable[_T]:
+    def run_in_reactor[T](self, work: Callable[[], Deferred[T]]) -> Awaitable[T]:
         """
         Run a function in the reactor's thread, and wait for its result.
 
@@ -86,7 +84,7 @@ class ReactorWaiter:
         """See :meth:`Waiter.wait_for_socket`."""
         return _SocketWait(self._reactor, sock, seconds, sending=sending).ended
 
-    def run_in_reactor(self, work: Callable[[], Deferred[_T]]) -> Deferred[_T]:
+    def run_in_reactor[T](self, work: Callable[[], Deferred[T]]) -> Deferred[T]:
         """See :meth:`Waiter.run_in_reactor`."""
         return work()
 

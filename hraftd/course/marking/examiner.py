@@ -100,7 +100,7 @@ class Run:
     def new_cluster(self) -> Cluster:
         return Cluster(self.program, self.step, self.seed, self.is_strict)
 
-    def play(self, play_faults: Callable[[Cluster], None], has_calm: bool) -> "Run":
+    def play(self, play_faults: Callable[[Cluster], None], has_calm: bool) -> Run:
         """Play the history on a new cluster, until it ends or breaks a rule."""
         cluster = self.cluster = self.new_cluster()
         try:
@@ -117,7 +117,7 @@ class Run:
             self.calm_start = calm_start if broken.rule == "progress" else None
         return self
 
-    def replay(self, events: list[Event], patience: int = PATIENCE) -> "Run":
+    def replay(self, events: list[Event], patience: int = PATIENCE) -> Run:
         """Return a new run of the same cluster, with these events as its faults."""
 
         def play_events(cluster: Cluster) -> None:

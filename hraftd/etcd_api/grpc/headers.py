@@ -82,7 +82,7 @@ class Decoder:
                     name, value, size = self._literal(first, rest)
                 headers[name] = value
                 total += size
-        except (LookupError, StopIteration):
+        except LookupError, StopIteration:
             raise hpack.HPACKDecodingError("a field is invalid or cut short") from None
         if total > self._max_bytes:
             raise hpack.OversizedHeaderListError("the headers are too large")

@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 from itertools import pairwise
 from struct import Struct
-from typing import TYPE_CHECKING, BinaryIO, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
 from hraftd.etcd_api.snapshots.schema import Damaged
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator, Mapping
 
 #: A name and its value.
-Item: TypeAlias = tuple[bytes, bytes]
+type Item = tuple[bytes, bytes]
 
 #: A node's first page, its kind, its number of elements, and its further pages.
 _HEADER = Struct("<QHHI")

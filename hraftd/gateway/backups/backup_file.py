@@ -109,7 +109,7 @@ class BackupHeader:
                         quota_bytes,
                         tuple(origins),
                     )
-        except (ValueError, TypeError, RecursionError):
+        except ValueError, TypeError, RecursionError:
             pass
         raise BackupDamaged("the backup header is corrupt")
 

@@ -279,7 +279,7 @@ def _decode(stored: Stored | None, origin: tuple[str, int]) -> Roster | None:
     """Return the roster in a key, unless it is malformed or has another origin."""
     try:
         roster = msgspec.json.decode(stored[1] if stored else b"", type=Roster)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None
     return roster if roster.origin == origin else None
 

@@ -10,7 +10,7 @@ the length of the command.
 from __future__ import annotations
 
 from struct import Struct
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.commands import MAX_IDEMPOTENCY_KEY_LENGTH, is_idempotency_key
@@ -19,7 +19,6 @@ from hraftd.kv.ttl import MAX_MILLISECONDS
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-_T = TypeVar("_T")
 
 COUNT = Struct(">I")
 TWO = Struct(">II")
@@ -63,7 +62,7 @@ def check_idempotency_key(idempotency_key: str) -> None:
         )
 
 
-def slices(items: Sequence[_T], step: int) -> Iterator[Sequence[_T]]:
+def slices[T](items: Sequence[T], step: int) -> Iterator[Sequence[T]]:
     """Split pairs or operations into the groups that are encoded in one step."""
     for start in range(0, len(items), step):
         yield items[start : start + step]

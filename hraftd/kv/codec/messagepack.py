@@ -79,7 +79,7 @@ def decode_etcd(data: bytes) -> tuple[int, EtcdCommand] | None:
     try:
         now, _ = read_milliseconds(data, 1)
         return now, _decode_etcd(data[STAMP_BYTES + 1 :])
-    except (CodecError, msgspec.DecodeError, RecursionError):
+    except CodecError, msgspec.DecodeError, RecursionError:
         return None
 
 

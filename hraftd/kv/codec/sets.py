@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 _MIN_PAIRS_FOR_LINES = 16
 
 #: Keys, and the value of each in UTF-8.
-Columns: TypeAlias = "tuple[Sequence[str], Sequence[bytes]]"
+type Columns = "tuple[Sequence[str], Sequence[bytes]]"
 
 
 class IncrementalSet(msgspec.Struct, frozen=True):
@@ -118,7 +118,7 @@ def decode_pairs(data: bytes, before_value: bytes) -> Columns | None:
         return None
     try:
         columns, end = read(data, 1, before_value)
-    except (struct.error, UnicodeDecodeError, CodecError):
+    except struct.error, UnicodeDecodeError, CodecError:
         return None
     return columns if end == len(data) else None
 

@@ -93,7 +93,7 @@ def weight_of(command: bytes) -> int:
             weight = 1 + count_pairs(command) // _KEYS_PER_UNIT
         else:
             weight = _weight_of_fields(letter, memoryview(command)[position + 1 :])
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return 1
     # A count that is malformed may be huge.
     return min(weight, len(command))

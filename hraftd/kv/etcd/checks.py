@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from hraftd.kv.etcd.errors import EtcdError
 from hraftd.kv.etcd.requests import DeleteRange, Put, Txn
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     #: The sorted keys that some operations may put, and the ranges that they may
     #: delete.
-    _Writes: TypeAlias = tuple[list[bytes], list[DeleteRange]]
+    type _Writes = tuple[list[bytes], list[DeleteRange]]
 
 #: Each transaction adds three levels of JSON, so this is within hraftd's usual limit.
 MAX_NESTING = 32

@@ -125,7 +125,7 @@ class Deletions:
         """Replace the record with an encoded one, unless its format is unknown."""
         try:
             parts = msgspec.msgpack.decode(encoded.removeprefix(_FORMAT), type=_Encoded)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return
         self.start, self._recent, self._older = parts
         self._bytes = sum(_size(name) for name, _ in self._recent)

@@ -216,7 +216,9 @@ class _Overlay:
         return stored_in(self.get_all([name])[0])
 
     def get_all(self, names: list[str]) -> list[bytes | None]:
-        return [*map(self._earlier.get, names, self._state.get_all(names))]
+        return [
+            *map(self._earlier.get, names, self._state.get_all(names), strict=False)
+        ]
 
     def count(self, span: Span) -> int:
         return self._state.count(span) - len(self._created) + len(self._deleted)

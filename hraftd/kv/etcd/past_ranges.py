@@ -9,7 +9,7 @@ each, and puts their results into the response.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import msgspec
 from attrs import frozen
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from hraftd.kv.etcd.view import Steps, View
 
 #: The result of each range, by the range's :func:`id`.
-_Results: TypeAlias = "dict[int, Response | EtcdError]"
+type _Results = "dict[int, Response | EtcdError]"
 
 #: No cluster ever reaches this revision, so reading it fails alike on every node.
 _NEVER = 2**63 - 1

@@ -7,18 +7,18 @@ may ever change its name or meaning.
 
 from __future__ import annotations
 
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 import msgspec
 
-Int64: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
+Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 
 #: Once the state requires this wire version, leases can have negative ids, and a
 #: request can delete any number of keys.
 FULL_ETCD_VERSION = 5
 
 #: An enumeration member. etcd accepts its name or its number; see :func:`name_in`.
-_Member: TypeAlias = str | int
+_Member = str | int
 
 
 def name_in(member: _Member, *names: str) -> str:
@@ -145,7 +145,7 @@ class Txn(Fields):
     failure: list[Operation] = []
 
 
-KeyRequest: TypeAlias = Range | Put | DeleteRange | Txn
+KeyRequest = Range | Put | DeleteRange | Txn
 
 
 class Grant(Fields):
@@ -185,5 +185,5 @@ class Sweep(Fields):
     lease: str
 
 
-WriteRequest: TypeAlias = Put | DeleteRange | Txn | Grant | KeepAlive | Revoke | Sweep
-Request: TypeAlias = WriteRequest | Range | TimeToLive | ListLeases
+WriteRequest = Put | DeleteRange | Txn | Grant | KeepAlive | Revoke | Sweep
+Request = WriteRequest | Range | TimeToLive | ListLeases

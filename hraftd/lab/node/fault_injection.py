@@ -8,7 +8,7 @@ requests time out without a response.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from attrs import define, field
@@ -28,8 +28,6 @@ SLOW_SECONDS = 0.2
 
 #: The one-way delay of a healthy wire, before it is multiplied for slow motion.
 _LATENCY_SECONDS = 0.04
-
-_T = TypeVar("_T")
 
 
 @define(eq=False)
@@ -79,18 +77,18 @@ class Wires:
         elapsed = self.clock.seconds() - self._cut_at.get(other, 0.0)
         return self[other] is not WireState.CUT or elapsed < ANSWER_SECONDS
 
-    def time_out(self, other: str, timeout: float, error: Exception) -> Deferred[_T]:
+    def time_out[T](self, other: str, timeout: float, error: Exception) -> Deferred[T]:
         """
         Simulate a lost request or response: return a Deferred that will fail.
 
         :param timeout: the timeout after which the Deferred fails.
         :param error: the exception with which the Deferred fails.
         """
-        response: Deferred[_T] = Deferred()
+        response: Deferred[T] = Deferred()
         timer = self.clock.callLater(timeout, response.errback, error)
         self._lost[response] = other, error
 
-        def clean_up(result: _T) -> _T:
+        def clean_up(result: T) -> T:
             del self._lost[response]
             if timer.active():
                 timer.cancel()
@@ -98,13 +96,13 @@ class Wires:
 
         return response.addBoth(clean_up)
 
-    def send_request(
+    def send_request[T](
         self,
         other: str,
-        send: Callable[[], Deferred[_T]],
+        send: Callable[[], Deferred[T]],
         timeout: float,
         error: Exception,
-    ) -> Deferred[_T]:
+    ) -> Deferred[T]:
         """
         Send a request over a simulated connection, and return its response.
 
@@ -113,7 +111,7 @@ class Wires:
         :param error: the exception to fail with after that timeout.
         """
 
-        async def round_trip() -> _T:
+        async def round_trip() -> T:
             await self._transmit(other, timeout, error)
             result = await send()
             await self._transmit(other, timeout, error)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from twisted.internet.defer import succeed
 
@@ -54,8 +54,6 @@ _REPORT_TICKS = 4
 
 #: The minimum seconds between the state reports that commits trigger.
 _MIN_STATE_INTERVAL = 0.01
-
-_T = TypeVar("_T")
 
 
 class Instrumentation:
@@ -308,8 +306,8 @@ class _DiskThread(DiskThread):
         super().__init__(reactor, idle)
         self._disk = disk
 
-    def run(self, work: Callable[[], _T], *, is_urgent: bool = False) -> Deferred[_T]:
-        def delayed() -> _T:
+    def run[T](self, work: Callable[[], T], *, is_urgent: bool = False) -> Deferred[T]:
+        def delayed() -> T:
             self._disk.wait()
             return work()
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, Literal
 
 if TYPE_CHECKING:
     from hraftd.raft.configuration import Server
 
 #: Nodes with etcd's flags use the Raft port, since the other may be closed to them.
-ContactPort: TypeAlias = Literal["http", "raft"]
+type ContactPort = Literal["http", "raft"]
 
 
 def address_of(server: Server, port: ContactPort) -> str:

@@ -259,7 +259,7 @@ class Survey:
         except TimeoutError:
             # A frozen process accepts connections only until its backlog is full.
             return target in self._running
-        except (ConnectError, DNSLookupError):
+        except ConnectError, DNSLookupError:
             return False
         connection.transport.loseConnection()
         return True

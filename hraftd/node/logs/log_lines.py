@@ -13,7 +13,7 @@ import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, TypeAlias, cast
+from typing import IO, TYPE_CHECKING, Any, cast
 
 from twisted.logger import ILogObserver, Logger, LogLevel, eventAsText, formatTime
 from zope.interface import implementer
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from twisted.logger import LogEvent
 
 #: Returns the text that is written for a record, with its line break.
-LogFormat: TypeAlias = Callable[[LogLine], str]
+type LogFormat = Callable[[LogLine], str]
 
 
 @implementer(ILogObserver)

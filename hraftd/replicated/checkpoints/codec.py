@@ -27,9 +27,6 @@ from itertools import chain, islice
 from typing import (
     TYPE_CHECKING,
     Any,
-    Generic,
-    TypeAlias,
-    TypeVar,
     get_origin,
 )
 
@@ -71,10 +68,9 @@ if TYPE_CHECKING:
     from hraftd.replicated.encoding.audits import Audit
     from hraftd.replicated.encoding.columns import OnGroup
 
-_State = TypeVar("_State")
 
-Path: TypeAlias = tuple[str, ...]
-Part: TypeAlias = tuple[Path, bytes]
+type Path = tuple[str, ...]
+type Part = tuple[Path, bytes]
 
 
 _OTHER_TYPE = "it was stored as another type"
@@ -248,10 +244,10 @@ def _dotted(path: Path) -> str:
     return ".".join(step or "[]" for step in path)
 
 
-class CheckpointCodec(Generic[_State]):
+class CheckpointCodec[State]:
     """Splits objects of one class into checkpoint parts, and reassembles them."""
 
-    def __init__(self, cls: type[_State]) -> None:
+    def __init__(self, cls: type[State]) -> None:
         """
         Create a codec for a class.
 
@@ -293,7 +289,7 @@ class CheckpointCodec(Generic[_State]):
             if field.required:
                 raise TypeError(f"{cls.__name__}.{field.name} needs a default")
 
-    def new(self) -> _State:
+    def new(self) -> State:
         """Return an object with the default values, which no other object shares."""
         state = self._cls()
         with self._reporting(()):
@@ -303,7 +299,7 @@ class CheckpointCodec(Generic[_State]):
         return state
 
     def split(
-        self, state: _State, part_items: int = DEFAULT_TUNING.part_items
+        self, state: State, part_items: int = DEFAULT_TUNING.part_items
     ) -> Iterator[Part]:
         """
         Yield an object's parts. The object must not change during iteration.
@@ -339,7 +335,7 @@ class CheckpointCodec(Generic[_State]):
         return data
 
     def inventory(
-        self, state: _State, on_group: OnGroup | None = None
+        self, state: State, on_group: OnGroup | None = None
     ) -> Generator[None, None, dict[str, int]]:
         """Take an object's inventory in steps; raise :exc:`TypeError` if that fails."""
         steps = take_inventory(state, on_group)
@@ -390,7 +386,7 @@ class CheckpointCodec(Generic[_State]):
         """
         try:
             yield
-        except (KeyboardInterrupt, UnknownZone):
+        except KeyboardInterrupt, UnknownZone:
             raise
         except BaseException as error:
             where = _dotted((self._name, *path))

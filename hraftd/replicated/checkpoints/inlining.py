@@ -15,7 +15,7 @@ which this release takes the block apart again, and decodes it in steps.
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, TypeAlias, get_args, get_origin, get_type_hints
+from typing import TYPE_CHECKING, Any, get_args, get_origin, get_type_hints
 
 import msgspec
 from attrs import Factory, define
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from hraftd.replicated.checkpoints.codec import CheckpointCodec
 
 #: A part's path, and the pieces of its data: bytes, or a range of the block's data.
-Recipe: TypeAlias = tuple[Path, list[bytes | tuple[int, int]]]
+type Recipe = tuple[Path, list[bytes | tuple[int, int]]]
 
 
 @define(eq=False)

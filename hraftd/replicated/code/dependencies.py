@@ -38,7 +38,7 @@ from types import (
     ModuleType,
     NoneType,
 )
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from hraftd.replicated.code.guards import unguarded
@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from hraftd.replicated.code.sources import Definition
 
 #: By key and basis, the descriptions of the values that have that key.
-Parts: TypeAlias = dict[tuple[str, str], set[str]]
+type Parts = dict[tuple[str, str], set[str]]
 
 DEFINED = "defined"
 CALL = "call"

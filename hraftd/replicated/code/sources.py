@@ -15,13 +15,13 @@ import tokenize
 import warnings
 from functools import lru_cache
 from types import CodeType
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from types import FunctionType
 
-Definition: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
+Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 
 #: By file name, the text that a file had while it was being imported.
 _imported: dict[str, str] = {}
@@ -61,7 +61,7 @@ def _read(function: FunctionType) -> str:
     try:
         with tokenize.open(name) as file:
             return file.read()
-    except (OSError, SyntaxError, ValueError):
+    except OSError, SyntaxError, ValueError:
         # The text may be in a zip file or a notebook.
         return "".join(linecache.getlines(name, function.__globals__))
 
@@ -74,7 +74,7 @@ def _compile(text: str, flags: int) -> tuple[set[CodeType], list[Definition]]:
         with warnings.catch_warnings(action="ignore"):
             tree = ast.parse(text)
             module = compile(text, "<source>", "exec", flags, dont_inherit=True)
-    except (SyntaxError, ValueError, RecursionError):
+    except SyntaxError, ValueError, RecursionError:
         return set(), []
     definitions = [node for node in ast.walk(tree) if isinstance(node, Definition)]
     return set(code_within(module)), definitions

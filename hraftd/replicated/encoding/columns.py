@@ -21,7 +21,7 @@ from enum import Enum, Flag
 from functools import cache
 from itertools import chain, islice
 from operator import attrgetter, is_not, le
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import UnsetType
 
@@ -44,7 +44,7 @@ _COLUMN_VALUES = 1000
 _NUMBERS = {int: float}
 
 #: Called with a class, some values of that class, and their path.
-OnGroup: TypeAlias = "Callable[[Any, list[Any], str], None]"
+type OnGroup = "Callable[[Any, list[Any], str], None]"
 
 
 class Column(NamedTuple):
@@ -109,7 +109,7 @@ def _column(path: str, values: list[Any]) -> Column:
     kinds: list[Any] = [*map(type, values)]
     distinct = set(kinds)
     if int in distinct:
-        kinds = [*map(_NUMBERS.get, kinds, kinds)]
+        kinds = [*map(_NUMBERS.get, kinds, kinds, strict=False)]
     if len(distinct) == 1 or distinct == {int, float}:
         return Column(path, values, kinds, {kinds[0]: values})
     groups = defaultdict(list)
@@ -197,7 +197,7 @@ def first_change(values: Iterable[Any], copies: Iterable[Any], path: str) -> str
 
 def _change(ours: Column, theirs: Column) -> str | None:
     if ours.kinds != theirs.kinds:
-        n = [*map(is_not, ours.kinds, theirs.kinds)].index(True)
+        n = [*map(is_not, ours.kinds, theirs.kinds, strict=False)].index(True)
         return type_change(type(ours.values[n]), type(theirs.values[n]))
     for cls, values in ours.groups.items():
         copies = theirs.groups[cls]
@@ -205,7 +205,7 @@ def _change(ours: Column, theirs: Column) -> str | None:
             return LOST_KEYS
         _, shown = visible(cls, values)
         _, other = visible(cls, copies)
-        if shown != other and not all(map(_is_equal, shown, other)):
+        if shown != other and not all(map(_is_equal, shown, other, strict=False)):
             advice = "; use a ZoneInfo or a fixed offset" if cls in MOMENTS else ""
             return f"a value of type {cls.__name__} would be changed{advice}"
     return None
@@ -213,7 +213,7 @@ def _change(ours: Column, theirs: Column) -> str | None:
 
 def _finds_keys(dicts: list[dict[Any, Any]], copies: list[dict[Any, Any]]) -> bool:
     """Return whether each key of some dicts can be looked up in that dict's copy."""
-    return all(map(le, map(dict.keys, dicts), map(dict.keys, copies)))
+    return all(map(le, map(dict.keys, dicts), map(dict.keys, copies), strict=False))
 
 
 def _is_equal(value: Any, copy: Any) -> bool:

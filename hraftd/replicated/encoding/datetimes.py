@@ -46,7 +46,7 @@ def encode_zoned(value: object) -> bytes | None:
     writer = _Writer()
     try:
         prepared = writer.prepare(value, in_key=False)
-    except (AttributeError, RecursionError):
+    except AttributeError, RecursionError:
         # The plain encoding has a better message for a missing field or a cycle.
         return None
     return _MARK + _encode(([*writer.zones], prepared)) if writer.zones else None

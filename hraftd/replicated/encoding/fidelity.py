@@ -15,7 +15,7 @@ from __future__ import annotations
 from decimal import Decimal
 from functools import lru_cache
 from itertools import chain, compress, repeat
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from msgspec import inspect as types
 
@@ -32,7 +32,7 @@ _KEY = "[key]"
 _ITEM = "[item]"
 
 #: A step, and the parts that it leads to in the sent and in the arrived values.
-_Column: TypeAlias = tuple[str, list[Any], list[Any]]
+type _Column = tuple[str, list[Any], list[Any]]
 
 
 def is_unchanged(hint: Any, sent: object, arrived: object) -> bool:
@@ -84,7 +84,7 @@ def _columns(cls: Any, olds: list[Any], news: list[Any]) -> list[_Column] | None
             # Sets and TypedDicts may come back in another order.
             if list(map(set, olds)) != list(map(set, news)):
                 return None
-            news = list(map(_in_order_of, olds, news))
+            news = list(map(_in_order_of, olds, news, strict=False))
         if cls is not dict:
             return [(_ITEM, _flat(olds), _flat(news))]
         values = _flat(map(dict.values, olds)), _flat(map(dict.values, news))

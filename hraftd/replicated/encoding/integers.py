@@ -11,7 +11,7 @@ calls use it too (:mod:`hraftd.replicated.encoding.json_zones`).
 from __future__ import annotations
 
 from itertools import repeat
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec import Raw
@@ -30,7 +30,7 @@ _FIELDS = Decoder(dict[str, Raw])
 _EXTENSIONS = frozenset({*range(0xC7, 0xCA), *range(0xD4, 0xD9)})
 
 #: By type, how to read a value of that type from its MessagePack.
-Readers: TypeAlias = "Mapping[type, Callable[[bytes | Raw], Any]]"
+type Readers = "Mapping[type, Callable[[bytes | Raw], Any]]"
 
 
 def restore_integers(value: Any, data: bytes | Raw) -> Any:

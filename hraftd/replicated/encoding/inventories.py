@@ -50,4 +50,4 @@ def _encode(column: Column) -> bytes:
     groups = column.groups
     numbers = {cls: number for number, cls in enumerate(groups)}
     order = [*map(numbers.get, column.kinds)] if len(groups) > 1 else []
-    return encode((order, [*map(visible, groups, groups.values())]))
+    return encode((order, [*map(visible, groups, groups.values(), strict=False)]))

@@ -18,12 +18,11 @@ from __future__ import annotations
 from contextlib import suppress
 from datetime import UTC, datetime, time, timedelta, timezone, tzinfo
 from functools import cache
-from typing import TypeAlias
 from zoneinfo import ZoneInfo, available_timezones
 
 from hraftd.common.parsing import quote_briefly
 
-Moment: TypeAlias = datetime | time
+Moment = datetime | time
 
 MOMENTS = frozenset({datetime, time})
 

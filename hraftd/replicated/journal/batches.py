@@ -26,7 +26,7 @@ arguments and of parts. It too is used only by data that needs it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.msgpack import Decoder, encode
@@ -40,7 +40,6 @@ from hraftd.replicated.upgrades.manifests import manifest_in
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-_T = TypeVar("_T")
 
 #: The first byte of each journal entry, and of each checkpoint.
 FORMAT = 1
@@ -183,7 +182,7 @@ def decode_header(block: bytes) -> CheckpointHeader:
     return _decode(_HEADER, block, 1)
 
 
-def _decode(decoder: Decoder[_T], data: bytes, start: int) -> _T:
+def _decode[T](decoder: Decoder[T], data: bytes, start: int) -> T:
     if data[0] not in (FORMAT, REMOTE_FORMAT, ZONED_FORMAT):
         raise ValueError(
             f"the replicated object's data has format {data[0]}, but this version of "

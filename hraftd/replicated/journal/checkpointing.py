@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import chain, islice, starmap
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from attrs import define, field, frozen
 from msgspec.msgpack import Decoder, encode
@@ -48,16 +48,15 @@ if TYPE_CHECKING:
     from hraftd.replicated.classes import Application
     from hraftd.replicated.journal.versions import Versions
 
-_State = TypeVar("_State")
 
 _PART = Decoder(Part)
 
 
 @frozen
-class Contents(Generic[_State]):
+class Contents[State]:
     """The state that results from applying the journal, and that a checkpoint holds."""
 
-    state: _State
+    state: State
     ledger: Ledger
     remote_calls: RemoteCalls
     #: See :attr:`Report.source`. It stays the same when a snapshot copies a checkpoint.
@@ -76,10 +75,10 @@ class Checkpoint:
 
 
 @define(eq=False)
-class Checkpointer(Generic[_State]):
+class Checkpointer[State]:
     """Encodes, stores and loads the checkpoints of one member."""
 
-    _application: Application[_State]
+    _application: Application[State]
     _store: KeyValueStore
     _versions: Versions
     _seconds: Callable[[], float]
@@ -127,7 +126,7 @@ class Checkpointer(Generic[_State]):
     # Taking a checkpoint.
 
     def encode(
-        self, contents: Contents[_State], position: int
+        self, contents: Contents[State], position: int
     ) -> Generator[None, None, Checkpoint | None]:
         """Encode a checkpoint; return ``None`` if it would not load exactly."""
         self.is_encoding = True
@@ -142,7 +141,7 @@ class Checkpointer(Generic[_State]):
             self.is_encoding = False
 
     def inspect(
-        self, contents: Contents[_State], position: int
+        self, contents: Contents[State], position: int
     ) -> Generator[None, None, Report | None]:
         """
         Return a report on an object that cannot be stored in a checkpoint.
@@ -162,7 +161,7 @@ class Checkpointer(Generic[_State]):
         )
 
     def _encode(
-        self, contents: Contents[_State], position: int
+        self, contents: Contents[State], position: int
     ) -> Generator[None, None, Checkpoint]:
         codec = self._application.checkpoints
         audit = Audit()
@@ -190,7 +189,7 @@ class Checkpointer(Generic[_State]):
         return Checkpoint(header, report, chunks)
 
     def _encode_object(
-        self, state: _State
+        self, state: State
     ) -> Generator[None, None, tuple[list[bytes], dict[int, list[Recipe]], bool]]:
         """Return the chunks, the recipes by block, and whether any part is zoned."""
         codec = self._application.checkpoints
@@ -238,13 +237,13 @@ class Checkpointer(Generic[_State]):
 
     # Loading a checkpoint.
 
-    def empty(self) -> Contents[_State]:
+    def empty(self) -> Contents[State]:
         """Return the contents of a cluster that has not applied any call."""
         state = self._application.checkpoints.new()
         remote_calls = RemoteCalls(self._seconds, self._store.tuning)
         return Contents(state, Ledger(), remote_calls, self._versions.member)
 
-    def load(self, chunks: list[bytes]) -> Generator[None, None, Contents[_State]]:
+    def load(self, chunks: list[bytes]) -> Generator[None, None, Contents[State]]:
         """
         Decode a checkpoint, which is empty if none has been taken yet.
 
@@ -257,7 +256,7 @@ class Checkpointer(Generic[_State]):
         self._used = frozenset(contents.ledger.used)
         return contents
 
-    def _decode(self, chunks: list[bytes]) -> Generator[None, None, Contents[_State]]:
+    def _decode(self, chunks: list[bytes]) -> Generator[None, None, Contents[State]]:
         codec = self._application.checkpoints
         blocks = from_chunks(chunks)
         header = decode_header(next(blocks))

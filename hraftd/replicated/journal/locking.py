@@ -13,12 +13,10 @@ The reactor's thread needs no lock to read, because no other thread writes.
 from __future__ import annotations
 
 from threading import Condition, Lock, get_ident
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-_T = TypeVar("_T")
 
 
 class ReadWriteLock:
@@ -61,7 +59,7 @@ class ReadWriteLock:
             self._queued.clear()
             self._admitted.notify_all()
 
-    def read(self, function: Callable[[], _T]) -> _T:
+    def read[T](self, function: Callable[[], T]) -> T:
         """Call a function with the lock held for reading. Calls may be nested."""
         thread = get_ident()
         if thread in self._readers or thread == self._writer:

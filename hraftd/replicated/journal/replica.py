@@ -10,7 +10,7 @@ lag behind the journal meanwhile, which delays only this member's own calls and 
 from __future__ import annotations
 
 from itertools import islice, zip_longest
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 from attrs import evolve
 
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from hraftd.replicated.journal.remote_calls import RemoteCalls
     from hraftd.replicated.journal.versions import Versions
 
-_State = TypeVar("_State")
 
 #: How long one :meth:`Replica.poll` works, unless a single step takes longer.
 SLICE_SECONDS = 0.005
@@ -51,12 +50,12 @@ class Listener(Protocol):
     def applied(self, batch: Batch, outcomes: list[Outcome]) -> None: ...
 
 
-class Replica(Generic[_State]):
+class Replica[State]:
     """One member's copy of the replicated object, and its position in the journal."""
 
     def __init__(
         self,
-        application: Application[_State],
+        application: Application[State],
         store: KeyValueStore,
         comparisons: Comparisons,
         seconds: Callable[[], float],
@@ -101,7 +100,7 @@ class Replica(Generic[_State]):
         self._following: Iterator[None] | None = None
 
     @property
-    def state(self) -> _State:
+    def state(self) -> State:
         return self._contents.state
 
     @property

@@ -12,7 +12,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Generator, ItemsView, Iterator, KeysView, ValuesView
 from contextlib import suppress
 from copy import deepcopy
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from hraftd.replicated.encoding.values import ATOMS, explain
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 #: How many values one step copies.
 STEP_VALUES = 200
 
-_Steps: TypeAlias = Generator[None, None, Any]
+type _Steps = Generator[None, None, Any]
 
 
 def copy_outcome(name: str, outcome: Outcome) -> Generator[None, None, Outcome]:

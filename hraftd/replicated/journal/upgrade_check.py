@@ -12,7 +12,7 @@ import warnings
 from contextvars import Context
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from attrs import frozen
 
@@ -39,7 +39,6 @@ if TYPE_CHECKING:
 
     from hraftd.kv.journal import Journal
 
-_State = TypeVar("_State")
 
 #: How much of a backup is read at a time.
 _READ_BYTES = 1 << 16
@@ -55,7 +54,7 @@ class _Data:
     configuration: Configuration
 
 
-def check_upgrade(cls: type[_State], path: str | PathLike[str]) -> _State:
+def check_upgrade[State](cls: type[State], path: str | PathLike[str]) -> State:
     """
     Check that a member could take over some stored data with this version of a class.
 
@@ -136,7 +135,9 @@ def _read_directory(path: Path) -> _Data:
             raise ValueError(str(error).replace(copy, str(path))) from None
 
 
-def _start(application: Application[_State], data: _Data) -> tuple[_State, set[str]]:
+def _start[State](
+    application: Application[State], data: _Data
+) -> tuple[State, set[str]]:
     """
     Apply the journal, and return the object and the names of the edited commands.
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from twisted.python.failure import Failure
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from hraftd.replicated.remote.queries import RemoteInterface
     from hraftd.replicated.runtime.service import ReplicatedService
 
-_T = TypeVar("_T")
 
 #: Checking a body up to this size takes no noticeable time.
 _MAX_INLINE_CHECK_BYTES = 2048
@@ -221,7 +220,7 @@ class MemberCallee:
             # In a variable, an exception would form a cycle with this frame.
             return encode_outcome(application, command, command.run(state, arguments))
 
-    async def _in_time_slice(self, work: Callable[[], _T]) -> _T:
+    async def _in_time_slice[T](self, work: Callable[[], T]) -> T:
         """
         Run slow work once the time slicer allows it, and return its result.
 

@@ -14,12 +14,9 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Concatenate,
-    Generic,
     Literal,
-    ParamSpec,
     Self,
     TypedDict,
-    TypeVar,
     Unpack,
     get_args,
 )
@@ -49,9 +46,6 @@ if TYPE_CHECKING:
     from hraftd.client.responses import Reply
     from hraftd.replicated.remote.json_calls import RemoteMethod
 
-_State = TypeVar("_State")
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 _LOCAL = ("localhost:11000",)
 
@@ -75,10 +69,10 @@ class _ClientOptions(TypedDict, total=False):
     secure: str | Path | None
 
 
-class _BaseRemote(Generic[_State]):
+class _BaseRemote[State]:
     """Builds the requests of the three classes below."""
 
-    def __init__(self, cls: type[_State], options: Mapping[str, object]) -> None:
+    def __init__(self, cls: type[State], options: Mapping[str, object]) -> None:
         level = options.get("level", "linearizable")
         if level not in get_args(_Level):
             raise ValueError(f"level must be linearizable or local, not {level!r}")
@@ -208,7 +202,7 @@ def _result(outcome: _Outcome) -> Any:
     return result
 
 
-class Remote(_BaseRemote[_State]):
+class Remote[State](_BaseRemote[State]):
     """
     Calls a replicated object over HTTP, with a blocking API. Any thread may use it.
 
@@ -224,7 +218,7 @@ class Remote(_BaseRemote[_State]):
 
     def __init__(
         self,
-        cls: type[_State],
+        cls: type[State],
         endpoints: Iterable[str] | str = _LOCAL,
         **options: Unpack[_ClientOptions],
     ) -> None:
@@ -241,13 +235,13 @@ class Remote(_BaseRemote[_State]):
         super().__init__(cls, options)
         self._client = blocking.Client(endpoints, **options)
 
-    def call(
+    def call[**P, T](
         self,
-        command: Callable[Concatenate[_State, _P], _T],
+        command: Callable[Concatenate[State, P], T],
         /,
-        *args: _P.args,
-        **kwargs: _P.kwargs,
-    ) -> _T:
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
         """
         Run a command once on every member; return its result or raise its exception.
 
@@ -262,17 +256,17 @@ class Remote(_BaseRemote[_State]):
         :raises OutcomeUnknown: if the command may have run, or may still run. It never
             runs more than once.
         """
-        result: _T = _result(self._client._request(self._call(command, args, kwargs)))
+        result: T = _result(self._client._request(self._call(command, args, kwargs)))
         return result
 
-    def call_with_key(
+    def call_with_key[**P, T](
         self,
         key: str,
-        command: Callable[Concatenate[_State, _P], _T],
+        command: Callable[Concatenate[State, P], T],
         /,
-        *args: _P.args,
-        **kwargs: _P.kwargs,
-    ) -> _T:
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
         """
         Like :meth:`call`, with an idempotency key that the caller has chosen.
 
@@ -285,16 +279,16 @@ class Remote(_BaseRemote[_State]):
             same key may have.
         """
         prepare = self._call(command, args, kwargs, _quoted_key(key))
-        result: _T = _result(self._client._request(prepare))
+        result: T = _result(self._client._request(prepare))
         return result
 
-    def read(
+    def read[**P, T](
         self,
-        query: Callable[Concatenate[_State, _P], _T],
+        query: Callable[Concatenate[State, P], T],
         /,
-        *args: _P.args,
-        **kwargs: _P.kwargs,
-    ) -> _T:
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
         """
         Run a ``@query`` on a member; return its result or raise its exception.
 
@@ -303,7 +297,7 @@ class Remote(_BaseRemote[_State]):
 
         :raises Failed: if no member has run the query within the timeout.
         """
-        result: _T = _result(self._client._request(self._read(query, args, kwargs)))
+        result: T = _result(self._client._request(self._read(query, args, kwargs)))
         return result
 
     def close(self) -> None:
@@ -317,55 +311,55 @@ class Remote(_BaseRemote[_State]):
         self.close()
 
 
-class AsyncRemote(_BaseRemote[_State]):
+class AsyncRemote[State](_BaseRemote[State]):
     """Like :class:`Remote`, for asyncio. The outcome of a cancelled call is unknown."""
 
     _client: Any
 
     def __init__(
         self,
-        cls: type[_State],
+        cls: type[State],
         endpoints: Iterable[str] | str = _LOCAL,
         **options: Unpack[_ClientOptions],
     ) -> None:
         super().__init__(cls, options)
         self._client = aio.Client(endpoints, **options)
 
-    async def call(
+    async def call[**P, T](
         self,
-        command: Callable[Concatenate[_State, _P], _T],
+        command: Callable[Concatenate[State, P], T],
         /,
-        *args: _P.args,
-        **kwargs: _P.kwargs,
-    ) -> _T:
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
         """See :meth:`Remote.call`."""
         prepare = self._call(command, args, kwargs)
-        result: _T = _result(await self._client._request(prepare))
+        result: T = _result(await self._client._request(prepare))
         return result
 
-    async def call_with_key(
+    async def call_with_key[**P, T](
         self,
         key: str,
-        command: Callable[Concatenate[_State, _P], _T],
+        command: Callable[Concatenate[State, P], T],
         /,
-        *args: _P.args,
-        **kwargs: _P.kwargs,
-    ) -> _T:
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
         """See :meth:`Remote.call_with_key`."""
         prepare = self._call(command, args, kwargs, _quoted_key(key))
-        result: _T = _result(await self._client._request(prepare))
+        result: T = _result(await self._client._request(prepare))
         return result
 
-    async def read(
+    async def read[**P, T](
         self,
-        query: Callable[Concatenate[_State, _P], _T],
+        query: Callable[Concatenate[State, P], T],
         /,
-        *args: _P.args,
-        **kwargs: _P.kwargs,
-    ) -> _T:
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
         """See :meth:`Remote.read`."""
         prepare = self._read(query, args, kwargs)
-        result: _T = _result(await self._client._request(prepare))
+        result: T = _result(await self._client._request(prepare))
         return result
 
     async def close(self) -> None:
@@ -379,12 +373,12 @@ class AsyncRemote(_BaseRemote[_State]):
         await self._client.__aexit__(kind)
 
 
-class TwistedRemote(AsyncRemote[_State]):
+class TwistedRemote[State](AsyncRemote[State]):
     """Like :class:`AsyncRemote`, for Twisted."""
 
     def __init__(
         self,
-        cls: type[_State],
+        cls: type[State],
         endpoints: Iterable[str] | str = _LOCAL,
         *,
         reactor: IReactorTime | None = None,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from hraftd.replicated.classes import Command, is_command
 from hraftd.replicated.remote.json_calls import RemoteMethod
@@ -13,12 +13,11 @@ if TYPE_CHECKING:
 
     from hraftd.replicated.classes import Application
 
-_Method = TypeVar("_Method", bound="Callable[..., Any]")
 
 _MARK = "is_hraftd_query"
 
 
-def query(method: _Method) -> _Method:
+def query[Method: Callable[..., Any]](method: Method) -> Method:
     """
     Mark a method as a query, which remote callers may use to read the object.
 

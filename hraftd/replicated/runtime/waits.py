@@ -13,15 +13,12 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from hraftd.client.errors import Unavailable
 
-_State = TypeVar("_State")
-_T = TypeVar("_T")
-
 #: Schedules a function in an event loop, from any thread.
-CallSoon: TypeAlias = Callable[[Callable[[], object]], object]
+type CallSoon = Callable[[Callable[[], object]], object]
 
 
 def settle(future: Future[Any], result: object, error: BaseException | None) -> None:
@@ -33,9 +30,9 @@ def settle(future: Future[Any], result: object, error: BaseException | None) -> 
             future.set_exception(error)
 
 
-def last_attempt(
-    peek: Callable[[Callable[[_State], _T]], _T], query: Callable[[_State], _T]
-) -> _T:
+def last_attempt[State, T](
+    peek: Callable[[Callable[[State], T]], T], query: Callable[[State], T]
+) -> T:
     """
     Run the query of a wait once more, after its timeout has expired.
 

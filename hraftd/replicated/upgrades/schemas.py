@@ -21,7 +21,7 @@ from collections import defaultdict
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from types import GenericAlias
-from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeAlias, Union, get_origin
+from typing import TYPE_CHECKING, Annotated, Any, Literal, Union, get_origin
 from uuid import UUID
 
 import msgspec
@@ -94,11 +94,11 @@ class Option(msgspec.Struct, omit_defaults=True):
 
 
 #: By path and kind, the values that a type allows.
-Schema: TypeAlias = dict[str, dict[str, Option]]
+type Schema = dict[str, dict[str, Option]]
 
 #: A field of a class at any depth: the class's path and kind in the schema, the field's
 #: label, and whether any instance has a value other than the default.
-StoredField: TypeAlias = tuple[str, str, str, bool]
+type StoredField = tuple[str, str, str, bool]
 
 
 class TypeDescription:

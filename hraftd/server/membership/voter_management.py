@@ -128,7 +128,7 @@ class VoterManager:
         leader = self._core.check_leader()
         try:
             leader.check_change()
-        except (ChangeInProgress, TransferInProgress):
+        except ChangeInProgress, TransferInProgress:
             return False
         return (
             any(map(self._demote_old_directory, old_directories))

@@ -14,7 +14,7 @@ counts, because CPU load can make a round trip longer but never shorter.
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from attrs import define, field
 
@@ -44,8 +44,6 @@ GAP_FROM_SECONDS = 0.01
 #: route that has become longer is noticed.
 _POLLS_PER_PERIOD = 2
 
-_T = TypeVar("_T")
-
 
 @define(eq=False)
 class RoundTripTimes:
@@ -62,11 +60,11 @@ class RoundTripTimes:
     _previous: dict[str, float] = field(factory=dict, init=False)
     _polls: int = field(default=0, init=False)
 
-    def measure(self, server_id: str, response: Deferred[_T]) -> Deferred[_T]:
+    def measure[T](self, server_id: str, response: Deferred[T]) -> Deferred[T]:
         """Measure the round-trip time of a request just sent; return ``response``."""
         return response.addCallback(self._record, server_id, self._clock.seconds())
 
-    def _record(self, result: _T, server_id: str, sent_at: float) -> _T:
+    def _record[T](self, result: T, server_id: str, sent_at: float) -> T:
         seconds = self._clock.seconds() - sent_at
         if seconds < self._current.get(server_id, inf):
             self._current[server_id] = seconds

@@ -6,7 +6,7 @@ Every command passes through here, whichever node and API received it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from attrs import define, field
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 #: is full.
 _SMALL_COMMAND_BYTES = 2048
 
-_Admit: TypeAlias = "Callable[[bytes, int | None], Deferred[Applied] | None]"
+type _Admit = "Callable[[bytes, int | None], Deferred[Applied] | None]"
 
 
 @define(eq=False)

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from math import inf
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from attrs import define, field, frozen
 from twisted.internet.task import deferLater
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from hraftd.interfaces import IStateMachine, IStorage
 
     #: Returns how many bytes a snapshot may have, given its likely size.
-    _Measure: TypeAlias = Callable[[int], Deferred[int]]
+    type _Measure = Callable[[int], Deferred[int]]
 
 _log = Logger()
 

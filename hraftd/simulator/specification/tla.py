@@ -8,7 +8,7 @@ such value, ordered so that each definition refers only to earlier ones.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
@@ -24,7 +24,7 @@ class Named:
 
 
 #: The values that can be written in TLA+. A dictionary becomes a record.
-Value: TypeAlias = (
+type Value = (
     Named | bool | int | str | tuple[Any, ...] | frozenset[Any] | dict[str, Any] | None
 )
 

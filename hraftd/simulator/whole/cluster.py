@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from collections import Counter, deque
 from math import inf
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from attrs import define, evolve, field
 
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.system.program import Program
     from hraftd.testbed.clock import World
     from hraftd.testbed.trace import Transcript
-
-_T = TypeVar("_T")
 
 
 @define(eq=False)
@@ -189,9 +187,9 @@ class Cluster:
         volumes = (each.volume for each in self.machines if each.data_dir == data_dir)
         return next((volume.usage() for volume in volumes), Usage(SIZE, SIZE))
 
-    def run_long_read(
-        self, steps: Generator[None, None, _T], call_later: CallLater
-    ) -> Awaitable[_T]:
+    def run_long_read[T](
+        self, steps: Generator[None, None, T], call_later: CallLater
+    ) -> Awaitable[T]:
         """Replace :func:`~hraftd.common.steps.run_in_steps` for the running node."""
         for running in (each.running for each in self.machines):
             if running is not None and running.program.process is self.world.current:

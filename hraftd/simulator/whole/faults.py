@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from itertools import permutations
 from math import inf
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from attrs import define, field, frozen
 
@@ -58,7 +58,7 @@ _IN_FLIGHT = 10
 _CRASHES = "kill", "power cut", "blackout"
 
 #: Ends a fault.
-_Repair: TypeAlias = "Callable[[], object]"
+type _Repair = "Callable[[], object]"
 
 
 @frozen

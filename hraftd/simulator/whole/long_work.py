@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from math import inf
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from attrs import define
 from twisted.internet.defer import succeed
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
     from hraftd.simulator.whole.system.reactor import SimulatedReactor
 
-_T = TypeVar("_T")
 
 #: The seconds for which an added step keeps the node busy.
 _STEP = 0.001
@@ -36,7 +35,7 @@ class LongWork:
     def _left(self) -> float:
         return self.until - self._reactor.program.network.world.now
 
-    def in_steps(self, steps: Generator[None, None, _T]) -> Generator[None, None, _T]:
+    def in_steps[T](self, steps: Generator[None, None, T]) -> Generator[None, None, T]:
         """Run a computation's steps, with idle ones in between."""
         program = self._reactor.program
         with closing(steps):
@@ -44,7 +43,7 @@ class LongWork:
                 try:
                     next(steps)
                 except StopIteration as end:
-                    result: _T = end.value
+                    result: T = end.value
                     return result
                 self._announce()
                 yield
@@ -52,7 +51,7 @@ class LongWork:
                     program.now = program.spend_time() + _STEP
                     yield
 
-    def after_step(self, result: _T) -> Deferred[_T]:
+    def after_step[T](self, result: T) -> Deferred[T]:
         """Pass on the result of a step that the disk has done, perhaps late."""
         self._announce()
         if self._left() <= 0:

@@ -684,7 +684,7 @@ class _ObservedStore(KeyValueStore):
         on_finish = partial(cluster.network.world.after, 0, None, machine.check_state)
         return CheckedRestoration(super().restore(), self, self._fail, on_finish)
 
-    def snapshot(self) -> Generator[bytes, None, None]:
+    def snapshot(self) -> Generator[bytes]:
         return checked_snapshot(super().snapshot(), self, self._fail)
 
     def _fail(self, details: str) -> None:

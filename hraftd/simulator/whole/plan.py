@@ -9,7 +9,7 @@ long enough to judge every call, or the same disaster twice. So most plans have 
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen
 
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from random import Random
 
-_T = TypeVar("_T")
 
 TASKS = (
     *("crowds", "http", "poll", "leases", "locks"),
@@ -77,7 +76,7 @@ class Plan:
         return "fill quota" in self.actions
 
 
-def _some(rng: Random, choices: Iterable[_T], share: float) -> tuple[_T, ...]:
+def _some[T](rng: Random, choices: Iterable[T], share: float) -> tuple[T, ...]:
     return tuple(each for each in choices if rng.random() < share)
 
 

@@ -7,7 +7,7 @@ them. They only count: no check depends on what they see.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from hraftd.raft.messages import InstallSnapshot
 from hraftd.simulator.whole.situations import Situation
@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from hraftd.node.node import Node
     from hraftd.raft.messages import Entry
     from hraftd.testbed.trace import Transcript
-
-_T = TypeVar("_T")
 
 
 def before(target: object, method: str, probe: Callable[..., object]) -> None:
@@ -108,7 +106,7 @@ class Probes:
         before(history, "position_after", watching)
         return store
 
-    def _long(self, steps: Generator[None, None, _T]) -> Generator[None, None, _T]:
+    def _long[T](self, steps: Generator[None, None, T]) -> Generator[None, None, T]:
         self._is_in_long_command = True
         try:
             return (yield from steps)

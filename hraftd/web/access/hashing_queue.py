@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, DeferredLock, fail
 from twisted.internet.threads import deferToThreadPool
@@ -13,7 +13,6 @@ from hraftd.server.requests.refusals import unavailable
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_T = TypeVar("_T")
 
 #: How many hashes may be waiting. At etcd's default cost, they take under a minute.
 MAX_WAITING = 500
@@ -26,7 +25,7 @@ class HashingQueue:
         self._reactor = reactor
         self._lock = DeferredLock()
 
-    def run(self, function: Callable[..., _T], *arguments: object) -> Deferred[_T]:
+    def run[T](self, function: Callable[..., T], *arguments: object) -> Deferred[T]:
         """
         Queue a call; fail with ``Refusal`` if too many are waiting.
 
@@ -35,7 +34,7 @@ class HashingQueue:
         if len(self._lock.waiting) >= MAX_WAITING:
             message = "too many passwords are being checked; try again"
             return fail(unavailable(ErrorCode.OVERLOADED, message))
-        result: Deferred[_T] = Deferred()
+        result: Deferred[T] = Deferred()
         reactor = self._reactor
         pool = self._reactor.getThreadPool()
         running = self._lock.run(deferToThreadPool, reactor, pool, function, *arguments)

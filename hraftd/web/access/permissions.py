@@ -130,7 +130,7 @@ class Permissions:
             if (user := self.users.find_again(request)) is None:
                 return True
             self._check_rights(request, user, segments(request.path))
-        except (LookupError, Refusal):
+        except LookupError, Refusal:
             return False
         return request.may_continue is None or request.may_continue(user)
 

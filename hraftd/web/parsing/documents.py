@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -33,7 +33,7 @@ LARGE_BYTES = DEFAULT_TUNING.large_body_bytes
 #: How many bytes are scanned for quotes in one step.
 _COUNTED_AT_ONCE = 1 << 20
 
-Members: TypeAlias = dict[str, Any]
+type Members = dict[str, Any]
 
 
 class Shape(msgspec.Struct, frozen=True):

@@ -40,7 +40,6 @@ from hraftd.web.responses import answer, as_stream, attach, failed
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
-    from typing import TypeAlias
 
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
     from twisted.python.failure import Failure
@@ -51,7 +50,7 @@ if TYPE_CHECKING:
     from hraftd.web.connections.request import Request
 
     #: Raises ``Refusal`` unless a request's user may restore a backup now.
-    Admit: TypeAlias = Callable[[Request], Awaitable[None]]
+    type Admit = Callable[[Request], Awaitable[None]]
 
 #: Follows the reason why a node with etcd's users cannot check a backup's user.
 NO_BACKUP_ALONE = (

@@ -84,7 +84,9 @@ class Conversation:
             return frame(*it)
         start = 5 if flags & PRIORITISED else 0
         cuts = sorted(rng.randint(start, len(block)) for _ in range(rng.randrange(3)))
-        first, *others = map(block.__getitem__, map(slice, [0, *cuts], [*cuts, None]))
+        first, *others = map(
+            block.__getitem__, map(slice, [0, *cuts], [*cuts, None], strict=False)
+        )
         if rng.random() < 0.5:
             padding = rng.choice([0, 1, 255])
             flags, first = flags | PADDED, bytes([padding]) + first + bytes(padding)

@@ -65,7 +65,7 @@ class Deployment:
         self.calls.append(call)
         try:
             self.cluster.call(member, call.command, **given)
-        except (Unavailable, Closed, TypeError):
+        except Unavailable, Closed, TypeError:
             self.calls.pop()
             raise
 

@@ -33,13 +33,13 @@ def load(chunks: Iterable[bytes], tuning: Tuning) -> KeyValueStore:
 
 
 def checked_snapshot(
-    chunks: Generator[bytes, None, None],
+    chunks: Generator[bytes],
     store: KeyValueStore,
     fail: Callable[[str], None],
-) -> Generator[bytes, None, None]:
+) -> Generator[bytes]:
     """Pass on the chunks of a snapshot that has just begun; check them at the end."""
 
-    def pass_on(expected: State) -> Generator[bytes, None, None]:
+    def pass_on(expected: State) -> Generator[bytes]:
         written = []
         with closing(chunks):
             yield b""

@@ -9,7 +9,7 @@ compares each node with a plain model of its own saves.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from attrs import define, evolve, field
 
@@ -76,7 +76,7 @@ def _whole_log(state: PersistentState) -> dict[int, Entry]:
     return {entry.index: entry for batch in batches for entry in batch}
 
 
-_Change: TypeAlias = "Callable[[_Model], None]"
+type _Change = "Callable[[_Model], None]"
 
 
 class SavedData:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from itertools import pairwise
-from typing import TYPE_CHECKING, TypeAlias, cast
+from typing import TYPE_CHECKING, cast
 
 from attrs import define, field, frozen
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.checks.timeline import Step, Timeline
 
 #: The keys that have changed, each with its new version and its expiry time.
-_Changes: TypeAlias = "dict[str, tuple[Versioned | None, int | None]]"
+type _Changes = "dict[str, tuple[Versioned | None, int | None]]"
 
 #: The cluster's clock is rounded to milliseconds.
 _ROUNDING = 0.002

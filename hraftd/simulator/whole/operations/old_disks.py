@@ -9,7 +9,7 @@ the chance to lose a write, and the usual promises show whether one was lost.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from hraftd.client.errors import HraftdError
 from hraftd.client.messages.request import Request, RequestKind
@@ -38,7 +38,7 @@ _AFTER_WRITE = 14.0
 _ELECTION = 4.0
 
 #: Frees the name of a dead member, the first argument, for its successor.
-_FreeName: TypeAlias = "Callable[[Machine, Machine], Awaitable[None]]"
+type _FreeName = "Callable[[Machine, Machine], Awaitable[None]]"
 
 
 class OldDisks:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
     from hraftd.simulator.whole.system.reactor import SimulatedReactor
 
-_T = TypeVar("_T")
 
 #: The longest time that a job takes on a healthy disk, in seconds.
 FAST = 0.002
@@ -66,13 +65,13 @@ class Disk:
         self._idle_work = idle_work
         return self
 
-    def run(self, work: Callable[[], _T], *, is_urgent: bool = False) -> Deferred[_T]:
-        done = Deferred[_T]()
+    def run[T](self, work: Callable[[], T], *, is_urgent: bool = False) -> Deferred[T]:
+        done = Deferred[T]()
         (self._urgent if is_urgent else self._others).append((work, done))
         self._begin_next()
         return done
 
-    def run_last(self, work: Callable[[], _T]) -> Deferred[_T]:
+    def run_last[T](self, work: Callable[[], T]) -> Deferred[T]:
         self._last_job = work
         return self.run(work)
 

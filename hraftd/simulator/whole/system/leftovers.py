@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import gc
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from weakref import finalize
 
 from twisted.internet.defer import Deferred
@@ -22,10 +22,8 @@ from twisted.internet.defer import Deferred
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-T = TypeVar("T")
 
-
-def _instances(kind: type[T]) -> set[T]:
+def _instances[T](kind: type[T]) -> set[T]:
     objects = gc.get_objects()
     # Deferred has an abstract base class, which makes issubclass slow.
     classes = {each for each in set(map(type, objects)) if kind in each.__mro__}

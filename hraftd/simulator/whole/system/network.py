@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from attrs import define, field
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from hraftd.testbed.clock import World
 
 #: An IP address and a port.
-SocketAddress: TypeAlias = tuple[str, int]
+type SocketAddress = tuple[str, int]
 
 #: The IP addresses of a packet's source and destination.
-Link: TypeAlias = tuple[str, str]
+type Link = tuple[str, str]
 
 #: The longest wait for TCP to resend what a repaired link had dropped, in seconds.
 _RETRANSMISSION = 0.4

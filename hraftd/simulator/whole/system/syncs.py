@@ -27,7 +27,7 @@ from ctypes import (
     string_at,
 )
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from attrs import define
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 #: Replaces a sync, and may raise ``OSError``. It is given the status of the file or the
 #: directory, and a range that includes all bytes written since the previous sync.
-Sync: TypeAlias = "Callable[[os.stat_result, range], None]"
+type Sync = "Callable[[os.stat_result, range], None]"
 
 EVERYTHING = range(sys.maxsize)
 

@@ -13,7 +13,7 @@ import shutil
 from contextlib import contextmanager
 from random import Random
 from stat import S_ISDIR
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
 from attrs import define, field
 
@@ -29,7 +29,7 @@ SECTOR = 512
 SIZE = 64 << 20
 
 #: A file's content, or a directory's entries.
-_Image: TypeAlias = "bytes | dict[str, _Image]"
+type _Image = "bytes | dict[str, _Image]"
 
 
 class Usage(NamedTuple):

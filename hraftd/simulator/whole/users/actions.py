@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from attrs import define, field, frozen
 
@@ -55,7 +55,7 @@ _LEVELS: tuple[ReadLevel, ...] = (*ReadLevel, ReadLevel.LINEARIZABLE)
 #: In milliseconds.
 TTLS = 300, 1000, 2500
 
-Outcome: TypeAlias = "Applied | Acknowledged | Read | Listed | Refusal"
+type Outcome = "Applied | Acknowledged | Read | Listed | Refusal"
 
 
 @frozen

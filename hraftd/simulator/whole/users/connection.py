@@ -88,7 +88,7 @@ class Connection(Protocol):
         connection = cls(user, host)
         try:
             await connectProtocol(endpoint, connection)
-        except (ConnectError, ConnectingCancelledError):
+        except ConnectError, ConnectingCancelledError:
             return None
         return connection
 
@@ -127,7 +127,7 @@ class Connection(Protocol):
                 response.callback(None)
         self._restart_timer()
 
-    def _parse(self) -> Generator[None, None, None]:
+    def _parse(self) -> Generator[None]:
         while True:
             status_line, *lines = (yield from self._until(b"\r\n\r\n")).split(b"\r\n")
             fields = (line.decode().partition(": ") for line in lines)

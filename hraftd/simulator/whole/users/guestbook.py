@@ -317,7 +317,7 @@ def inconsistency(book: Guestbook) -> str | None:
             return f"{name} is {getattr(book, name)!r} instead of {value!r}"
     arrivals = book.arrivals
     if [*arrivals] != lines("arrive") or not all(
-        map(is_arrival, arrivals, arrivals.values())
+        map(is_arrival, arrivals, arrivals.values(), strict=False)
     ):
         return f"arrivals is {arrivals}"
     return None

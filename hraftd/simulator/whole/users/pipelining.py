@@ -270,7 +270,7 @@ class _Batch:
             if is_ordered and exchange.name.startswith("etcd") and reply.status == 200:
                 revision = int(reply.content["header"]["revision"])
                 history.record_revision(request, revision, request.start)
-        except (InvalidResponse, LookupError):
+        except InvalidResponse, LookupError:
             details = f"{request} got a {reply.status}: {reply.content!r:.200}"
             self._user.verdict.fail(Promise.OWN_RESPONSE, details)
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import CancelledError, Deferred
 
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.users.user import User
 
 #: Runs a command, given the method and its arguments.
-_Caller: TypeAlias = "Callable[..., Awaitable[Any]]"
+type _Caller = "Callable[..., Awaitable[Any]]"
 
 #: The kinds of line that every version of the class can add.
 _KINDS = "sign", "entry", "entry", "complain", "borrow"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import contextmanager
 from random import Random
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
 from twisted.internet.defer import Deferred
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.checks.history import Request, Start
     from hraftd.simulator.whole.cluster import Cluster
 
-_T = TypeVar("_T")
 
 #: The client's default timeout, in seconds.
 TIMEOUT = 10.0
@@ -87,7 +86,7 @@ class User:
         self.client._session.page_keys = own_rng.choice((1000, 2))
         after(self.client, "_renew", self._renewing)
 
-    def _renewing(self, renewal: Deferred[_T]) -> Deferred[_T]:
+    def _renewing[T](self, renewal: Deferred[T]) -> Deferred[T]:
         began = self.now
         self.cluster.renewing = self.reactor.program
 
@@ -95,7 +94,7 @@ class User:
             self.cluster.renewing = None
             return result
 
-        def answered(result: _T) -> _T:
+        def answered(result: T) -> T:
             if self.now - began > _LATE:
                 self.count(Situation.LATE_RENEWAL)
             return result
@@ -202,7 +201,7 @@ class User:
         call = Call(who, what, self.now, timeout=TIMEOUT, may_wait=may_wait)
         try:
             yield
-        except (PreconditionFailed, NotAcquired):
+        except PreconditionFailed, NotAcquired:
             self.judge(call)
             raise
         except HraftdError as error:

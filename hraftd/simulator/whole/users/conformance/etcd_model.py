@@ -8,9 +8,9 @@ numbers and bytes are bytes. As in a protocol buffer, empty fields are left out.
 from __future__ import annotations
 
 import operator
-from typing import Any, TypeAlias
+from typing import Any
 
-Message: TypeAlias = dict[str, Any]
+type Message = dict[str, Any]
 
 #: gRPC's status codes.
 INVALID_ARGUMENT = 3

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from hraftd.simulator.whole.users.conformance.rounds import TTLS
 
 if TYPE_CHECKING:
     from hraftd.simulator.whole.users.conformance.rounds import Round
 
-Json: TypeAlias = dict[str, Any]
+type Json = dict[str, Any]
 
 #: What may follow a round's prefix. Some are prefixes of others, or need escaping, and
 #: the last two would sort the other way round in UTF-16.
@@ -103,12 +103,13 @@ class KeyModel:
         key = self.any_key()
         one_of = self._round.one_of
         value = self.keys[key].value if key in self.keys else ""
-        return {"key": key} | one_of(
+        condition: Json = one_of(
             {"exists": key in self.keys},
             {"exists": self._round.chance(0.5)},
             {"value": one_of(value, value, value[:-1], f"{value} ")},
             {"index": self.any_index(key)},
         )
+        return {"key": key} | condition
 
     def _branch(self, least: int) -> list[Json]:
         rng = self._round.rng

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import ExitStack, suppress
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
 from twisted.internet.defer import Deferred
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.users.connection import Response
     from hraftd.simulator.whole.users.user import User
 
-_T = TypeVar("_T")
-_Error = TypeVar("_Error", bound=Exception)
 
 #: The prefix, in both APIs, of the keys that only their own round judges. It sorts
 #: after all other keys, so that an open-ended range holds nothing else. Only one
@@ -45,7 +43,7 @@ _INTERVAL = 7.0
 #: Seconds for which a round waits for a stream to catch up.
 _PATIENCE = 2.5
 
-Play: TypeAlias = "Callable[[Round], Awaitable[None]]"
+type Play = "Callable[[Round], Awaitable[None]]"
 
 
 class Inconclusive(Exception):
@@ -104,7 +102,7 @@ class Round:
     def chance(self, probability: float) -> bool:
         return self.rng.random() < probability
 
-    def one_of(self, *choices: _T) -> _T:
+    def one_of[T](self, *choices: T) -> T:
         return self.rng.choice(choices)
 
     # Judging.
@@ -155,9 +153,9 @@ class Round:
             line = call.__code__.co_firstlineno
             self.require(False, f"the call in line {line} gave {result!r}, not {kind}")
 
-    async def expect_failure(
-        self, kind: type[_Error], call: Awaitable[object]
-    ) -> _Error:
+    async def expect_failure[Error: Exception](
+        self, kind: type[Error], call: Awaitable[object]
+    ) -> Error:
         try:
             result = await call
         except kind as error:
