@@ -1,8 +1,8 @@
 """
 Path checks that raise :exc:`OSError` if they cannot answer, and a bounded read.
 
-From Python 3.14 on, ``Path.exists`` and its siblings return false for any error, so an
-unreadable directory or a failing disk would look like a missing file.
+``Path.exists`` and its siblings return false for any error, so an unreadable directory
+or a failing disk would look like a missing file.
 """
 
 from __future__ import annotations

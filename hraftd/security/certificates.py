@@ -124,7 +124,7 @@ def new_authority() -> tuple[bytes, bytes]:
     )
     certificate = (
         _self_signed(name, key, _AUTHORITY_DAYS)
-        # Python 3.13 refuses an authority whose constraints are not critical.
+        # Python refuses an authority whose constraints are not critical.
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage(of_authority=True), critical=True)
         .add_extension(

@@ -46,9 +46,7 @@ def accept_users(context: ssl.SSLContext, certificates: frozenset[bytes]) -> Non
         context.load_verify_locations(cadata=certificate)
     context.verify_mode = ssl.CERT_OPTIONAL
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
-    # Before Python 3.12, the options have only 32 bits on some systems.
-    with suppress(OverflowError):
-        context.options |= _NO_COMPRESSION
+    context.options |= _NO_COMPRESSION
 
     class Connection(_Connection):
         known = certificates

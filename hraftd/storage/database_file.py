@@ -62,7 +62,6 @@ from hraftd.storage.wal_pairing import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
     from pathlib import Path
-    from typing import Any
 
     from hraftd.storage.tables import Statement
 
@@ -99,13 +98,6 @@ _CACHE_KIB = 8 * 1024
 
 #: Prepared statements that the :mod:`sqlite3` module keeps for each connection.
 _CACHED_STATEMENTS = 64
-
-#: Stops the :mod:`sqlite3` module from starting transactions implicitly. Python 3.12
-#: has an argument for this, whose default is due to change; earlier versions use the
-#: isolation level.
-_NO_TRANSACTIONS: dict[str, Any] = (
-    {"autocommit": True} if sys.version_info >= (3, 12) else {"isolation_level": None}
-)
 
 
 class MarkAheadOfWal(StorageError):
@@ -192,9 +184,7 @@ class DatabaseFile:
                 if is_writable:
                     self._finish(connection)
                 else:
-                    # This stops SQLite from checkpointing as it closes the file. Python
-                    # has a setting for that only since 3.12.
-                    connection.interrupt()
+                    connection.setconfig(sqlite3.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE)
             with suppress(sqlite3.Error):
                 connection.close()
             self._stamper.close()
@@ -581,7 +571,7 @@ def connect(file: Path) -> sqlite3.Connection:
         timeout=0,
         check_same_thread=False,
         cached_statements=_CACHED_STATEMENTS,
-        **_NO_TRANSACTIONS,
+        autocommit=True,
     )
     try:
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
@@ -630,7 +620,7 @@ def is_in_use(file: Path) -> bool:
 
 def _is_locked_by_sqlite(file: Path) -> bool:
     probe = sqlite3.connect(
-        f"{file.as_uri()}?mode=ro", uri=True, timeout=0, **_NO_TRANSACTIONS
+        f"{file.as_uri()}?mode=ro", uri=True, timeout=0, autocommit=True
     )
     with closing(probe):
         try:

@@ -219,19 +219,12 @@ def test_child_does_not_take_the_response_to_the_parents_request_under_gevent() 
     run(GEVENT + STOLEN_RESPONSE)
 
 
-# Python 3.12.0 to 3.12.2 cannot start a thread once the main thread has ended.
+# Exit handlers run after the main thread has ended.
 
 EXITING = """
-import asyncio, atexit, sys, threading
+import asyncio
+from atexit import register as at_exit
 from hraftd.client import aio, blocking
-
-def refuse(thread):
-    raise RuntimeError("can't create new thread at interpreter shutdown")
-
-def at_exit(function):
-    atexit.register(function)
-    if not (3, 12) <= sys.version_info < (3, 12, 3):
-        atexit.register(setattr, threading.Thread, "start", refuse)
 """
 
 AT_EXIT = {
@@ -263,7 +256,7 @@ at_exit(lambda: asyncio.run(work()))
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", AT_EXIT)
-def test_client_works_in_an_exit_handler_that_cannot_start_threads(
+def test_client_works_in_an_exit_handler(
     address: str, client: blocking.Client, case: str
 ) -> None:
     named = address.replace("127.0.0.1", "localhost")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import sys
 
 import pytest
 
@@ -143,9 +142,6 @@ def test_store_restored_from_a_snapshot_evicts_the_same_idempotency_keys() -> No
 
 
 @pytest.mark.medium
-@pytest.mark.skipif(
-    sys.version_info >= (3, 14), reason="the collector knows every dictionary there"
-)
 def test_idempotency_keys_are_not_tracked_by_the_garbage_collector() -> None:
     gc.collect()
     before = len(gc.get_objects())
@@ -154,6 +150,8 @@ def test_idempotency_keys_are_not_tracked_by_the_garbage_collector() -> None:
         once(store, index, f"token-{index}", A)
     copy = restored(store.snapshot())
     assert store.idempotency_keys == copy.idempotency_keys == 5000
+    # The undo log has an item for each write, up to a limit of its own.
+    del store
     # The collector can untrack a tuple only after the tuples in it, which are two deep.
     for _ in range(3):
         gc.collect()

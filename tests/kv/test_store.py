@@ -61,10 +61,7 @@ def test_store_provides_istatemachine() -> None:
     verifyObject(IStateMachine, KeyValueStore())
 
 
-@pytest.mark.skipif(
-    sys.version_info >= (3, 14), reason="Python 3.14 tracks every dictionary"
-)
-def test_keys_add_no_objects_for_the_garbage_collector_to_track() -> None:
+def test_keys_add_few_objects_for_the_garbage_collector_to_track() -> None:
     held = KeyValueStore()
     gc.collect()
     before = len(gc.get_objects())
@@ -75,7 +72,7 @@ def test_keys_add_no_objects_for_the_garbage_collector_to_track() -> None:
     copy = restored(held.snapshot())
     assert len(held) == len(copy) == 5001
     gc.collect()
-    assert len(gc.get_objects()) < before + 100
+    assert len(gc.get_objects()) - before < len(held) / 10
 
 
 def test_only_one_snapshot_can_be_open_at_a_time() -> None:

@@ -56,8 +56,6 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
     _build(checkout, "build_sdist", folder)
     [sdist] = folder.glob("*.tar.gz")
     with tarfile.open(sdist) as archive:
-        # Python before 3.11.4, as in Debian 12, has no extraction filters.
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(folder / "unpacked")
     [unpacked] = (folder / "unpacked").iterdir()
     _build(unpacked, "build_wheel", folder)

@@ -26,7 +26,6 @@ SILENT = [
 #: The names whose loss a program has to be told of.
 REPORTED = [
     *("_observers", "_tempDataBuffer", "_registerAsIOThread", "_doReadOrWrite"),
-    "GAIResolver",
 ]
 
 PROGRAM = """

@@ -47,11 +47,6 @@ from twisted.python.failure import Failure
 from hraftd.client.errors import Closed, HraftdError, OutcomeUnknown
 from hraftd.client.threaded.descriptors import Descriptors
 from hraftd.client.threaded.private_names import warn_of_missing
-from hraftd.client.threaded.threadless import (
-    ThreadlessRunner,
-    install_resolver,
-    is_too_late_for_threads,
-)
 from hraftd.clock import use_monotonic_time
 from hraftd.common.tracebacks import without_traceback
 
@@ -115,7 +110,6 @@ class _Job:
     _notify_caller: Notify
     _undo: Callable[[], Any] | None
     _running: Deferred[Any] | None = field(default=None, init=False)
-    is_done: bool = field(default=False, init=False)
     _has_succeeded: bool = field(default=False, init=False)
 
     def start(self) -> None:
@@ -123,7 +117,6 @@ class _Job:
         self._running.addBoth(self._ended)
 
     def _ended(self, result: object) -> None:
-        self.is_done = True
         self._running = None
         self._has_succeeded = not isinstance(result, Failure)
         if isinstance(result, Failure):
@@ -141,13 +134,11 @@ class _Job:
 class Background:
     """A reactor, and the thread that runs it."""
 
-    def __init__(self, *, needs_thread: bool = True) -> None:
+    def __init__(self, *, is_lazy: bool = False) -> None:
         """
         Create the reactor. The thread starts on first use.
 
-        :param needs_thread: whether it is an error if the thread cannot start because
-            the program is exiting. If not, the callers' threads then run the reactor
-            (:mod:`hraftd.client.threaded.threadless`).
+        :param is_lazy: whether to keep the reactor's descriptors closed until then.
         """
         self.reactor = _new_reactor()
         use_monotonic_time(self.reactor)
@@ -158,19 +149,15 @@ class Background:
                 "_registerAsIOThread", "isInIOThread() may give wrong answers"
             )
         self.reactor._registerAsIOThread = False
-        self._needs_thread = needs_thread
         self._descriptors = Descriptors(self.reactor)
         self._has_lost_descriptors = False
-        if not needs_thread:
-            install_resolver(self.reactor)
-            # Clients are often created at import, long before their first use.
+        if is_lazy:
             self._descriptors.close()
         self._starting = RLock()
         self._is_started = False
-        #: Acquired by whatever runs the reactor, and never released.
+        #: Acquired by the thread that runs the reactor, and never released.
         self._claim = Lock()
         self._thread: Thread | None = None
-        self._threadless: ThreadlessRunner | None = None
         self._process = os.getpid()
         for name in _DISPATCH_METHODS:
             if (method := getattr(self.reactor, name, None)) is None:
@@ -197,8 +184,6 @@ class Background:
     @property
     def is_current(self) -> bool:
         """Whether the caller runs in the reactor's thread."""
-        if self._threadless is not None:
-            return self._threadless.is_current
         return current_thread() is self._thread
 
     def check_may_block(self) -> None:
@@ -228,8 +213,6 @@ class Background:
         cancel = partial(self.reactor.callFromThread, job.cancel)
         try:
             self.reactor.callFromThread(job.start)
-            if self._threadless is not None:
-                self._threadless.run_on_event_loop(lambda: job.is_done)
         except BaseException:
             cancel()
             raise
@@ -275,8 +258,6 @@ class Background:
             message = answer = None
 
     def _next_in(self, inbox: SimpleQueue[Any]) -> Any:
-        if self._threadless is not None:
-            self._threadless.run_until(lambda: not inbox.empty())
         while True:
             try:
                 return inbox.get(timeout=_POLL_SECONDS)
@@ -323,13 +304,7 @@ class Background:
             if self._is_started:
                 return
             self._descriptors.open()
-            try:
-                Thread(target=self._run, name="hraftd.client", daemon=True).start()
-            except RuntimeError as error:
-                if self._needs_thread or not is_too_late_for_threads(error):
-                    raise
-                if self._claim.acquire(blocking=False):
-                    self._threadless = ThreadlessRunner(self.reactor)
+            Thread(target=self._run, name="hraftd.client", daemon=True).start()
             self._is_started = True
 
     def _run(self) -> None:
@@ -364,12 +339,7 @@ class Background:
             return
         reactor = self.reactor
         reactor.callFromThread(reactor.stop)
-        if self._threadless is not None:
-            due = reactor.seconds() + _END_SECONDS
-            self._threadless.run_until(
-                lambda: not reactor.running or reactor.seconds() > due
-            )
-        elif self._thread is not None:
+        if self._thread is not None:
             self._thread.join(_END_SECONDS)
 
     def abandon_if_inherited(self) -> bool:
@@ -477,7 +447,8 @@ def background() -> Background:
     global _current
     with _creation_lock:
         if _current is None or _current.abandon_if_stale():
-            _current = Background(needs_thread=False)
+            # Clients are often created at import, long before their first use.
+            _current = Background(is_lazy=True)
         return _current
 
 

@@ -24,11 +24,6 @@ T = TypeVar('T')
 """
 
 
-def _since_3_12(source, fallback):
-    """Choose a spelling, so that a seed means the same on every version of Python."""
-    return source if sys.version_info >= (3, 12) else fallback
-
-
 ENUMS = [f"class {{}}(enum.{base}):" for base in ("Enum", "IntEnum", "StrEnum", "Flag")]
 KEYS = [
     "@dataclass(frozen=True)\nclass {}:",
@@ -60,14 +55,14 @@ GENERICS = [
     "class {}(Struct, Generic[T]):",
     "class {}(NamedTuple, Generic[T]):",
     "class {}(TypedDict, Generic[T], total=False):",
-    _since_3_12("@dataclass\nclass {}[T]:", "@dataclass\nclass {}(Generic[T]):"),
+    "@dataclass\nclass {}[T]:",
 ]
 ALIASES = [
     "{0} = {1}",
     "{0}: TypeAlias = {1}",
     "{0} = NewType('{0}', {1})",
     "{0} = Annotated[{1}, 'a remark']",
-    _since_3_12("type {0} = {1}", "{0} = {1}"),
+    "type {0} = {1}",
 ]
 APPLICATIONS = [
     "from dataclasses import field\n@dataclass\nclass {}:",
