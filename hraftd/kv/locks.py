@@ -20,7 +20,7 @@ from hraftd.kv.commands import Delete, Set, Timestamped, Transaction
 from hraftd.kv.records import INDEX_BYTES
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Callable, Generator
 
     from hraftd.kv.state import StoreState
 
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 _HOLDER = re.compile(r"[0-9a-f]{32} ")
 _HOLDER_BYTES = 33
 _AFTER_ID = slice(INDEX_BYTES + _HOLDER_BYTES - 1, INDEX_BYTES + _HOLDER_BYTES)
+#: The whole value, unless the program has named the holder.
+_UNNAMED_HOLDER = re.compile(rb"[0-9a-f]{32} (process [0-9]+ on .*)?")
 #: Ends the key of a waiter, or of a queue's flag.
 _QUEUE = re.compile(r"/waiting(/[0-9a-f]{8})?(/[0-9a-f]{16}-[0-9a-f]+|~)\Z")
 #: Begins the value of the key that has a semaphore's name and limit, but no TTL.
@@ -54,8 +56,15 @@ def is_limit(record: bytes) -> bool:
     return record.startswith(LIMIT_VALUE.encode(), INDEX_BYTES)
 
 
-def find_locks(state: StoreState) -> Generator[None, None, dict[str, bytes]]:
-    """Return the records of all holders and waiters, and the limits that they use."""
+def is_certainly_lock(key: str, record: bytes) -> bool:
+    """Like :func:`is_lock`, but false if a program's own data could have this form."""
+    return bool(_UNNAMED_HOLDER.fullmatch(record, INDEX_BYTES) or _QUEUE.search(key))
+
+
+def find_locks(
+    state: StoreState, matches: Callable[[str, bytes], bool] = is_lock
+) -> Generator[None, None, dict[str, bytes]]:
+    """Return the records of holders and waiters, and the limits that they use."""
     found = {}
     first = ""
     deadlines = state.ttl_table.deadlines
@@ -67,7 +76,7 @@ def find_locks(state: StoreState) -> Generator[None, None, dict[str, bytes]]:
             if record and (record[_AFTER_ID] == b" " or "/waiting" in key)
         ]
         for key, record in likely:
-            if is_lock(key, record):
+            if matches(key, record):
                 found[key] = record
                 name, is_slot, _ = key.rpartition("/slots/")
                 if is_slot and is_limit(limit := state.records.get(name) or b""):
@@ -90,7 +99,8 @@ def plan_repairs(
         cluster's locks, so they stay until their TTLs end.
     """
     held = yield from find_locks(live)
-    former = {} if is_foreign else (yield from find_locks(restored))
+    # A stale lock only delays others until its TTL ends, so in doubt it stays.
+    former = {} if is_foreign else (yield from find_locks(restored, is_certainly_lock))
     repairs = []
     operations: list[Set | Delete] = []
     size = 0

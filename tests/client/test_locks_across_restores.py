@@ -110,6 +110,16 @@ def test_lock_that_only_the_backup_has_is_free(cluster):
     assert restore(cluster, backup).content["keys"] == 0
 
 
+def test_session_that_resembles_a_lock_is_restored(cluster):
+    cluster.boot()
+    cluster.succeed("PUT /key/session?ttl=600", HOLDER.encode())
+    backup = backup_of(cluster)
+    cluster.succeed("DELETE /key/session")
+    assert restore(cluster, backup).content["keys"] == 1
+    session = cluster.succeed("GET /key/session?level=linearizable")
+    assert session.content == {"session": HOLDER}
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("moment", ["appended", "applied", "repairing"])
 def test_new_leader_repairs_the_locks_before_any_write(cluster, moment, restarts):
@@ -173,7 +183,8 @@ def restored_beside(locks):
 def test_rebuilt_cluster_keeps_the_locks_of_its_first_backup():
     """Their holders may still be running, and the new cluster has not heard of them."""
     lost = KeyValueStore()
-    pairs = ("job", HOLDER), ("job0", HOLDER + " else")
+    unnamed = HOLDER.removesuffix("someone")
+    pairs = ("job", unnamed), ("job0", HOLDER + " else")
     lost.apply(1, encode_command(Timestamped(10_000, Set(pairs, ttl=5000))))
     chunks = [*lost.snapshot(), b""]
     node = Restored()
@@ -186,7 +197,7 @@ def test_rebuilt_cluster_keeps_the_locks_of_its_first_backup():
         records = node.store.records("", None)
         return {key: versioned(record).value for key, record in records}
 
-    assert restore_locks("first") == {"job": HOLDER, "job0": HOLDER}
+    assert restore_locks("first") == {"job": unnamed, "job0": HOLDER}
     assert node.store.left("job") == 5000
     node.apply(Delete("job"))
     assert restore_locks("second") == {"job0": HOLDER}
