@@ -23,7 +23,8 @@ class Program:
 
     def __init__(self, hosts, *nodes):
         self._hosts = hosts
-        self._reactor = hosts.new_reactor(hosts.new_ip())
+        self.ip = hosts.new_ip()
+        self._reactor = hosts.new_reactor(self.ip)
         addresses = [node.http for node in nodes]
         with self._reactor.program.running():
             self.client = Client(addresses, reactor=self._reactor, rng=Random(0))
@@ -175,6 +176,41 @@ def test_running_program_follows_a_rebuilt_cluster(hosts, given):
     hosts.until_members(*(node.start() for node in nodes.values()))
     program.call(lambda it: it.set("k", "new"))
     assert (program.read("k"), program.read("kept")) == ("new", None)
+
+
+def cut_off(hosts, program, *nodes):
+    """Return the links that no longer carry packets to these nodes."""
+    sources = [program.ip, *(node.ip for node in hosts.all if node not in nodes)]
+    links = [(source, node.ip) for source in sources for node in nodes]
+    links += [link[::-1] for link in links]
+    for link in links:
+        hosts.network.block(link)
+    return links
+
+
+def test_program_does_not_move_to_a_lone_node_while_its_cluster_is_cut_off(hosts):
+    a, b, c = hosts.cluster()
+    program = Program(hosts, a, b, c)
+    program.read()
+    links = cut_off(hosts, program, b, c)
+    hosts.write(a.empty().start(), kept="wrong folder")
+    for _ in range(4):
+        assert isinstance(program.read(), Unavailable)
+    for link in links:
+        hosts.network.unblock(link)
+    let_pass(hosts, 10)
+    assert program.read() == "1"
+
+
+def test_running_program_follows_a_cluster_rebuilt_beside_a_silent_machine(hosts):
+    a, b, c = hosts.cluster()
+    program = Program(hosts, a, b, c)
+    program.read()
+    cut_off(hosts, program, c)
+    b.empty()
+    hosts.until_members(a.empty().start(), b.start())
+    hosts.write(a, kept="new")
+    assert program.read() == "new"
 
 
 @pytest.mark.parametrize("first_call", ["read", "watch"])

@@ -20,6 +20,7 @@ from hraftd.client.responses import InvalidResponse
 
 if TYPE_CHECKING:
     from hraftd.client.responses import Reply
+    from hraftd.client.transport.suspects import Suspects
 
 _log = getLogger("hraftd.client")
 
@@ -46,7 +47,12 @@ class _Successor:
 
     former: str
     cluster: str
+    #: The address that refused, and then those of the members.
     addresses: list[str]
+
+    @property
+    def is_alone(self) -> bool:
+        return len(self.addresses[1:]) <= 1
 
 
 @define(eq=False)
@@ -125,8 +131,13 @@ class SuccessorSearch:
         elif reply.code not in (None, "not_member"):
             self._pin.record_life()
 
-    def end_round(self, now: float) -> None:
+    def end_round(self, now: float, suspects: Suspects) -> None:
         """Record that all addresses have been tried in vain."""
+        # A node that was started without its data is alone, and its real cluster may
+        # only be paused or cut off.
+        is_alone = self._takeover is not None and self._takeover.is_alone
+        if is_alone and any(map(suspects.may_hang, [*self._pin.addresses])):
+            self._pin.record_life()
         self._rounds = self._rounds + 1 if self._recovery or self._takeover else 0
         is_gone = self._pin.is_gone(now)
         found = self._recovery or (self._takeover if is_gone else None)

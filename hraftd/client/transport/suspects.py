@@ -54,6 +54,11 @@ class Suspect:
 class Suspects(dict[str, Suspect]):
     """The suspects by address, in the order of their latest failures."""
 
+    def may_hang(self, address: str) -> bool:
+        """Return whether a node has last timed out, rather than refused to connect."""
+        suspect = self.get(address)
+        return suspect is not None and suspect.may_hang
+
     def add(self, address: str, suspect: Suspect) -> bool:
         """Record a failure, and return whether the address is a new suspect."""
         previous = self.pop(address, None)
