@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from benchmarks.clients import REFERENCE
-from benchmarks.loads import CLIENTS, LOADS, SCENARIOS
+from benchmarks.loads import CLIENTS, CPU_LOADS, LOADS, SCENARIOS
 from benchmarks.overload import Overload
 
 if TYPE_CHECKING:
@@ -60,6 +60,9 @@ def comparisons(results: Results) -> Iterator[Comparison]:
             yield Comparison(load.name, title, *rates)
         if latencies := _medians(results, load.name, "p99_ms"):
             yield Comparison(load.name, f"{title}: p99", *latencies, "ms")
+    for load in CPU_LOADS:
+        if costs := _medians(results, load.name, "cpu_us"):
+            yield Comparison(load.name, f"{load.title} (gRPC): CPU", *costs, "µs")
     for calls in CLIENTS:
         for client in results.contenders(calls.name):
             rates = _medians(results, calls.name, "rate", client, "aetcd")

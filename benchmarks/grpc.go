@@ -9,6 +9,7 @@ import (
 	"context"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log"
 	"os"
@@ -39,6 +40,7 @@ type rangeRequest struct {
 	RangeEnd     []byte `protobuf:"bytes,2,opt,name=rangeend,proto3"`
 	Limit        int64  `protobuf:"varint,3,opt,name=limit,proto3"`
 	Revision     int64  `protobuf:"varint,4,opt,name=revision,proto3"`
+	SortOrder    int32  `protobuf:"varint,5,opt,name=sortorder,proto3"`
 	Serializable bool   `protobuf:"varint,7,opt,name=serializable,proto3"`
 	KeysOnly     bool   `protobuf:"varint,8,opt,name=keysonly,proto3"`
 	CountOnly    bool   `protobuf:"varint,9,opt,name=countonly,proto3"`
@@ -131,8 +133,10 @@ type authResponse struct {
 }
 
 type watchCreateRequest struct {
-	Key      []byte `protobuf:"bytes,1,opt,name=key,proto3"`
-	RangeEnd []byte `protobuf:"bytes,2,opt,name=rangeend,proto3"`
+	Key           []byte `protobuf:"bytes,1,opt,name=key,proto3"`
+	RangeEnd      []byte `protobuf:"bytes,2,opt,name=rangeend,proto3"`
+	StartRevision int64  `protobuf:"varint,3,opt,name=startrevision,proto3"`
+	PrevKv        bool   `protobuf:"varint,6,opt,name=prevkv,proto3"`
 }
 
 type watchRequest struct {
@@ -232,9 +236,11 @@ type settings struct {
 	Kind string
 	// The same as Keys in requests.py.
 	Keys     struct{ Count, First, Stride uint64 }
-	Value    string
+	Value    []byte
 	PageKeys int64
 	TTL      int64
+	// The first revision of the kind "replay".
+	Revision int64
 	// The total numbers of watches and of their streams, for the kind "watch".
 	Watches, Streams int
 	// The certificate that the node's is verified with, in PEM; empty without TLS.
@@ -255,6 +261,14 @@ func (given *settings) key(call uint64) string {
 	return fmt.Sprintf("key%09d", given.Keys.First+call*given.Keys.Stride%given.Keys.Count)
 }
 
+// isFinished returns whether a load that uses each key once has done so after some calls.
+func (given *settings) isFinished(calls uint64) bool {
+	if given.Kind == "range once" {
+		return calls*uint64(given.PageKeys) >= given.Keys.Count
+	}
+	return given.Kind == "put once" && calls >= given.Keys.Count
+}
+
 // The range that contains every key.
 var firstKey, endOfKeys = []byte("key"), []byte("kez")
 
@@ -273,6 +287,12 @@ const (
 	equal, greater                       = 0, 1
 	version, createRevision, modRevision = 0, 1, 2
 )
+
+// The value of RangeRequest.SortOrder for descending keys.
+const descend = 2
+
+// errNoMoreKeys ends a client before its time is up.
+var errNoMoreKeys = errors.New("every key has been used")
 
 // expect turns a response without the intended effect into an error.
 func expect(err error, isGood bool) error {
@@ -295,7 +315,7 @@ func prefixRange(key []byte, count int64) *rangeRequest {
 
 func send(ctx context.Context, connection *grpc.ClientConn, given *settings, key []byte) error {
 	put := func() *putRequest {
-		return &putRequest{Key: key, Value: []byte(given.Value), Lease: given.lease}
+		return &putRequest{Key: key, Value: given.Value, Lease: given.lease}
 	}
 	putIf := func(result, target int32) error {
 		request := &txnRequest{
@@ -313,18 +333,18 @@ func send(ctx context.Context, connection *grpc.ClientConn, given *settings, key
 	}
 
 	switch given.Kind {
-	case "write", "put", "put with ttl":
+	case "write", "put", "put once", "put with ttl":
 		return connection.Invoke(ctx, "/etcdserverpb.KV/Put", put(), &putResponse{})
 	case "create":
 		return putIf(equal, createRevision)
 	case "transaction":
 		return putIf(greater, version)
-	case "bulk":
+	case "bulk", "bulk create":
 		// The keys of a transaction differ in their last two digits.
 		request, response := &txnRequest{}, &txnResponse{}
 		for number := 0; number < bulkKeys; number++ {
 			name := fmt.Sprintf("%s%02d", key[:len(key)-2], number)
-			request.Success = append(request.Success, &operation{Put: &putRequest{Key: []byte(name), Value: []byte(given.Value)}})
+			request.Success = append(request.Success, &operation{Put: &putRequest{Key: []byte(name), Value: given.Value}})
 		}
 		err := connection.Invoke(ctx, "/etcdserverpb.KV/Txn", request, response)
 		return expect(err, response.Succeeded)
@@ -340,8 +360,12 @@ func send(ctx context.Context, connection *grpc.ClientConn, given *settings, key
 			Key: []byte(prefix), RangeEnd: []byte(prefix + ":"), Limit: given.PageKeys, Serializable: true,
 		}
 		return read(request, given.PageKeys)
-	case "range":
+	case "range", "range once":
 		return read(prefixRange(key, given.PageKeys), given.PageKeys)
+	case "last key":
+		request := prefixRange(key, given.PageKeys)
+		request.SortOrder, request.Limit = descend, 1
+		return read(request, 1)
 	case "count":
 		request, response := prefixRange(key, given.PageKeys), &rangeResponse{}
 		request.CountOnly = true
@@ -361,7 +385,7 @@ func update(ctx context.Context, connection *grpc.ClientConn, given *settings, k
 	name := []byte(key)
 	request := &txnRequest{
 		Compare: []*compare{{Result: equal, Target: modRevision, Key: name, ModRevision: revisions[key]}},
-		Success: []*operation{{Put: &putRequest{Key: name, Value: []byte(given.Value)}}},
+		Success: []*operation{{Put: &putRequest{Key: name, Value: given.Value}}},
 		Failure: []*operation{{Range: &rangeRequest{Key: name}}},
 	}
 	response := &updateResponse{}
@@ -438,6 +462,9 @@ func (seen *outcome) client(ctx context.Context, timeout time.Duration, call fun
 		limited, cancel := context.WithTimeout(ctx, timeout)
 		err := call(limited)
 		cancel()
+		if err == errNoMoreKeys {
+			return
+		}
 		switch status.Code(err) {
 		case codes.Canceled:
 			// The request was still in flight when the time ran out.
@@ -566,6 +593,9 @@ func closedLoop(given *settings) ([]outcome, time.Duration) {
 		connection := connections[own]
 		call := func(ctx context.Context) error {
 			number := atomic.AddUint64(&calls, 1) - 1
+			if given.isFinished(number) {
+				return errNoMoreKeys
+			}
 			node := nodes[number%uint64(len(nodes))]
 			return send(ctx, node[own], given, []byte(given.key(number)))
 		}
@@ -637,7 +667,7 @@ func fanOut(given *settings) ([]outcome, time.Duration) {
 		began := time.Now()
 		var puts sync.WaitGroup
 		for place := 0; place < given.Clients; place++ {
-			request := &putRequest{Key: []byte(given.key(calls)), Value: []byte(given.Value)}
+			request := &putRequest{Key: []byte(given.key(calls)), Value: given.Value}
 			calls++
 			puts.Add(1)
 			go func() {
@@ -654,6 +684,40 @@ func fanOut(given *settings) ([]outcome, time.Duration) {
 		seen.requests += perRound
 		seen.took = append(seen.took, time.Since(began))
 	}
+	return []outcome{seen}, time.Since(start)
+}
+
+// replay watches from a past revision until it has an event for every key, with the
+// previous value. It counts events as requests, and measures the latency of all together.
+func replay(given *settings) ([]outcome, time.Duration) {
+	check := func(err error) {
+		if err != nil {
+			log.Fatal("a watch failed: ", err)
+		}
+	}
+	connection := connect(given, given.Port, 1)[0]
+	ctx, cancel := context.WithTimeout(context.Background(), given.timeout())
+	defer cancel()
+	start := time.Now()
+	description := &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}
+	stream, err := connection.NewStream(ctx, description, "/etcdserverpb.Watch/Watch")
+	check(err)
+	create := &watchCreateRequest{Key: firstKey, RangeEnd: endOfKeys, StartRevision: given.Revision, PrevKv: true}
+	check(stream.SendMsg(&watchRequest{Create: create}))
+
+	var seen outcome
+	for seen.requests < int(given.Keys.Count) {
+		response := &watchResponse{}
+		err := stream.RecvMsg(response)
+		check(expect(err, !response.Canceled))
+		for _, event := range response.Events {
+			if len(event) < 2*len(given.Value) {
+				seen.bad++
+			}
+			seen.requests++
+		}
+	}
+	seen.took = append(seen.took, time.Since(start))
 	return []outcome{seen}, time.Since(start)
 }
 
@@ -725,6 +789,8 @@ func main() {
 		run = fanOut
 	} else if given.Kind == "renew" {
 		run = renewals
+	} else if given.Kind == "replay" {
+		run = replay
 	}
 	outcomes, elapsed := run(&given)
 

@@ -21,7 +21,7 @@ from attrs import asdict
 
 from benchmarks.asking import PASSWORD, USER, TlsPort, UserPort
 from benchmarks.processes import ROOT, run_clients
-from benchmarks.requests import TTL_SECONDS, Kind
+from benchmarks.requests import TTL_SECONDS, Kind, encode_value
 from benchmarks.wrk import TIMEOUT, Result, read_output
 
 if TYPE_CHECKING:
@@ -88,8 +88,9 @@ def run_grpc(port: int, workload: Workload) -> Result:
         "timeout": TIMEOUT,
         "kind": workload.kind.value,
         "keys": asdict(workload.keys),
-        "value": workload.value,
+        "value": encode_value(workload.value),
         "pageKeys": workload.page_keys,
+        "revision": workload.revision,
         "ttl": TTL_SECONDS,
     }
     if workload.kind is Kind.WATCH:

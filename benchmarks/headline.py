@@ -97,8 +97,9 @@ def _table(results: Results) -> str:
     if not worst.unit:
         # If the worst row is one of the usual ones, it moves to the end.
         last = titles.pop(worst.name, last)
-    version = results.record["versions"]["etcd"].partition(" ")[0]
-    rows = [("Per second", "hraftd", f"etcd {version}")]
+    shown = (*_ROWS, worst.name)
+    versions = {results.facts_of(name)["etcd"].partition(" ")[0] for name in shown}
+    rows = [("Per second", "hraftd", f"etcd {' and '.join(sorted(versions))}")]
     rows += [
         (title, _rate(results, name, "hraftd"), _rate(results, name, "etcd"))
         for name, title in titles.items()

@@ -17,10 +17,10 @@ from attrs import define, evolve, field, frozen
 
 from benchmarks.grpc import why_no_grpc
 from benchmarks.measurements import MIB, Figures, Measurement, Setting, Trial, Turn
-from benchmarks.requests import PAGE_KEYS, Keys, Kind, Workload, value_of
-from benchmarks.systems.etcd import Etcd
+from benchmarks.requests import PAGE_KEYS, Keys, Kind, Workload
+from benchmarks.systems.etcd import Etcd, current_revision
 from benchmarks.systems.hraftd import Features, Hraftd
-from benchmarks.wrk import INSTALL
+from benchmarks.wrk import INSTALL, TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -38,6 +38,9 @@ _DELETABLE_KEYS = 50_000
 
 #: The number of key names, which have nine digits.
 _ALL_KEYS = 10**9
+
+#: The puts in a bulk transaction, as in grpc.go.
+_BULK_KEYS = 100
 
 
 @frozen(kw_only=True)
@@ -63,6 +66,8 @@ class Load(Measurement):
     target: float | None = None
     #: The lowest acceptable throughput, as a share of etcd's.
     etcd_target: float | None = None
+    #: The lowest acceptable ratio of etcd's processor time to hraftd's.
+    cpu_target: float | None = None
     #: The lowest acceptable throughput, as a share of an earlier version's. In a full
     #: run, the other checkout is measured only on loads that have this target.
     regression_target: float | None = 0.9
@@ -116,6 +121,8 @@ class _Contender:
     trial: Trial
     #: How many keys earlier turns may have created.
     _created: int = 0
+    #: The first revision of the next replay.
+    _revision: int = 0
 
     def warm_up(self) -> None:
         """
@@ -123,6 +130,8 @@ class _Contender:
 
         :raises ValueError: if no request succeeds.
         """
+        if self.load.kind is Kind.REPLAY:
+            self._make_events()
         succeeded = 0
         while succeeded < self.load.warm_up_requests:
             result = self._run(self._node(), seconds=1)
@@ -162,6 +171,12 @@ class _Contender:
         match self.load.kind:
             case Kind.CREATE:
                 return Keys(_ALL_KEYS, first=stored + self._created, stride=1)
+            case Kind.BULK_CREATE:
+                first = stored + self._created
+                return Keys(_ALL_KEYS, first=first, stride=_BULK_KEYS)
+            case Kind.RANGE_ONCE:
+                keys = Keys(stored)
+                return evolve(keys, stride=keys.stride * self.load.page_keys)
             case Kind.DELETE:
                 return Keys(_ALL_KEYS, stride=1)
             case _:
@@ -169,20 +184,29 @@ class _Contender:
 
     def _run(self, node: Node, seconds: int) -> Result:
         load = self.load
-        value = value_of(load.setting.value_bytes)
         others = tuple(each.http for each in self.cluster.nodes if each is not node)
         workload = Workload(
             load.kind,
             load.clients,
             seconds,
             self._keys(),
-            value,
+            load.setting.value,
             load.has_idempotency_key,
             load.headers,
             others if load.is_spread else (),
             load.page_keys,
+            self._revision,
         )
         return self.system.run_load(node.http, workload)
+
+    def _make_events(self) -> None:
+        """Rewrite the keys, since a node may keep the events that it has just sent."""
+        port = self._node().http
+        self._revision = current_revision(port) + 1
+        value = self.load.setting.value
+        puts = Workload(Kind.PUT_ONCE, 16, TIMEOUT, self._keys(), value)
+        self.system.run_load(port, puts)
+        self.cluster.until_at_rest()
 
     def _prepare_next_turn(self, result: Result) -> None:
         """Wait for the cluster to go idle, and prepare the keys for the next turn."""
@@ -190,8 +214,14 @@ class _Contender:
         # Each client leaves a request in flight, and wrk builds one to inspect it.
         unanswered = result.socket_errors + self.load.clients + 1
         used = result.warm_up_requests + result.requests + unanswered
+        setting = self.load.setting
         if self.load.kind is Kind.CREATE:
             self._created += used
+        elif self.load.kind is Kind.BULK_CREATE:
+            self._created += used * _BULK_KEYS
+        elif self.load.kind is Kind.REPLAY:
+            self._make_events()
+        elif self.load.kind is Kind.RANGE_ONCE:
+            setting.fill(self.system, self.cluster, setting.keys)
         elif self.load.kind is Kind.DELETE:
-            setting = self.load.setting
             setting.fill(self.system, self.cluster, min(used, setting.keys))

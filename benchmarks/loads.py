@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "CLIENTS",
+    "CPU_LOADS",
     "GROUPS",
     "HANDOVERS",
     "LIBRARY",
@@ -328,6 +329,63 @@ LOADS: dict[str, tuple[Load, ...]] = {
     ),
 }
 
+
+def _in_two_sizes(
+    name: str,
+    title: str,
+    kind: Kind,
+    targets: tuple[float | None, float | None],
+    keys: tuple[int, int] = (1000, 1000),
+    **fields: Any,
+) -> tuple[Load, ...]:
+    """Return a gRPC load on one node, with CoreDNS's values and with Kubernetes'."""
+    sizes = (
+        ("small", "100 B of text", Setting(1, keys[0])),
+        ("large", "2 kB binary", Setting(1, keys[1], 2000, is_binary=True)),
+    )
+    return tuple(
+        _grpc(
+            f"cpu-{name}-{suffix}",
+            f"{title}, {values}",
+            kind,
+            setting=setting,
+            cpu_target=target,
+            **fields,
+        )
+        for (suffix, values, setting), target in zip(sizes, targets, strict=True)
+    )
+
+
+def _read_once(count: int, targets: tuple[float, float]) -> tuple[Load, ...]:
+    return _in_two_sizes(
+        f"range-{count}",
+        f"Prefix of {count:,} keys, read once",
+        Kind.RANGE_ONCE,
+        targets,
+        keys=(30_000, 10_000),
+        page_keys=count,
+        clients=16,
+    )
+
+
+#: Loads that compare processor time instead of throughput.
+CPU_LOADS = (
+    *_read_once(10, (1.0, 0.8)),
+    *_read_once(100, (1.5, 0.8)),
+    *_read_once(1000, (1.5, 1.0)),
+    *_in_two_sizes(
+        "last", "Last of 1,000 keys", Kind.LAST_KEY, (None, None), page_keys=1000
+    ),
+    *_in_two_sizes("put", "Put", Kind.PUT, (None, 0.8)),
+    *_in_two_sizes("update", "Compare-and-put", Kind.UPDATE, (None, 0.6)),
+    *_in_two_sizes(
+        "bulk", "Txn of 100 new keys", Kind.BULK_CREATE, (None, 0.5), clients=16
+    ),
+    *_in_two_sizes(
+        "replay", "Replayed event with prev_kv", Kind.REPLAY, (0.5, 0.5), clients=1
+    ),
+)
+
 CLIENTS = (
     ClientCalls(
         "client-get",
@@ -506,6 +564,7 @@ LIBRARY = (
 #: A full run measures all of these.
 GROUPS: dict[str, tuple[Measurement, ...]] = {
     **LOADS,
+    "cpu": CPU_LOADS,
     "clients": (*CLIENTS, *HANDOVERS),
     "library": LIBRARY,
     **SCENARIOS,

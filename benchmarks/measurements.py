@@ -74,6 +74,11 @@ class Setting:
     value_bytes: int = 100
     #: Whether to wait until the cluster is idle after filling it.
     rests: bool = True
+    is_binary: bool = False
+
+    @property
+    def value(self) -> str:
+        return value_of(self.value_bytes, is_binary=self.is_binary)
 
     @contextmanager
     def cluster(
@@ -93,7 +98,7 @@ class Setting:
 
     def fill(self, system: System, cluster: Cluster, keys: int) -> None:
         """Write the first ``keys`` keys."""
-        request = system.body_of_many(value_of(self.value_bytes))
+        request = system.body_of_many(self.value)
         port = cluster.until_led().http
         if isinstance(port, UserPort):
             request = request.with_headers(f"Authorization: {port.authorization}")

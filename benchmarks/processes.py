@@ -12,6 +12,7 @@ import os
 import resource
 import signal
 import subprocess
+import time
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -30,8 +31,6 @@ __all__ = [
     "run",
     "run_clients",
 ]
-
-_TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 
 #: The Linux ``prctl`` option that sets the signal a child gets when its parent dies.
 _PR_SET_PDEATHSIG = 1
@@ -125,10 +124,11 @@ class Child(Program):
 
     def cpu_seconds(self) -> float:
         """Return the user and system CPU time that the process has used."""
-        text = Path(f"/proc/{self.pid}/stat").read_text()
-        # The process name, in parentheses, may contain any character.
-        fields = text.rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND
+        # /proc counts in ticks of 10 ms, which is too coarse for a short turn.
+        clock = ctypes.c_int()
+        if error := _libc.clock_getcpuclockid(self.pid, ctypes.byref(clock)):
+            raise OSError(error, os.strerror(error))
+        return time.clock_gettime(clock.value)
 
     def rss_bytes(self) -> int:
         """Return the current resident set size of the process."""

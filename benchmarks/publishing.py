@@ -20,6 +20,9 @@ __all__ = ["LEAST_RUNS", "publish"]
 #: The figures of a single run do not repeat on a shared machine.
 LEAST_RUNS = 3
 
+#: What all rows have in common. Rows that are measured later may use other software.
+_SHARED_FACTS = ("processor", "cores", "memory", "runs")
+
 
 def publish(runs: Sequence[Results], root: Path, names: Sequence[str] = ()) -> None:
     """
@@ -27,9 +30,9 @@ def publish(runs: Sequence[Results], root: Path, names: Sequence[str] = ()) -> N
 
     :param root: the checkout to write to.
     :param names: the groups or measurements to replace, if not all of them. The report
-        then says which version of hraftd they describe.
+        then says when they were measured, and with which other versions.
     :raises ValueError: if there are too few runs, or any is incomplete or had a
-        problem. Nothing is written then.
+        problem, or if some rows come from other hardware. Nothing is written then.
     """
     if len(runs) < LEAST_RUNS:
         raise ValueError(f"at least {LEAST_RUNS} separate runs are needed")
@@ -55,27 +58,22 @@ def publish(runs: Sequence[Results], root: Path, names: Sequence[str] = ()) -> N
 
 
 def _updated(saved: Results, new: Results, names: Sequence[str], label: str) -> Results:
-    """Return the saved results with new figures for the named measurements."""
-    conditions = _conditions(saved)
-    for name, value in _conditions(new).items():
-        if conditions.get(name) != value:
+    """Return the saved results with new figures and facts for some measurements."""
+    for name in _SHARED_FACTS:
+        if saved.facts[name] != new.facts[name]:
             raise ValueError(
                 f"{name} differs from the published runs; measure all rows"
             )
     turns = [it for it in saved.record["turns"] if it["measurement"] not in names]
     turns += [it for it in new.record["turns"] if it["measurement"] in names]
-    version = f"{new.record['versions']['hraftd']}, on {new.record['date']}"
-    versions = saved.record["versions"] | {f"hraftd for {label}": version}
-    return Results(saved.record | {"turns": turns, "versions": versions})
-
-
-def _conditions(results: Results) -> dict[str, object]:
-    """Return the facts that the report states once for all rows."""
-    record = results.record
-    facts = record["machine"] | record["versions"] | {"runs": results.runs}
-    facts |= {name: record[name] for name in ("rounds", "seconds")}
-    # The disk's description includes a timing, which differs in every run.
-    return {name: it for name, it in facts.items() if name not in {"hraftd", "disk"}}
+    updates = [
+        update | {"measurements": left}
+        for update in saved.updates
+        if (left := [it for it in update["measurements"] if it not in names])
+    ]
+    facts = {name: it for name, it in new.facts.items() if saved.facts.get(name) != it}
+    updates.append({"label": label, "measurements": names, "facts": facts})
+    return Results(saved.record | {"turns": turns, "updates": updates})
 
 
 def _check_complete(run: Results, names: Iterable[str]) -> None:

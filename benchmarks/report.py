@@ -27,14 +27,11 @@ _PLOT = "requests.svg"
 
 
 def _facts(results: Results) -> dict[str, str]:
-    record = results.record
-    return {
-        "date": record["date"],
-        "runs": str(results.runs),
-        "rounds": f"{record['rounds']}, with turns of {record['seconds']} s",
-        **record["machine"],
-        **record["versions"],
-    }
+    facts = results.facts
+    for update in results.updates:
+        differences = (f"{name}: {fact}" for name, fact in update["facts"].items())
+        facts[f"measured later ({update['label']})"] = "; ".join(differences)
+    return facts
 
 
 def _problems(results: Results) -> list[str]:

@@ -30,6 +30,7 @@ __all__ = [
     "Pattern",
     "Request",
     "Workload",
+    "encode_value",
     "gateway_request",
     "key_name",
     "value_of",
@@ -76,6 +77,13 @@ class Kind(Enum):
     UPDATE = "update"
     #: Sets 100 keys in a transaction, as a bulk loader does. Only for gRPC.
     BULK = "bulk"
+    #: The same, with keys that do not exist yet.
+    BULK_CREATE = "bulk create"
+    #: Watches from a past revision, with previous values, until every key has had an
+    #: event. The events are counted, and each turn has new ones. Only for gRPC.
+    REPLAY = "replay"
+    #: Puts every key once, to make those events.
+    PUT_ONCE = "put once"
     #: Each client sets a key, and all wait until many watches have these events. The
     #: events are counted instead of the requests. Only for gRPC.
     WATCH = "watch"
@@ -92,6 +100,11 @@ class Kind(Enum):
     #: Reads the keys with a prefix linearizably, or only counts them. Only for gRPC.
     RANGE = "range"
     COUNT = "count"
+    #: Like ``RANGE``, but a turn ends once it has read every key, and the keys are
+    #: rewritten before the next turn. So no cache of responses can help.
+    RANGE_ONCE = "range once"
+    #: Reads the last key with a prefix: descending, with a limit of 1. Only for gRPC.
+    LAST_KEY = "last key"
     #: Reads a key from the node's own state, which may be stale.
     LOCAL_READ = "local read"
     LEASE_READ = "lease read"
@@ -107,9 +120,20 @@ def key_name(number: int) -> str:
     return f"key{number:09}"
 
 
-def value_of(length: int) -> str:
-    """Return a fixed, poorly compressible value of ``length`` bytes."""
+def value_of(length: int, *, is_binary: bool = False) -> str:
+    """
+    Return a fixed, poorly compressible value of ``length`` bytes.
+
+    :param is_binary: whether it is not valid UTF-8. Only etcd's API can store that.
+    """
+    if is_binary:
+        return Random(length).randbytes(length).decode(errors="surrogateescape")
     return "".join(Random(length).choices(_LETTERS, k=length))
+
+
+def encode_value(value: str) -> str:
+    """Return a result of :func:`value_of` in base64."""
+    return b64encode(value.encode(errors="surrogateescape")).decode()
 
 
 @frozen
@@ -141,6 +165,8 @@ class Workload:
     other_ports: tuple[int, ...] = ()
     #: How many keys share the prefix of a range; a power of ten. Only for gRPC.
     page_keys: int = PAGE_KEYS
+    #: The first revision of a replay.
+    revision: int = 0
 
 
 @frozen
@@ -190,7 +216,7 @@ def gateway_request(kind: Kind, value: str) -> Request:
         return Request(
             "POST", "/v3/kv/range", item=item, is_base64=True, expected='"kvs"'
         )
-    put = f'{{"key": "{KEY}", "value": "{b64encode(value.encode()).decode()}"}}'
+    put = f'{{"key": "{KEY}", "value": "{encode_value(value)}"}}'
     if kind is Kind.GATEWAY_PUT:
         return Request("POST", "/v3/kv/put", item=put, is_base64=True)
     # This comparison is true for every key.

@@ -71,6 +71,31 @@ class Results:
         """The number of separate runs."""
         return max((_run_of(turn) for turn in self.record["turns"]), default=1)
 
+    @property
+    def facts(self) -> dict[str, str]:
+        """When and how the figures were measured, apart from :attr:`updates`."""
+        record = self.record
+        return {
+            "date": record["date"],
+            "runs": str(self.runs),
+            "rounds": f"{record['rounds']}, with turns of {record['seconds']} s",
+            **record["machine"],
+            **record["versions"],
+        }
+
+    @property
+    def updates(self) -> list[dict[str, Any]]:
+        """The ``label``, ``measurements`` and differing ``facts`` of later rows."""
+        updates: list[dict[str, Any]] = self.record.get("updates", [])
+        return updates
+
+    def facts_of(self, measurement: str) -> dict[str, str]:
+        """Return when and how one row was measured."""
+        later = (
+            it["facts"] for it in self.updates if measurement in it["measurements"]
+        )
+        return self.facts | next(later, {})
+
     def contenders(self, measurement: str) -> list[str]:
         """Return the contenders that had a turn, in the order they first ran."""
         turns = self._turns(measurement)

@@ -12,7 +12,7 @@ from attrs import frozen
 
 from benchmarks.clients import REFERENCE
 from benchmarks.load import BASELINE
-from benchmarks.loads import CLIENTS, HANDOVERS, LIBRARY, LOADS, SCENARIOS
+from benchmarks.loads import CLIENTS, CPU_LOADS, HANDOVERS, LIBRARY, LOADS, SCENARIOS
 from benchmarks.measurements import NEVER
 from benchmarks.systems.hraftd import OTHER_CHECKOUT
 
@@ -132,6 +132,26 @@ def _beside_etcd(results: Results, group: str, title: str) -> Table:
     if not any(load.etcd_target for load in LOADS[group]):
         rows = [row[:-1] for row in rows]
     return Table(title, rows)
+
+
+def _processor_time(results: Results, other: str) -> Table:
+    """Compare with etcd, or with the other checkout."""
+    rows = [["Request", "hraftd, µs", f"{other}, µs", "Ratio", "Faster", _TARGET]]
+    for load in CPU_LOADS:
+        if (ratio := results.ratio(load.name, other, "hraftd", "cpu_us")) is not None:
+            rows.append(
+                [
+                    load.title,
+                    *_medians(results, load.name, "hraftd", "cpu_us"),
+                    *_medians(results, load.name, other, "cpu_us"),
+                    _range(ratio),
+                    _faster(ratio),
+                    _at_least(load.cpu_target, ratio),
+                ]
+            )
+    if other != "etcd":
+        rows = [row[:-2] for row in rows]
+    return Table(f"Processor time of one node for gRPC, compared with {other}", rows)
 
 
 def _real_clients(results: Results) -> Table:
@@ -294,7 +314,7 @@ def details(results: Results) -> list[Table]:
     }
     rows = [
         [load.name, contender, *_medians(results, load.name, contender, *columns)]
-        for load in _ALL_LOADS
+        for load in (*_ALL_LOADS, *CPU_LOADS)
         for contender in results.contenders(load.name)
     ]
     head = ["Load", "Cluster", *columns.values()]
@@ -310,12 +330,14 @@ def tables(results: Results) -> list[Table]:
             results, "gateway", "etcd's JSON API, compared with its own gateway"
         ),
         _beside_etcd(results, "grpc", "etcd's gRPC API, with both systems"),
+        _processor_time(results, "etcd"),
         _with_etcd_users(results),
         _beside_post(results),
         _variants(results),
         _clients(results),
         _handovers(results),
         _beside_other_checkout(results),
+        _processor_time(results, OTHER_CHECKOUT),
         _beside_pysyncobj(results),
         library_table(results),
     ]

@@ -19,7 +19,14 @@ from attrs import define
 from benchmarks.asking import PASSWORD, USER, TlsPort, UserPort, ask, fill
 from benchmarks.grpc import run_grpc, why_no_grpc
 from benchmarks.processes import free_port, run
-from benchmarks.requests import KEY, Kind, Request, gateway_request, key_name
+from benchmarks.requests import (
+    KEY,
+    Kind,
+    Request,
+    encode_value,
+    gateway_request,
+    key_name,
+)
 from benchmarks.systems.cluster import Cluster, Node, System
 from benchmarks.wrk import run_wrk
 from hraftd.security.certificates import new_authority, new_certificate
@@ -31,7 +38,7 @@ if TYPE_CHECKING:
     from benchmarks.requests import Workload
     from benchmarks.wrk import Result
 
-__all__ = ["FILLED_KEYS", "Etcd", "count_keys", "find_key"]
+__all__ = ["FILLED_KEYS", "Etcd", "count_keys", "current_revision", "find_key"]
 
 #: The range from "key0" to "key1", in base64. It has the first hundred million keys.
 FILLED_KEYS = {"key": "a2V5MA==", "range_end": "a2V5MQ=="}
@@ -172,7 +179,7 @@ class Etcd(System):
     def body_of_many(self, value: str, lease: int = 0) -> Request:
         """Return a write-only transaction. etcd's default limit is 128 operations."""
         leased = f', "lease": {lease}' if lease else ""
-        put = f'{{"key": "{KEY}", "value": "{_encoded(value)}"{leased}}}'
+        put = f'{{"key": "{KEY}", "value": "{encode_value(value)}"{leased}}}'
         item = f'{{"request_put": {put}}}'
         return Request("POST", "/v3/kv/txn", '{"success": [', item, "]}", True)
 
@@ -190,6 +197,12 @@ def find_key(port: int, number: int) -> bool:
     """Return whether a linearizable read through etcd's API finds this key."""
     query = {"key": _encoded(key_name(number))}
     return "kvs" in ask(port, "POST", "/v3/kv/range", query)
+
+
+def current_revision(port: int) -> int:
+    """Return the store's revision through etcd's API."""
+    query = {"key": _encoded(key_name(0))}
+    return int(ask(port, "POST", "/v3/kv/range", query)["header"]["revision"])
 
 
 def count_keys(port: int) -> int:

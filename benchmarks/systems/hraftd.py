@@ -290,11 +290,16 @@ def _request(kind: Kind, value: str) -> Request:
         case (
             Kind.UPDATE
             | Kind.BULK
+            | Kind.BULK_CREATE
+            | Kind.REPLAY
+            | Kind.PUT_ONCE
             | Kind.WATCH
             | Kind.RENEW
             | Kind.PAGES
             | Kind.PAGES_WITH_WRITES
             | Kind.RANGE
+            | Kind.RANGE_ONCE
+            | Kind.LAST_KEY
             | Kind.COUNT
         ):
             raise NotImplementedError(kind)

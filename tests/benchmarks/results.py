@@ -28,7 +28,12 @@ def results(*turns: dict[str, Any], problems: Sequence[str] = ()) -> Results:
     return Results(
         {
             "date": "2026-11-24",
-            "machine": {"cores": "2", "system": "Linux_6 *"},
+            "machine": {
+                "processor": "any",
+                "cores": "2",
+                "memory": "8 GB",
+                "system": "Linux_6 *",
+            },
             "versions": {
                 "hraftd": "0.4.0",
                 "etcd": "3.5.1 (Go 1)",

@@ -14,8 +14,8 @@ from benchmarks import grpc
 from benchmarks.asking import TlsPort, Unanswered, ask
 from benchmarks.grpc import INSTALL, WATCHES, run_grpc, why_no_grpc
 from benchmarks.measurements import Setting, Trial
-from benchmarks.requests import Keys, Kind, Workload, key_name
-from benchmarks.systems.etcd import Etcd
+from benchmarks.requests import PAGE_KEYS, Keys, Kind, Workload, key_name
+from benchmarks.systems.etcd import Etcd, current_revision
 from benchmarks.systems.hraftd import Hraftd
 
 if TYPE_CHECKING:
@@ -126,6 +126,29 @@ def test_only_requests_that_take_effect_count_as_successful(tmp_path: Path) -> N
             result = load(port, kind)
             assert result.good > 0 == result.bad
         assert load(port, Kind.LINEARIZABLE_READ).good == 0
+
+
+@pytest.mark.release
+@needs_grpc
+@needs_etcd
+def test_loads_that_defeat_caches_use_each_key_once(tmp_path: Path) -> None:
+    setting = Setting(nodes=1, keys=200, is_binary=True)
+    with setting.cluster(Etcd(), Trial(1, tmp_path)) as cluster:
+        port = cluster.until_led().http
+        [value] = set(values(port).values())
+        assert len(value) == setting.value_bytes
+        assert value.decode(errors="ignore").encode() != value
+        first = current_revision(port) + 1
+
+        def count(kind: Kind) -> int:
+            keys = Keys(setting.keys)
+            workload = Workload(kind, CLIENTS, 30, keys, setting.value, revision=first)
+            return run_grpc(port, workload).good
+
+        assert count(Kind.RANGE_ONCE) == setting.keys / PAGE_KEYS
+        assert count(Kind.PUT_ONCE) == count(Kind.REPLAY) == setting.keys
+        assert {pair["version"] for pair in stored(port)} == {"2"}
+        assert set(values(port).values()) == {value}
 
 
 @pytest.mark.release

@@ -63,10 +63,11 @@ def test_unfit_runs_change_nothing(runs, root: Path, spoil, reason: str) -> None
     assert [file.read_text() for file in root.iterdir()] == [OLD_README]
 
 
-def test_named_rows_are_replaced_only_under_the_same_conditions(runs, root) -> None:
+def test_named_rows_record_their_own_software(runs, root) -> None:
     publish(runs, root)
     for run in runs:
-        run.record["versions"]["hraftd"] = "9.9"
+        run.record["versions"] |= {"hraftd": "9.9", "etcd": "8.8"}
+        run.record["machine"]["Python"] = "7.7"
         for turn in run.record["turns"]:
             turn["figures"]["rate"] = 7.0
     publish(runs, root, ["grpc"])
@@ -76,8 +77,27 @@ def test_named_rows_are_replaced_only_under_the_same_conditions(runs, root) -> N
     assert saved.summary("post", "hraftd", "rate").lowest == 1000
     page = (folder / "figures.rst").read_text("utf-8")
     assert ":hraftd: 0.4.0" in page
-    assert ":hraftd for grpc: 9.9" in page
+    assert ":measured later (grpc): Python: 7.7; hraftd: 9.9; etcd: 8.8\n" in page
+    assert saved.facts_of("grpc-put")["Python"] == "7.7"
+    assert saved.facts_of("post").get("Python") != "7.7"
+    assert " and 8.8" in (root / "README.rst").read_text("utf-8")
 
-    runs[0].record["machine"]["cores"] = "64"
-    with pytest.raises(ValueError, match="cores differs"):
+
+def test_rows_that_are_replaced_again_keep_only_their_latest_facts(runs, root) -> None:
+    publish(runs, root)
+    for version, names in ("8", ["post"]), ("9", ["grpc"]), ("10", ["requests"]):
+        for run in runs:
+            run.record["versions"]["hraftd"] = version
+        publish(runs, root, names)
+    file = root / "docs" / "benchmarks" / "results.json"
+    saved = Results(json.loads(file.read_text("utf-8")))
+    assert [it["label"] for it in saved.updates] == ["grpc", "requests"]
+    assert saved.facts_of("post")["hraftd"] == "10"
+
+
+@pytest.mark.parametrize("fact", ["processor", "cores", "memory"])
+def test_named_rows_from_other_hardware_are_refused(runs, root, fact) -> None:
+    publish(runs, root)
+    runs[0].record["machine"][fact] = "64"
+    with pytest.raises(ValueError, match=f"{fact} differs"):
         publish(runs, root, ["grpc"])
