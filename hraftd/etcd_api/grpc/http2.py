@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import struct
 from enum import IntEnum
+from math import inf
 
 import hpack
 import msgspec
@@ -43,6 +44,11 @@ _DEFAULT_WINDOW = (1 << 16) - 1
 
 #: The largest window. It also masks the reserved bit of an id or of an increment.
 _MAX_WINDOW = _31_BITS = (1 << 31) - 1
+
+#: The work of a frame is its size, except that data is mostly just copied: beyond its
+#: first bytes, only one in this many counts.
+_DATA_DISCOUNT = 64
+_FIRST_DATA_BYTES = 32
 
 #: A frame that affects every stream counts once more for each so many streams.
 _STREAMS_PER_FRAME = 64
@@ -76,6 +82,8 @@ _SIZES = {
     _GOAWAY: range(8, FRAME_BYTES + 1),
 }
 
+type _Bytes = bytes | bytearray | memoryview
+
 
 class Reason(IntEnum):
     """Why a stream or a connection ends: HTTP/2's error codes."""
@@ -102,6 +110,8 @@ class Http2Error(Exception):
 class Received(msgspec.Struct):
     """What a piece of input means."""
 
+    #: How many bytes of the input have been taken.
+    size: int
     #: The streams that have been reset. Nothing more may be sent on them.
     reset: set[int] = set()
     #: In order: a stream, its headers or some of its data, and whether that is the end.
@@ -127,7 +137,7 @@ class Http2:
         """:param max_streams: the limit to announce. The caller enforces it."""
         self.is_ending = self._has_announced_end = False
         self._decoder = Decoder(MAX_HEADER_BYTES)
-        self._output: list[bytes | bytearray] = []
+        self._output: list[_Bytes] = []
         self._has_preface = False
         #: The start of a frame.
         self._rest = b""
@@ -152,9 +162,14 @@ class Http2:
 
     # Input.
 
-    def receive(self, data: bytes) -> Received:
-        """Handle input. After an :class:`Http2Error`, only :meth:`go_away` is left."""
-        received = Received()
+    def receive(self, data: bytes, work: float = inf) -> Received:
+        """
+        Handle input. After an :class:`Http2Error`, only :meth:`go_away` is left.
+
+        :param work: take no further frame after about this many bytes of small ones.
+            The caller must then pass the rest again.
+        """
+        received = Received(len(data))
         data = self._rest + data
         at = 0
         if not self._has_preface:
@@ -165,6 +180,10 @@ class Http2:
             at = len(_PREFACE)
         available = len(data)
         while (start := at + _HEAD_BYTES) <= available:
+            if work <= 0:
+                received.size -= available - at
+                self._rest = b""
+                return received
             head, flags, stream_id = _HEAD.unpack_from(data, at)
             if (size := head >> 8) > FRAME_BYTES:
                 raise Http2Error(Reason.FRAME_SIZE_ERROR)
@@ -174,6 +193,9 @@ class Http2:
             payload = data[start:end]
             at = end
             stream_id &= _31_BITS
+            if kind == _DATA and size > _FIRST_DATA_BYTES:
+                size = _FIRST_DATA_BYTES + size // _DATA_DISCOUNT
+            work -= _HEAD_BYTES + size
             if self._begun is not None:
                 self._continue(received, kind, flags, stream_id, payload)
             elif kind == _DATA:
@@ -371,7 +393,7 @@ class Http2:
         elif is_last:
             del self._credit[stream_id]
 
-    def send_data(self, stream_id: int, data: bytes | bytearray) -> None:
+    def send_data(self, stream_id: int, data: _Bytes) -> None:
         """Send data, which must fit into the stream's :meth:`room`."""
         self._window -= len(data)
         self._credit[stream_id] -= len(data)
@@ -381,19 +403,24 @@ class Http2:
         """
         Send short headers, data and trailers, and return whether that was possible.
 
-        It is not if the request has yet to end, or if the data exceeds the room.
+        It is not if the request has yet to end, or if the data exceeds a window.
         """
         size = len(data)
-        if size > self.room(stream_id) or stream_id in self._unacknowledged:
+        own = self._initial_window + self._credit[stream_id]
+        if size > min(own, self._window) or stream_id in self._unacknowledged:
             return False
         self._window -= size
         del self._credit[stream_id]
         pack = _HEAD.pack
+        self._output += pack(len(first) << 8 | _HEADERS, _END_HEADERS, stream_id), first
+        rest: _Bytes = data
+        while len(rest) > FRAME_BYTES:
+            view = memoryview(rest)
+            self._send(_DATA, 0, stream_id, view[:FRAME_BYTES])
+            rest = view[FRAME_BYTES:]
         self._output += (
-            pack(len(first) << 8 | _HEADERS, _END_HEADERS, stream_id),
-            first,
-            pack(size << 8 | _DATA, 0, stream_id),
-            data,
+            pack(len(rest) << 8 | _DATA, 0, stream_id),
+            rest,
             pack(len(last) << 8 | _HEADERS, _END_HEADERS | _END_STREAM, stream_id),
             last,
         )
@@ -426,9 +453,7 @@ class Http2:
         """Announce the end, and the last stream that the client must not retry."""
         self._send(_GOAWAY, 0, 0, self._last_opened.to_bytes(4) + reason.to_bytes(4))
 
-    def _send(
-        self, kind: int, flags: int, stream_id: int, payload: bytes | bytearray
-    ) -> None:
+    def _send(self, kind: int, flags: int, stream_id: int, payload: _Bytes) -> None:
         self._output += _HEAD.pack(len(payload) << 8 | kind, flags, stream_id), payload
 
     def take_output(self) -> bytes:
