@@ -226,3 +226,7 @@ class _Overlay:
     def names(self, prefix: str, first: str) -> Iterator[str]:
         kept = filterfalse(self._created.__contains__, self._state.names(prefix, first))
         return merge(kept, self._deleted) if self._deleted else kept
+
+    def names_before(self, end: str) -> Iterator[str]:
+        kept = filterfalse(self._created.__contains__, self._state.names_before(end))
+        return merge(kept, reversed(self._deleted), reverse=True)
