@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
+from math import inf
 from random import Random
 
 import pytest
@@ -16,6 +17,7 @@ from h2.settings import SettingCodes
 from hraftd.etcd_api.grpc.headers import encode
 from hraftd.etcd_api.grpc.http2 import WINDOW_BYTES, Http2, Http2Error, Reason
 from tests.etcd_api.grpc.frames import (
+    DATA,
     END,
     GOAWAY,
     HEADERS,
@@ -201,8 +203,12 @@ class Conversation:
         self.to_server = self.to_server[len(data) :]
         before = {it: self.server.room(it) for it in self.responding}
         widened = set()
-        for piece in pieces(self.rng, data):
-            received = self.server.receive(piece)
+        unread = [*pieces(self.rng, data)]
+        while unread:
+            piece = unread.pop(0)
+            received = self.server.receive(piece, self.rng.choice([1, 100, inf]))
+            if rest := piece[received.size :]:
+                unread.insert(0, rest)
             for stream_id, part, is_last in received.parts:
                 self.arrived["client", stream_id] += [part, "end"][: 1 + is_last]
                 if isinstance(part, dict):
@@ -285,6 +291,16 @@ def test_client_and_server_agree_about_generated_conversations():
         conversation = Conversation(Random(f"{SEED} {number}"), [0, 1, 50, FRAME_BYTES])
         conversation.run(250)
         conversation.check_arrivals()
+
+
+@pytest.mark.parametrize("size", [0, 8, 32])
+def test_step_ends_after_its_work_even_if_frames_carry_little(size):
+    conversation = Conversation(Random(SEED), [])
+    conversation.client.send_headers(1, [*REQUEST, (b":path", b"/")])
+    conversation.server.receive(conversation.client.data_to_send())
+    one = frame(DATA, 0, 1, bytes(size))
+    received = conversation.server.receive(one * 100, 10 * len(one))
+    assert (received.size, len(received.parts)) == (10 * len(one), 10)
 
 
 def test_upload_beyond_the_windows_is_acknowledged_with_its_padding():

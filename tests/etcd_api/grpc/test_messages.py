@@ -32,3 +32,16 @@ def test_response_to_many_puts_has_each_revision(revisions: list[int]) -> None:
     json = f'{{"succeeded":true,"responses":[{",".join(puts)}]}}'
     responses = [(3, message((2, message((1, message((3, it))))))) for it in revisions]
     assert messages.encode("TxnResponse", json) == message((2, 1), *responses)
+
+
+def test_long_request_pauses_by_its_parts_and_not_by_the_size_of_its_values() -> None:
+    def pauses(data: bytes) -> int:
+        return len([*messages.decode("Txn", data, 10_000)])
+
+    def puts(count: int, size: int) -> bytes:
+        return message((2, message((2, message((1, b"k"), (2, bytes(size))))))) * count
+
+    assert pauses(puts(100, 2000)) <= 3
+    assert pauses(puts(5000, 0)) >= len(puts(5000, 0)) // messages.SLICE_BYTES - 1
+    unknown_fields = message((15, 1)) * 10 * messages.SLICE_BYTES
+    assert pauses(unknown_fields) >= len(unknown_fields) // messages.SLICE_BYTES - 1
