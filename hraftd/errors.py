@@ -19,13 +19,11 @@ __all__ = [
     "LeadershipLost",
     "NoResponse",
     "NoSuchServer",
-    "NotReached",
     "OutdatedServer",
     "Overloaded",
     "SnapshotImpossible",
     "Stopped",
     "TransferFailed",
-    "Unanswered",
     "UnreachableServer",
     "WrongCluster",
 ]
@@ -93,8 +91,3 @@ class SnapshotImpossible(Exception):
     def __init__(self, *args: object, cause: Cause | None = None) -> None:
         super().__init__(*args)
         self.cause = cause
-
-
-# Names from earlier releases; docs/reference/upgrading.rst lists them.
-NotReached = LeaderUnreachable
-Unanswered = NoResponse

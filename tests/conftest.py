@@ -72,7 +72,7 @@ _LONGEST = (
     *("integration/test_moving.py", "integration/test_following_advice.py"),
     *("integration/test_bootstrap.py", "integration/test_security_migration.py"),
     "integration/test_memory.py",
-    *("integration/test_etcd_revision_upgrade.py", "integration/test_grpc_upgrade.py"),
+    "integration/test_grpc_upgrade.py",
     # These keep a processor busy.
     *("simulator/test_whole.py", "replicated/test_processes.py", "page/test_stage.py"),
     *("project/test_docs_as_html.py", "specification/test_specification.py"),

@@ -35,7 +35,6 @@ from hraftd.client import (
     VersionedValue,
 )
 from hraftd.client.keys import OUTAGE_ADVICE
-from hraftd.client.messages.fallbacks import requires_tls
 from hraftd.client.responses import InvalidResponse
 from hraftd.client.transport.auth import certificate_options
 from hraftd.client.transport.transport_errors import lacks_tls
@@ -220,7 +219,7 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
                 UNAVAILABLE,
                 f"{text}; try again, or choose other nodes with --endpoint",
             )
-        case Refused(status=400) if requires_tls(error.code, text):
+        case Refused(status=400, code="tls_required"):
             return FAILED, f"the cluster requires TLS; {_HOW_TO_AUTHENTICATE}"
         case Refused(__cause__=InvalidResponse()):
             # Advice about hraftd's users does not apply to a proxy.

@@ -18,7 +18,6 @@ from twisted.web.iweb import UNKNOWN_LENGTH, IBodyProducer
 from zope.interface import implementer
 
 from hraftd.client.errors import OutcomeUnknown, Unavailable, refusal
-from hraftd.client.messages.fallbacks import lacks_bump_index
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.responses import NOT_HRAFTD, InvalidResponse, Reply, retry_after
 from hraftd.client.responses import read as read_as
@@ -58,7 +57,6 @@ class Restored:
     #: The number of keys after the restore.
     keys: int
     #: Why indexes, and therefore fencing tokens, may repeat; meant for the operator.
-    #: Nodes before 0.6.0 only log their warnings.
     warnings: tuple[str, ...] = ()
 
 
@@ -168,7 +166,6 @@ async def restore(
     :raises Unavailable: if the backup was not sent completely; nothing was changed.
     :raises Refused: if the data is not a valid backup.
     """
-    # Older nodes reject the parameter, so they cannot ignore a bump.
     query = {"bump_index": str(bump_index)} if bump_index else {}
     if allow_other_cluster:
         query["allow_other_cluster"] = "true"
@@ -204,13 +201,6 @@ async def restore(
     if is_lost or reply.status in (500, 504):
         raise OutcomeUnknown(
             f"the backup may or may not have been restored: {reply.message}",
-            code=reply.code,
-        )
-    if bump_index and lacks_bump_index(reply.status, reply.message):
-        raise refusal(
-            f"{address} is too old to bump the index; nothing was changed, so send the "
-            "backup to a node that runs version 0.6.0 or later",
-            reply.status,
             code=reply.code,
         )
     _raise_for_status(address, reply)

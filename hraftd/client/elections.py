@@ -44,15 +44,6 @@ class Election(Lock):
     new leader, and ``lost`` fires when another candidate may have taken over.
     """
 
-    @property
-    def lock(self) -> Lock:
-        """
-        Return ``self``, for compatibility with earlier releases.
-
-        :meta private:
-        """
-        return self
-
     def leader(self) -> Deferred[str | None]:
         """Return the current leader, or ``None`` if there is none."""
         return self._client.get(self.name, level="linearizable").addCallback(

@@ -28,12 +28,10 @@ __all__ = [
     "NotAcquired",
     "NotAllowed",
     "NotAuthenticated",
-    "NotMet",
     "OutcomeUnknown",
     "PreconditionFailed",
     "Refused",
     "Unavailable",
-    "Unknown",
 ]
 
 
@@ -162,8 +160,3 @@ class LockLost(HraftdError):
 
 class OutcomeUnknown(HraftdError):
     """A write or a cluster change may or may not have taken effect."""
-
-
-# Names from earlier releases; docs/reference/upgrading.rst lists them.
-NotMet = PreconditionFailed
-Unknown = OutcomeUnknown

@@ -1,22 +1,17 @@
 """
-Decides whether a peer is new enough for a feature.
+The releases and wire versions that a node works with.
 
 A peer describes itself in each handshake (:mod:`hraftd.peers.hello`), and its latest
-description holds while it is down. There is one rule: **a peer supports only what it
-has shown**. So a peer that has never been reached supports nothing, and one that names
-no release, as before 0.7.0, supports nothing that needs one.
+description holds while it is down. A peer older than :data:`OLDEST_RELEASE` is refused.
+For anything newer there is one rule: **a peer supports only what it has shown**.
 
-A feature that every member must honour, even after an outage, asks about all members.
-A fallback that is harmful in itself asks only about the peers that have been reached.
-
-Commands need a wire version instead of a :class:`Feature`, and the log records it
+Commands need a wire version instead of a release, and the log records it
 (:mod:`hraftd.gateway.writes.version_gate`).
 """
 
 from __future__ import annotations
 
 import re
-from enum import Enum
 from typing import NamedTuple
 
 from hraftd import __version__
@@ -33,6 +28,16 @@ RELEASES = {
     7: "1.1.0",
 }
 
+#: The oldest release that may be a peer, and the wire version that it speaks.
+OLDEST_RELEASE = "1.4.0"
+BASELINE_VERSION = 7
+
+#: The first release whose leader takes every member to speak the baseline version.
+ASSUMES_BASELINE = "2.0.0"
+
+#: The first release whose leader keeps locks across a restore (:mod:`hraftd.kv.locks`).
+REPAIRS_LOCKS = "2.0.0"
+
 
 class PeerVersion(NamedTuple):
     """What a peer has shown of itself."""
@@ -40,46 +45,26 @@ class PeerVersion(NamedTuple):
     #: The negotiated wire version; 0 if the peer has never been reached.
     wire: int = 0
     release: str | None = None
-    #: The flags that were set in its handshake.
-    flags: frozenset[str] = frozenset()
 
-    def supports(self, feature: Feature) -> bool:
-        """Return whether the peer has shown all that a feature needs."""
-        needed = feature.value
-        if self.wire < needed.wire or not self.flags >= needed.flags:
-            return False
+    def is_at_least(self, release: str) -> bool:
+        """Return whether the peer has shown that it runs a release, or a later one."""
         # A development version has the features of its release when it meets itself.
-        return self.release == __version__ or (
-            _order(self.release) >= _order(needed.release)
-        )
-
-
-class Feature(Enum):
-    """The least that a peer must have shown, for each feature that needs its help."""
-
-    #: It withholds its vote after responding to a leader, even across a restart.
-    LEASE_READS = PeerVersion(wire=2)
-    #: It keeps each user's idempotency keys separate, and supports indexes that are
-    #: ahead of the log (:mod:`hraftd.kv.staged_backup`).
-    USER_IDEMPOTENCY = PeerVersion(wire=3)
-    #: It accepts :class:`hraftd.peers.hello.CheckFloor`.
-    FLOORS = PeerVersion(flags=frozenset({"floors"}))
-    #: It enforces :mod:`hraftd.gateway.etcd.roster`, and can take the place of an
-    #: unstarted voter (:mod:`hraftd.node.joining.unstarted`).
-    ETCD_MEMBERS = PeerVersion(release="0.9.0")
-    #: It accepts :mod:`hraftd.security.tokens`.
-    OPAQUE_TOKENS = PeerVersion(release="1.0.0")
-    #: As the leader, it keeps locks across a restore (:mod:`hraftd.kv.locks`).
-    LOCK_REPAIRS = PeerVersion(release="2.0.0")
+        return self.release == __version__ or _order(self.release) >= _order(release)
 
 
 #: A peer that has never been reached, and this node.
 UNKNOWN = PeerVersion()
-CURRENT = PeerVersion(
-    max(RELEASES),
-    __version__,
-    frozenset(flag for feature in Feature for flag in feature.value.flags),
-)
+CURRENT = PeerVersion(max(RELEASES), __version__)
+
+
+def unsupported_release(server_id: str, release: str | None = None) -> str:
+    """Return the error message for a server that predates :data:`OLDEST_RELEASE`."""
+    # The name comes from the peer, so only its numbers are repeated.
+    numbers = ".".join(map(str, _order(release)[:3]))
+    return (
+        f"{server_id} runs hraftd {numbers or f'older than {OLDEST_RELEASE}'}; upgrade "
+        f"it to {OLDEST_RELEASE} first, or stop all nodes and upgrade them together"
+    )
 
 
 def _order(release: str | None) -> tuple[int, ...]:

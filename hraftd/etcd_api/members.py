@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from hraftd.common.addresses import dialled_address
-from hraftd.common.releases import UNKNOWN, Feature
+from hraftd.common.releases import UNKNOWN
 from hraftd.etcd_api import wire
 from hraftd.etcd_api.rights import require_admin
 from hraftd.gateway.etcd.roster import EtcdMember, Record, numeric_id
@@ -91,7 +91,7 @@ class MemberService:
                 raise wire.failed_precondition(_URL_EXISTS)
             if sum(it.server is None for it in others) >= MAX_UNSTARTED:
                 raise wire.failed_precondition(_TOO_FEW_STARTED)
-            self._check_releases(others)
+            self._require_reached(others)
             return record
 
         # The offset may grow meanwhile. Erring towards a later entry is harmless.
@@ -143,10 +143,10 @@ class MemberService:
         record, server = await self._target(request, fields.ID)
         others = [it for it in self._members(request) if it.record.id != record.id]
         if self._is_running(EtcdMember(record, server)):
-            self._check_releases(others)
+            self._require_reached(others)
         else:
             # Otherwise, two members that are down would block each other's removal.
-            self._check_releases([*filter(self._is_running, others)])
+            self._require_reached([*filter(self._is_running, others)])
         is_only_removal = True
 
         def mark() -> Record:
@@ -272,19 +272,12 @@ class MemberService:
         with suppress(Refusal):
             await self._backend.until_fresh()
 
-    def _check_releases(self, members: list[EtcdMember]) -> None:
-        """Refuse a change that one of these members would ignore as the leader."""
-        for record, server in members:
-            if server is None:
-                continue
-            version = self._gateway.gate.member_version(server.id)
-            if version is UNKNOWN:
-                # etcd says the same while a voter is down, so its clients try again.
-                raise EtcdError(503, _UNHEALTHY)
-            if not version.supports(Feature.ETCD_MEMBERS):
-                raise wire.failed_precondition(
-                    f"hraftd 0.9.0 is required; upgrade {record.name}"
-                )
+    def _require_reached(self, members: list[EtcdMember]) -> None:
+        """Refuse a change if this node has never reached one of these members."""
+        version_of = self._gateway.gate.member_version
+        if any(server and version_of(server.id) is UNKNOWN for _, server in members):
+            # etcd says the same while a voter is down, so its clients try again.
+            raise EtcdError(503, _UNHEALTHY)
 
     def _is_running(self, member: EtcdMember) -> bool:
         return self._context.connected_version(member.record.name) is not UNKNOWN

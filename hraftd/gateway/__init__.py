@@ -10,7 +10,7 @@ The operations that a node offers its clients, whichever protocol they use.
 5. :mod:`.availability` lists the requests that a node refuses because of its health.
 
 The rest can be read independently. :mod:`.backups` saves and restores the whole state,
-:mod:`.etcd` supports etcd's API, and :mod:`.fallbacks` supports older releases.
+:mod:`.etcd` supports etcd's API.
 :mod:`.expiry` is the cluster's clock, :mod:`.timeline` holds its recent events, and
 :mod:`.readiness` answers load balancers. :mod:`.limits` has the size limits,
 :mod:`.pending` is the result of a request in progress, :mod:`.garbage` frees replaced

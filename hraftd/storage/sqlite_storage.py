@@ -202,8 +202,6 @@ class SqliteStorage:
     room_to_take = _on_thread(Database.room_to_take)
     room_to_receive = _on_thread(Database.room_to_receive)
     check_free_space = _on_thread(Database.check_free_space)
-    #: The name of ``check_free_space`` in earlier releases.
-    look_for_room = check_free_space
 
     @property
     def reserve(self) -> int | None:

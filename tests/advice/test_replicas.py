@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 from attrs import evolve
@@ -13,12 +13,11 @@ from hraftd.kv.records import record_of
 from hraftd.node.recovery import stopped_node
 from hraftd.node.replica_monitor import endpoints_of_others
 from hraftd.peers.links import PeerLinks
-from hraftd.server.monitoring.replica_checks import HALTED, OUTVOTED, ReplicaChecks
+from hraftd.server.monitoring.replica_checks import HALTED, OUTVOTED
 from hraftd.server.monitoring.slowness import LINK_SECONDS
 from tests.raft.one_server import member
 
 if TYPE_CHECKING:
-    from hraftd.raft.messages import AppendEntriesResponse
     from tests.advice.hosts import Host, Hosts
 
 pytestmark = [pytest.mark.slow, pytest.mark.medium]
@@ -346,30 +345,6 @@ def test_confirmed_copy_is_a_witness(hosts: Hosts, is_marker_lost: bool) -> None
     assert is_refusing(odd) is not is_marker_lost
 
 
-@pytest.mark.parametrize("is_old", ["leader", "follower"])
-def test_copy_is_no_witness_beside_release_0_8_0(
-    hosts: Hosts, monkeypatch: pytest.MonkeyPatch, is_old: str
-) -> None:
-    record = ReplicaChecks.record
-
-    def translated(
-        self: ReplicaChecks, who: str, request: Any, response: AppendEntriesResponse
-    ) -> None:
-        if is_old == "leader":
-            # It counts each ``digest``, and knows no other field.
-            response = evolve(response, own_digest=response.digest)
-        else:
-            response = evolve(response, digest=response.own_digest, own_digest=None)
-        record(self, who, request, response)
-
-    monkeypatch.setattr(ReplicaChecks, "record", translated)
-    _, right, _ = spread_wrong_value(hosts)
-    right.start()
-    wait(hosts, 2)
-    compare_twice(hosts)
-    assert DISPUTE in warnings_of(right)
-
-
 @pytest.mark.parametrize("ids", ["ab", "abc"])
 def test_difference_without_a_majority_blames_nobody(hosts: Hosts, ids: str) -> None:
     nodes = dispute(hosts, ids)
@@ -496,7 +471,7 @@ def test_member_that_abstains_leaves_the_others_to_compare(hosts: Hosts) -> None
 
 def fill_disks(*nodes: Host) -> None:
     for node in nodes:
-        node.node.server.free_disk_bytes = 1 << 20
+        node.node.server.health.free_disk_bytes = 1 << 20
 
 
 def test_leadership_settles_on_the_only_disk_with_room(hosts: Hosts) -> None:

@@ -405,7 +405,7 @@ def test_backup_does_not_go_on_to_a_node_whose_data_may_be_old(tmp_path: Path) -
     shell = Shell()
     shell.group.cut("node2")
     shell.group.until(lambda: shell.group.servers["node2"].status().leader is None)
-    shell.group.servers["node2"].leaderless = Leaderless("it is cut off")
+    shell.group.servers["node2"].health.record_leaderless(Leaderless("it is cut off"))
     for name in ("node0", "node1"):
         _refuse_snapshots(shell, name, "no room")
     ran = shell.run(f"backup {tmp_path / 'a'} --level none --endpoint {THREE}")

@@ -77,7 +77,9 @@ def test_status_lists_all_members_and_identifies_the_leader() -> None:
 def test_status_check_fails_if_there_is_a_warning(form: str) -> None:
     shell = Shell()
     assert shell.run(f"status --check {form}").status == 0
-    shell.group.servers["node1"].other_clusters = (OtherCluster("two", ("x:1",)),)
+    shell.group.servers["node1"].health.other_clusters = (
+        OtherCluster("two", ("x:1",)),
+    )
     ran = shell.run(f"status --check {form}")
     assert (ran.status, "x:1" in ran.out) == (FAILED, True)
     assert "the check failed: second cluster: cluster two" in ran.err
@@ -113,21 +115,6 @@ def test_lack_of_tolerance_is_a_fault_unless_the_cluster_is_just_small(
     ]
     text, verdict = _explain_no_tolerance({"me": {"id": "0"}, "members": members})
     assert (why in text, verdict) == (True, is_fault)
-
-
-def test_status_tells_an_old_version_from_an_unknown_one() -> None:
-    shell = Shell()
-    status = json.loads(shell.run("status --json").out)["members"][1]["status"]
-    del status["version"]
-    shell.network.sites["localhost:11001"] = site = Site(_Stale(status))
-    site.timeOut = None
-    shell.lose(2)
-    assert (
-        f"Version: {__version__} on node0; 0.6.0 or older on node1; unknown on node2"
-        in shell.run("status").out.splitlines()
-    )
-    members = json.loads(shell.run("status --json").out)["members"]
-    assert [one["version"] for one in members] == [__version__, None, None]
 
 
 def recover_node0(shell: Shell) -> str:
@@ -259,7 +246,9 @@ def test_nodes_warns_that_a_removed_node_has_an_outdated_list() -> None:
 def test_status_reports_once_what_several_members_have_found() -> None:
     shell = Shell()
     for name, address in (("node1", "x:1"), ("node2", "y:1")):
-        shell.group.servers[name].other_clusters = (OtherCluster("two", (address,)),)
+        shell.group.servers[name].health.other_clusters = (
+            OtherCluster("two", (address,)),
+        )
     [line] = [one for one in shell.run("status").out.splitlines() if "two" in one]
     assert line.startswith("second cluster: cluster two responds at x:1, y:1 instead")
     assert "with --join (for hraftd-etcd, with all members in --initial-cluster" in line

@@ -228,12 +228,6 @@ class TestSettings:
         options.parseOptions(["--log-level", level.name])
         assert options.log_level is level
 
-    @pytest.mark.parametrize("line", ["--log debug", "--log=debug", "--l=debug"])
-    def test_abbreviations_of_log_level_keep_their_meaning(self, line: str) -> None:
-        options = Options()
-        options.parseOptions(line.split())
-        assert options.log_level is LogLevel.debug
-
     def test_double_dash_is_not_an_abbreviation(self) -> None:
         assert settings_of("--", "data").data_dir.name == "data"
 

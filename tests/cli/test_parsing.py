@@ -287,23 +287,6 @@ def test_unknown_command_gets_a_hint_unless_it_names_a_directory(
     assert run(monkeypatch, words[0]) == f"node: {words[0]}"
 
 
-@pytest.mark.parametrize("name", __main__._NEWER_COMMANDS)
-def test_node_starts_if_its_existing_directory_is_named_after_a_newer_command(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, name: str
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    (tmp_path / name).mkdir()
-    for typed in ([name], ["--secure", "d", name], ["--id", "node0", name]):
-        monkeypatch.setattr(sys, "argv", ["hraftd", *typed])
-        started: list[list[str]] = []
-        monkeypatch.setattr(__main__, "_run_node", started.append)
-        __main__.main()
-        assert started == [typed]
-    assert run(monkeypatch, name, "a") == f"{name}: a"
-    with pytest.raises(CommandError):
-        read_options(name, [])
-
-
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("words", "shown"),

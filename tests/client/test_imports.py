@@ -54,11 +54,10 @@ def test_programs_and_type_checkers_get_the_same_names_from_the_package() -> Non
     assert declared == {name: getattr(hraftd, name) for name in hraftd.__all__}
 
 
-def test_package_offers_every_name_of_the_clients_except_former_names() -> None:
+def test_package_offers_every_name_of_the_clients() -> None:
     offered = [getattr(hraftd, name) for name in hraftd.__all__]
     for module in (client, aio, blocking):
         assert [x for x in module.__all__ if getattr(module, x) not in offered] == []
-    assert not {"Found", "NotMet", "Ran", "Taken", "Unknown"} & set(hraftd.__all__)
     for name in blocking.__all__:
         assert getattr(hraftd, name) is getattr(blocking, name)
         assert getattr(hraftd, f"Async{name}") is getattr(aio, name)

@@ -21,6 +21,8 @@ from tests.client import HEAD, A, B, C, FakeResponse, World, chunk, done, led_by
 
 pytestmark = pytest.mark.usefixtures("both_transports")
 
+ABSENT = {"value": None, "index": None}
+
 
 def via_nginx(status: int, content: Any, **headers: str) -> FakeResponse:
     """Return a response whose ``Server`` header does not reveal who generated it."""
@@ -109,34 +111,29 @@ def test_login_page_is_not_taken_for_a_backup() -> None:
     assert not written
 
 
-@pytest.mark.parametrize(
-    "content",
-    [{"error": "there is no such key"}, {"error": "new", "code": "key_not_found"}],
-)
-def test_missing_key_is_recognized_behind_a_proxy(content: Any) -> None:
+def test_missing_key_is_recognized_behind_a_proxy() -> None:
+    content = {"error": "new", "code": "key_not_found"}
     world = answering(via_nginx(404, content))
     assert world.result_of(world.client.get("k")) is None
     assert world.result_of(world.client.expire("k", 5)) is False
 
 
-@pytest.mark.parametrize(
-    "error", ["there is nothing at this path", "no route matches this path"]
-)
-def test_old_nodes_unknown_path_is_not_taken_for_a_missing_key(error: str) -> None:
-    world = answering(FakeResponse(404, {"error": error}))
-    with pytest.raises(Refused, match=error):
+def test_unknown_path_is_not_taken_for_a_missing_key() -> None:
+    world = answering(FakeResponse(404, {"error": "no", "code": "path_not_found"}))
+    with pytest.raises(Refused):
         world.result_of(world.client.get("k"))
 
 
 @pytest.mark.parametrize(
     ("status", "content", "kind"),
     [
-        (412, {"error": "no", "value": None, "index": None}, PreconditionFailed),
-        (503, {"error": "there is no leader at the moment; try again"}, Unavailable),
-        (503, {"error": "too many reads wait already; try again later"}, Unavailable),
+        (
+            412,
+            {"error": "no", "code": "precondition_failed", **ABSENT},
+            PreconditionFailed,
+        ),
         (503, {"error": "new", "code": "overloaded"}, Unavailable),
-        (409, {"error": "no"}, Refused),
-        (429, {"error": "no", "code": "from_a_later_release"}, Refused),
+        (409, {"error": "no", "code": "membership_conflict"}, Refused),
     ],
 )
 def test_nodes_error_is_recognized_behind_a_proxy(
@@ -148,9 +145,11 @@ def test_nodes_error_is_recognized_behind_a_proxy(
     assert "does not appear" not in str(raised.value)
 
 
-def test_old_nodes_redirect_and_compaction_are_recognized_behind_a_proxy() -> None:
-    world = answering(via_nginx(410, {"error": "gone", "first": 7}))
-    world[A].script.append(via_nginx(421, led_by(C).content))
+def test_redirect_and_compaction_are_recognized_behind_a_proxy() -> None:
+    world = answering(
+        via_nginx(410, {"error": "gone", "code": "compacted", "first": 7})
+    )
+    world[A].script.append(via_nginx(421, led_by(C).content | {"code": "not_leader"}))
     world.network.sites[C] = world[C]
     world[C].script.append(done(1))
     assert world.result_of(world.client.set("k", "v")) == 1

@@ -218,8 +218,8 @@ EXPIRED = FakeResponse(200, {"index": 3, "ran": "else", "results": [{"value": No
 
 
 @pytest.mark.parametrize("ttl", [1, 30])
-@pytest.mark.parametrize("status", [400, 403])
-def test_refused_renewal_is_retried_soon_as_a_write_if_the_node_is_old(
+@pytest.mark.parametrize("status", [409, 403])
+def test_refused_renewal_is_retried_soon_as_a_write_if_a_member_may_be_old(
     status: int, ttl: float, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = World(A)
@@ -230,7 +230,7 @@ def test_refused_renewal_is_retried_soon_as_a_write_if_the_node_is_old(
     before, retries, pause = len(world.asked), 4, min(0.5, ttl / 3)
     world.pass_time((retries + 0.5) * pause, step=0.01)
     is_write = [b'"expire"' not in asked.body for asked in world.asked[before:]]
-    assert is_write == [status == 400] * retries
+    assert is_write == [status == 409] * retries
     assert caplog.text.count("could not renew") == 1
 
 

@@ -228,7 +228,7 @@ def test_optional_mirror_starts_in_time_if_an_outage_interrupts_its_listing() ->
 
 def test_optional_mirror_does_not_hide_a_refusal() -> None:
     world = World(A)
-    world[A].otherwise = FakeResponse(403, {"error": "not allowed"})
+    world[A].otherwise = FakeResponse(403, {"error": "no", "code": "not_allowed"})
     with pytest.raises(NotAllowed):
         world.result_of(world.client.mirror("k", required=False).start())
 

@@ -312,7 +312,7 @@ def test_open_watch_keeps_reconnecting_unless_its_reconnect_timeout_expires() ->
     for patience in (None, 5.0):
         world = World(A, timeout=3.0)
         world[A].otherwise = HEAD
-        _, seen = watched(world, after=3, patience=patience)
+        _, seen = watched(world, after=3, reconnect_timeout=patience)
         tell(world[A], "id: 4\n\n")
         del world.network.sites[A]
         world[A].open[-1].say("lost")

@@ -1,40 +1,28 @@
-"""Which features a peer supports, by what it has shown of itself."""
+"""How the release of a peer is compared and named."""
 
 import pytest
 
-from hraftd.common import releases
-from hraftd.common.releases import CURRENT, UNKNOWN, Feature, PeerVersion
+from hraftd.common.releases import CURRENT, PeerVersion, unsupported_release
 
 
-def supported(version: PeerVersion) -> set[str]:
-    return {feature.name for feature in Feature if version.supports(feature)}
-
-
-def test_unknown_peer_supports_nothing_and_this_node_everything() -> None:
-    assert supported(UNKNOWN) == set()
-    assert supported(CURRENT) == Feature.__members__.keys()
-
-
-def test_peer_without_a_release_or_flags_has_only_its_wire_versions_features() -> None:
-    assert supported(PeerVersion(2)) == {"LEASE_READS"}
-    assert supported(PeerVersion(4)) == {"LEASE_READS", "USER_IDEMPOTENCY"}
+@pytest.mark.parametrize("release", ["1.4.0", "1.4.0+debian1", "1.10.0", "2.0.0.dev1"])
+def test_same_or_later_release_is_new_enough(release: str) -> None:
+    assert PeerVersion(release=release).is_at_least("1.4.0")
 
 
 @pytest.mark.parametrize(
-    ("release", "features"),
-    [
-        ("0.8.0", set()),
-        ("0.9.0.dev0", set()),
-        ("0.9.0", {"ETCD_MEMBERS"}),
-        ("0.10.0", {"ETCD_MEMBERS"}),
-        ("1.0.0.dev0", {"ETCD_MEMBERS"}),
-        ("1.0.0+debian1", {"ETCD_MEMBERS", "OPAQUE_TOKENS"}),
-        ("1.1.0.dev0", {"ETCD_MEMBERS", "OPAQUE_TOKENS"}),
-        ("nonsense", set()),
-        ("9" * 5000 + ".0.0", set()),
-    ],
-    ids=lambda it: it[:14] if isinstance(it, str) else "",
+    "release",
+    [None, "1.3.9", "1.4.0.dev0", "nonsense", "9" * 5000 + ".0.0"],
+    ids=range(5),
 )
-def test_releases_are_compared_by_number(release, features, monkeypatch) -> None:
-    monkeypatch.setattr(releases, "__version__", "2.0.0")
-    assert supported(PeerVersion(release=release)) == features
+def test_earlier_or_unreadable_release_is_not(release: str | None) -> None:
+    assert not PeerVersion(release=release).is_at_least("1.4.0")
+
+
+def test_development_version_has_the_features_of_its_release() -> None:
+    assert CURRENT.is_at_least(CURRENT.release.removesuffix(".dev0"))
+
+
+def test_refusal_repeats_only_the_numbers_of_a_release() -> None:
+    message = unsupported_release("n2", "1.2.0\x1b[2J")
+    assert message.startswith("n2 runs hraftd 1.2.0; upgrade it to 1.4.0 first")

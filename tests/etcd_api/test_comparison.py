@@ -6,7 +6,6 @@ import json
 
 import pytest
 
-from hraftd.gateway.writes.version_gate import VersionGate
 from tests.etcd_api import WithNode
 from tests.etcd_api.comparison import EVERYTHING, REQUESTS, WAIT, comparable, recorded
 
@@ -33,16 +32,3 @@ class ComparisonTests(WithNode):
         ours = comparable(answers, events)
         for request, answer, theirs in zip(asked, ours, recorded(), strict=True):
             assert answer == theirs, request
-
-
-class MixedVersionTests(ComparisonTests):
-    """The same comparison, using only the commands that hraftd 0.3.0 supports."""
-
-    def setUp(self) -> None:
-        self.patch(
-            VersionGate, "outdated_members", lambda _, version: ["c"] * (version > 3)
-        )
-        super().setUp()
-
-    def tearDown(self) -> None:
-        assert self.node.store.version == 1

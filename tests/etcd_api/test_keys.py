@@ -11,7 +11,6 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.common.steps import STEP_DELAY_SECONDS
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import ETCD_BATCH_VERSION, Delete, Set
 from hraftd.kv.etcd import view
@@ -166,7 +165,7 @@ class KeyTests(WithNode):
 
     def test_deletes_are_accepted_when_the_disk_is_nearly_full(self) -> None:
         self.response_to("kv/put", **kv("a"))
-        self.node.server.free_disk_bytes = 10_000
+        self.node.server.health.free_disk_bytes = 10_000
         assert self.response_to("kv/deleterange", key=A) == {"deleted": "1"}
         putting = self.begin("kv/put", **kv("a"))
         self.browser.network.settle(*[0.1] * 15)
@@ -207,16 +206,6 @@ class KeyTests(WithNode):
     def test_unsupported_method_returns_501(self) -> None:
         answer = self.ask("auth/user/list")
         assert (answer.code, answer.json["code"]) == (501, 12)
-
-    def test_write_transaction_forwarded_by_a_version_0_3_0_follower_gets_501(
-        self,
-    ) -> None:
-        body = json.dumps({"success": [{"request_put": kv("a")}]}).encode()
-        pending = self.browser.start(
-            "POST", "/v3/kv/txn", body, {"Hraftd-Sent-On": "1"}
-        )
-        assert self.successResultOf(pending).code == 501
-        assert self.response_to("kv/range", key=A) == {}
 
     def test_version_endpoint_reports_etcd_3_6(self) -> None:
         answer = self.successResultOf(self.browser.start("GET", "/version"))
@@ -284,55 +273,6 @@ class ClusterTests(SynchronousTestCase):
         assert len({*overwritten}) == len(overwritten)
         revisions = {one["header"]["revision"] for one in done.values()}
         assert len(revisions) == len(done)
-
-
-class MixedVersionTests(SynchronousTestCase):
-    """While a member is too old for the etcd command, writes use older commands."""
-
-    def setUp(self) -> None:
-        self.patch(
-            VersionGate, "outdated_members", lambda _, version: ["c"] * (version > 3)
-        )
-        self.cluster = SiteCluster()
-
-    def tearDown(self) -> None:
-        assert {store.version for store in self.cluster.group.stores.values()} == {1}
-
-    def start(self, name: str, method: str, **fields: object) -> object:
-        body = json.dumps(fields).encode()
-        return self.cluster.start(name, "POST", f"/v3/{method}", body)
-
-    @pytest.mark.medium
-    def test_concurrent_puts_each_return_a_different_prev_kv(self) -> None:
-        pending = [
-            self.start(name, "kv/put", **kv("a", f"{name}{number}", prev_kv=True))
-            for number in range(5)
-            for name in "abc"
-        ]
-        answers = [self.cluster.wait(each).json for each in pending]
-        versions = [each.get("prev_kv", {}).get("version", 0) for each in answers]
-        assert sorted(map(int, versions)) == list(range(15))
-
-    def test_only_one_of_several_concurrent_create_if_absent_transactions_succeeds(
-        self,
-    ) -> None:
-        is_empty = {"key": A, "range_end": Z, "target": "CREATE"}
-        pending = [
-            self.start(
-                name,
-                "kv/txn",
-                compare=[is_empty],
-                success=[
-                    {"request_put": kv(name)},
-                    {"request_range": {"key": b64(name)}},
-                ],
-            )
-            for name in "abc"
-        ]
-        answers = [self.cluster.wait(each).json for each in pending]
-        [won] = [each for each in answers if each.get("succeeded")]
-        [found] = won["responses"][1]["response_range"]["kvs"]
-        assert found["create_revision"] == won["header"]["revision"]
 
 
 class OutcomeTests(WithNode):

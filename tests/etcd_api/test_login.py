@@ -1,15 +1,13 @@
-"""The tokens from ``auth/authenticate``, at nodes whose users and releases differ."""
+"""The tokens from ``auth/authenticate``, at nodes whose users differ."""
 
 from __future__ import annotations
 
 import json
 from base64 import b64encode
 from hashlib import sha256
-from types import SimpleNamespace
 
 import pytest
 
-from hraftd.common.releases import UNKNOWN, PeerVersion
 from hraftd.security import tokens
 from hraftd.security.users import Users, basic_authorization, user_line
 from hraftd.web.access.login_throttle import FIRST
@@ -138,33 +136,3 @@ def test_short_password_cannot_be_guessed_with_logins_or_tokens() -> None:
     assert [node.log_in("admin", "wrong") for _ in range(FIRST)] == [400] * FIRST
     assert node.log_in("admin", SHORT) == node.log_in("admin", "wrong") == 429
     assert node.status(token) == node.status("hraftd1.0") == 401
-
-
-@pytest.mark.parametrize(
-    ("wire_version", "release", "is_older"),
-    [(5, "0.9.0", True), (4, None, True), (5, "1.0.0", False)],
-)
-def test_token_is_the_password_only_beside_an_older_member(
-    wire_version: int, release: str | None, is_older: bool, monkeypatch
-) -> None:
-    """The node has just started, and reaches the other member during the login."""
-    node = NodeWithUsers(OLD, app="secret")
-    server, site, gate = node.node.server, node.node.site, node.node.gateway.gate
-    members = [*server.configuration.servers, SimpleNamespace(id="other")]
-    node.status(node.log_in())
-    configuration = SimpleNamespace(servers=members, get=server.configuration.get)
-    monkeypatch.setattr(type(server), "configuration", configuration)
-    gate._last_version = lambda _: UNKNOWN
-    login = node.begin("auth/authenticate", None, name="app", password="secret")
-    assert not login.value()
-    version = PeerVersion(wire_version, release)
-    gate._last_version = site._peer_version = lambda _: version
-    node.node.clock.advance(0.1)
-    [answer] = received(login.value())
-    password = basic_authorization("app:secret").decode()
-    assert (answer.json["token"] == password) == is_older
-
-    # A member that is down does not count.
-    site._peer_version = lambda _: UNKNOWN
-    node.node.clock.advance(1)
-    assert node.log_in().startswith("hraftd1.")

@@ -50,7 +50,7 @@ class MaintenanceTests(WithNode):
         assert (status["version"], status["storageVersion"]) == ("3.6.5", "3.6.0")
 
     def test_full_disk_is_an_alarm_and_an_error(self) -> None:
-        self.node.server.free_disk_bytes = 0
+        self.node.server.health.free_disk_bytes = 0
         status = self.ask("maintenance/status").json
         member = status["header"]["member_id"]
         assert status["errors"] == [f"memberID:{member} alarm:NOSPACE "]

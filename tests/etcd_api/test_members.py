@@ -445,24 +445,11 @@ def with_versions(down: str = "", **versions: PeerVersion) -> Members:
     return cluster
 
 
-OUTDATED = 9, "hraftd 0.9.0 is required; upgrade c"
-
-
 @pytest.mark.medium
-@pytest.mark.parametrize(
-    ("version", "down", "refusal"),
-    [
-        (PeerVersion(5, "0.8.0"), "", OUTDATED),
-        (PeerVersion(5, "0.8.0"), "c", OUTDATED),
-        # 0.6.0 names no release.
-        (PeerVersion(4), "", OUTDATED),
-        (UNKNOWN, "c", UNHEALTHY),
-    ],
-)
-def test_change_is_refused_while_another_member_may_ignore_it(version, down, refusal):
-    cluster = with_versions(down, c=version)
-    assert outcome(cluster.call("a", ADD, peerURLs=[url_of("d")])) == refusal
-    assert outcome(cluster.call("a", REMOVE, ID=cluster.id_of("b"))) == refusal
+def test_change_is_refused_while_another_member_has_never_been_reached() -> None:
+    cluster = with_versions("c", c=UNKNOWN)
+    assert outcome(cluster.call("a", ADD, peerURLs=[url_of("d")])) == UNHEALTHY
+    assert outcome(cluster.call("a", REMOVE, ID=cluster.id_of("b"))) == UNHEALTHY
     assert outcome(cluster.call("a", REMOVE, ID=cluster.id_of("c"))) == OK
 
 

@@ -131,7 +131,7 @@ def use_users(node: Checker) -> None:
 
 
 def use_maintenance(node: Checker) -> None:
-    node.server.free_disk_bytes = 0
+    node.server.health.free_disk_bytes = 0
     for method in "defragment", "hashkv", "alarm", "status":
         node.run(f"maintenance/{method}")
 

@@ -175,20 +175,6 @@ class ForwardTests(Scripted):
             seen.errback(error)
             assert self.successResultOf(outcome) == Written(42, False)
 
-    def test_write_through_an_older_leader_waits_until_it_is_applied_here(self) -> None:
-        """Such a leader does not report its index offset."""
-        self.server.leaders_outcome = Applied(42, False)
-        seen, never_seen = Deferred(), Deferred()
-        waits = iter((seen, never_seen))
-        self.server.until_applied = lambda _: next(waits)
-        first, second = self.gateway.write(SET), self.gateway.write(SET)
-        self.clock.advance(WRITE_TIMEOUT / 2)
-        self.assertNoResult(first)
-        seen.callback(None)
-        assert self.successResultOf(first) == Written(42, False)
-        self.clock.advance(WRITE_TIMEOUT / 2)
-        assert self.failureResultOf(second).value.is_unknown
-
     def test_time_spent_waiting_for_a_leadership_transfer_counts_toward_the_timeout(
         self,
     ) -> None:

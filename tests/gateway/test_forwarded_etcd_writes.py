@@ -4,41 +4,27 @@ from __future__ import annotations
 
 from random import Random
 
-import msgspec
 import pytest
 
-from hraftd.common.causes import Cause
-from hraftd.common.releases import PeerVersion
-from hraftd.errors import Overloaded
+from hraftd.common.releases import CURRENT
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.writes.outcomes import Written
-from hraftd.gateway.writes.version_gate import VersionGate
-from hraftd.interfaces import ClientRequest, CommandList
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Timestamped
-from hraftd.kv.etcd.commands import EtcdCommand, Evaluated
+from hraftd.interfaces import ClientRequest
 from hraftd.kv.etcd.requests import Put
-from hraftd.raft.errors import NotLeader
-from tests.gateway.batching import PUTS, create_or_read, indexes, outcomes, submit
-from tests.gateway.leader_changes import SOON, cluster, freeze, gateway, outcome, wake
+from tests.gateway.batching import PUTS, indexes, outcomes, submit
+from tests.gateway.leader_changes import SOON, cluster, freeze, gateway, wake
+from tests.gateway.versions import WithoutSharing
 from tests.tools.seeds import SEED
 
 
 def unshared(group, name):
-    """Return a gateway whose writes go alone, because the other members are too old."""
+    """Return a gateway whose writes go alone, as they may while 1.4.0 leads."""
     server, store = group.servers[name], group.stores[name]
-    gate = VersionGate(server, store, lambda _: PeerVersion(5, "1.0.0"))
+    gate = WithoutSharing(server, store, lambda _: CURRENT)
     return Gateway(
         server, store, group.clock, on_follower=OnFollower.FORWARD, gate=gate
     )
-
-
-def receive_list(group, requests, leader="a"):
-    """Return the outcomes of a list, as an older follower would send it."""
-    commands = [encode_command(Timestamped(0, EtcdCommand.of(it))) for it in requests]
-    served = group.servers[leader].serve(CommandList(tuple(commands)))
-    return outcome(group, served, SOON)
 
 
 def test_writes_beside_an_older_member_go_alone_and_keep_their_order() -> None:
@@ -59,37 +45,6 @@ def test_writes_to_a_frozen_leader_are_unknown_and_not_resent(create, requests) 
     wake(group, "a")
     group.ticks(SOON)
     assert len(group.sent_by("b", ClientRequest)) == requests
-
-
-def test_each_write_in_a_received_list_has_its_own_entry_and_result() -> None:
-    group = cluster()
-    last = group.servers["a"].status().last_log_index
-    applied = receive_list(group, map(create_or_read, [b"lock", b"lock", b"other"]))
-    assert [it.index - last for it in applied] == [1, 2, 3]
-    results = [msgspec.convert(it.result, Evaluated) for it in applied]
-    assert [it.ran_else for it in results] == [False, True, False]
-
-
-@pytest.mark.parametrize(
-    "error", [Overloaded("full", Cause.QUOTA_EXCEEDED), NotLeader(None)]
-)
-def test_refusal_of_one_write_in_a_list_leaves_the_others_applied(error) -> None:
-    def check(command: bytes) -> None:
-        if b"second" in command:
-            raise error
-
-    group = cluster()
-    group.servers["a"].admission.check_command = check
-    first, second, third = receive_list(group, PUTS)
-    group.ticks(SOON)
-    assert second is error
-    assert indexes(group) == [first.index, None, third.index]
-
-
-def test_follower_refuses_each_write_in_a_list() -> None:
-    group = cluster()
-    refusals = receive_list(group, PUTS, leader="c")
-    assert [type(it) for it in refusals] == [NotLeader] * len(PUTS)
 
 
 @pytest.mark.medium

@@ -284,26 +284,26 @@ class QuotaTests(BatchingTestCase):
     def test_full_disk_keeps_half_of_its_room_for_deletes(self) -> None:
         room = self.quota = 100_000
         assert self.accepts(Set((("old", VALUE), ("held", "v")), HOUR))
-        self.a.free_disk_bytes = room
+        self.a.health.free_disk_bytes = room
         assert self.outcome(put("new")).code is ErrorCode.DISK_FULL
         overwrites = self.count_accepted(lambda _: put("old", VALUE))
         assert 0 < overwrites * len(VALUE) <= room / 8
         assert self.accepts(lock("lock"))
         assert self.count_accepted(lambda _: put("held", "v", HOUR)) > 100
-        assert self.a.free_disk_bytes >= room / 2
+        assert self.a.health.free_disk_bytes >= room / 2
         assert self.accepts(Delete("old"))
         self.group.settled(self.a.take_snapshot())
         assert self.accepts(put("held", "v", HOUR))
 
     def test_full_disk_accepts_a_write_that_frees_more_than_it_logs(self) -> None:
         assert self.accepts(Set((("old", VALUE), ("small", "v"))))
-        self.a.free_disk_bytes = 20_000
+        self.a.health.free_disk_bytes = 20_000
         self.count_accepted(lambda _: put("small"))
         assert self.accepts(Transaction((), (Delete("old"), put("summary"))))
 
     def test_full_disk_accepts_a_write_that_halves_a_value(self) -> None:
         assert self.accepts(put("old", VALUE))
-        self.a.free_disk_bytes = 20_000
+        self.a.health.free_disk_bytes = 20_000
         half = put("new", VALUE[: len(VALUE) // 2])
         assert not self.accepts(half)
         assert self.accepts(Transaction((), (Delete("old"), half)))
@@ -317,7 +317,7 @@ class QuotaTests(BatchingTestCase):
 
         quota = self.requests["a"].quota
         quota.commands_in = lambda command: {command[-3:].decode()}
-        self.a.free_disk_bytes = 100_000
+        self.a.health.free_disk_bytes = 100_000
         assert 0 < sum(accepts("put") for _ in range(100)) < 100
         assert accepts("pop")
         assert sum(accepts(f"{number:03}") for number in range(200)) < 200

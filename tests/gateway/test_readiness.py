@@ -71,9 +71,9 @@ class ReadinessTests(SynchronousTestCase):
         self.leader.add_server(member("node1"))
 
         def is_member() -> bool:
-            if storage.waits() and not newcomer.is_member:
+            if storage.waits() and not newcomer.health.is_member:
                 storage.finish()
-            return newcomer.is_member
+            return newcomer.health.is_member
 
         self.group.until(is_member)
         assert newcomer.status().leader is not None
@@ -185,7 +185,7 @@ class ReadinessTests(SynchronousTestCase):
         self.leader.propose(set_command("a", "1"))
         self.group.ticks(8)
         assert self.ask(follower) is None
-        self.group.until(lambda: follower.is_stalled)
+        self.group.until(lambda: follower.health.is_stalled)
         assert self.ask(follower) == "this node's disk is hung"
         self.group.disk("node1").release()
         self.group.ticks(8)

@@ -3,14 +3,14 @@
 import pytest
 from attrs import evolve
 
-from hraftd.common.releases import PeerVersion
+from hraftd.common.releases import CURRENT
 from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.kv.commands import ETCD_BATCH_VERSION
 from hraftd.kv.etcd.requests import DeleteRange, Put
 from hraftd.server.requests.error_codes import ErrorCode
 from tests.gateway.batching import PUTS, create_or_read, indexes, outcomes, submit
 from tests.gateway.leader_changes import SET, SOON, cluster, gateway, outcome
+from tests.gateway.versions import WithoutSharing
 
 pytestmark = pytest.mark.parametrize("name", "ab", ids=["leader", "follower"])
 
@@ -66,7 +66,7 @@ def test_no_entry_is_shared_by_a_lone_write_or_beside_an_older_member(name):
     group = cluster()
     server, store = group.servers[name], group.stores[name]
     outcomes(group, submit(sharing(group, name), PUTS[:1]))
-    gate = VersionGate(server, store, lambda _: PeerVersion(ETCD_BATCH_VERSION - 1))
+    gate = WithoutSharing(server, store, lambda _: CURRENT)
     applied = outcomes(group, submit(sharing(group, name, gate=gate), PUTS))
     assert applied[-1].index == last_log_index(group)
     assert store.version < ETCD_BATCH_VERSION

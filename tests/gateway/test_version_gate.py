@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
-from hraftd.common.releases import RELEASES
+from hraftd.common.releases import BASELINE_VERSION, CURRENT, RELEASES, UNKNOWN
 from hraftd.errors import Overloaded
 from hraftd.gateway.backups.backup_file import BackupHeader
 from hraftd.gateway.backups.streaming import Backups
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.kv.commands import (
     BATCH_VERSION,
     NEWEST_VERSION,
@@ -21,13 +23,44 @@ from hraftd.kv.store import KeyValueStore
 from hraftd.peers.hello import WIRE_VERSION
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
-from tests.gateway.batching import put
+from tests.gateway.batching import BatchingTestCase, put
 from tests.gateway.versions import GatedCluster
 from tests.kv.commands import batch
 
 
 def test_each_wire_version_maps_to_a_release() -> None:
     assert list(RELEASES) == list(range(1, WIRE_VERSION + 1))
+
+
+class BaselineTests(BatchingTestCase):
+    """Neither ``a``, which leads, nor ``b`` has ever reached ``c``."""
+
+    leader = CURRENT
+
+    def serve(self, name: str) -> Gateway:
+        running = self.group.machines[name].running
+        server, store = running.server, running.store
+        gate = VersionGate(
+            server, store, lambda peer: self.leader if peer == "a" else UNKNOWN
+        )
+        return Gateway(server, store, running.clock, gate=gate)
+
+    def require(self, at: str) -> Deferred:
+        command = RequireVersion(BASELINE_VERSION)
+        return self.group.settled(self.requests[at].write(command, OnFollower.FORWARD))
+
+    def test_unreached_member_rules_out_only_versions_after_the_baseline(self) -> None:
+        for name in "ab":
+            assert self.requests[name].gate.allows(BASELINE_VERSION)
+            assert not self.requests[name].gate.allows(BASELINE_VERSION + 1)
+        assert self.group.stores["a"].version == 1
+        self.successResultOf(self.require(at="b"))
+        assert self.group.stores["a"].version == BASELINE_VERSION
+
+    def test_follower_of_1_4_0_sends_nothing_that_its_leader_may_refuse(self) -> None:
+        self.leader = CURRENT._replace(release="1.4.0")
+        refusal = self.failureResultOf(self.require(at="b"), Refusal).value
+        assert refusal.message.endswith("upgrade or start c")
 
 
 class GateTests(GatedCluster):
@@ -76,7 +109,6 @@ class GateTests(GatedCluster):
         assert str(refused.value).endswith(f"version {newer}; upgrade or start a")
 
     def test_follower_does_not_rely_on_the_leader_to_check_versions(self) -> None:
-        """The leader may be too old to have a gate."""
         self.a.admission.check_command = lambda _: None
 
         def forward() -> Deferred:

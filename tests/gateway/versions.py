@@ -4,15 +4,25 @@ from __future__ import annotations
 
 from hraftd.common.releases import PeerVersion
 from hraftd.gateway.client_requests import Gateway
+from hraftd.gateway.writes import version_gate
 from hraftd.gateway.writes.version_gate import VersionGate
-from hraftd.kv.commands import BATCH_VERSION
+from hraftd.kv.commands import BATCH_VERSION, ETCD_BATCH_VERSION, FIRST_VERSION
 from tests.gateway.batching import BatchingTestCase
+
+
+class WithoutSharing(VersionGate):
+    """A gate that does not let etcd's writes share an entry."""
+
+    def allows(self, version: int) -> bool:
+        return version < ETCD_BATCH_VERSION
 
 
 class GatedCluster(BatchingTestCase):
     """A cluster in which the test decides which versions the members speak."""
 
     def setUp(self) -> None:
+        # The existing versions stand in for those that come after the baseline.
+        self.patch(version_gate, "BASELINE_VERSION", FIRST_VERSION)
         #: What each node knows of the others' wire versions.
         self.seen = {name: dict.fromkeys("abc", BATCH_VERSION) for name in "abc"}
         self.gates: dict[str, VersionGate] = {}

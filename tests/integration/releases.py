@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 import tarfile
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 import pytest
@@ -40,51 +42,11 @@ RELEASED = {
 #: The newest release before this version, which may itself be a release.
 *_, PREVIOUS = (version for version in RELEASED if version != hraftd.__version__)
 
-#: The releases that predate wire version 4, which added batches, changes of a TTL,
-#: deletion by prefix, etcd commands and replicated classes. Then all later releases.
-BEFORE_WIRE_4 = "0.1.0", "0.2.0", "0.3.0"
-SINCE_WIRE_4 = tuple(version for version in RELEASED if version not in BEFORE_WIRE_4)
 
-#: The releases that have no error codes, and do not put ``--expect`` in a cluster's id.
-BEFORE_0_5 = *BEFORE_WIRE_4, "0.4.0"
+def before(version: str) -> list[str]:
+    """Return the releases that came before one."""
+    return [*takewhile(version.__ne__, RELEASED)]
 
-#: The releases without client certificates, gRPC, time zones and bumps of a restore.
-BEFORE_0_6 = *BEFORE_0_5, "0.5.0"
-
-#: The releases without ``Hraftd-Since``, etcd's lock and election services, the record
-#: of etcd's deletions and the pairing of the write-ahead log.
-BEFORE_0_7 = *BEFORE_0_6, "0.6.0"
-
-#: The releases without a quota, comparisons of replicas, ``hraftd-etcd`` and wire
-#: version 5.
-BEFORE_0_8 = *BEFORE_0_7, "0.7.0"
-
-#: The releases without etcd's member changes and snapshots.
-BEFORE_0_9 = *BEFORE_0_8, "0.8.0"
-
-#: The releases that neither write shared entries nor record where a history starts.
-BEFORE_1_2 = *BEFORE_0_9, "0.9.0", "1.0.0", "1.1.0"
-
-#: The releases without snapshot format 7 and the ``recovery`` marker.
-BEFORE_1_3 = *BEFORE_1_2, "1.2.0"
-
-#: The releases to which the manual promises a rollback. Those before 1.1.0 need a
-#: cluster in which etcd's writes have never shared an entry.
-ROLLBACK_TARGETS = (
-    "0.6.0",
-    "0.7.0",
-    "0.8.0",
-    "0.9.0",
-    "1.0.0",
-    "1.1.0",
-    "1.2.0",
-    "1.3.0",
-    PREVIOUS,
-)
-
-#: A release of each wire version, for tests that depend on nothing else. Versions from
-#: 4 on are represented by each release that a cluster can be rolled back to.
-EACH_WIRE_VERSION = *BEFORE_WIRE_4, *ROLLBACK_TARGETS
 
 #: Runs the command that follows with the hraftd package next to this script. ``twistd``
 #: would otherwise use the installed plugin.
@@ -104,11 +66,11 @@ __main__.main()
 """
 
 
-@pytest.fixture(params=RELEASED)
+@pytest.fixture(params=[PREVIOUS])
 def released(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Path:
-    """Return a program that runs the command after it with a released version."""
+    """Return a program that runs the command after it with the previous release."""
     return unpack(request.param, RELEASED[request.param], tmp_path_factory)
 
 
@@ -155,34 +117,7 @@ def extract(commit: str, folder: Path, *paths: str) -> None:
             "git fetch --unshallow"
         ) from error
     with tarfile.open(archive) as source:
-        # Python before 3.11.4, as in Debian 12, has no extraction filters.
-        source.extraction_filter = getattr(tarfile, "data_filter", None)
         source.extractall(folder)
-
-
-def speaks_wire_4(released: Path) -> bool:
-    """Return whether the program from :func:`released` supports wire version 4."""
-    return released.parent.name in SINCE_WIRE_4
-
-
-def is_before_0_6(released: Path) -> bool:
-    """Return whether the program from :func:`released` lacks the features of 0.6.0."""
-    return released.parent.name in BEFORE_0_6
-
-
-def is_before_0_7(released: Path) -> bool:
-    """Return whether the program from :func:`released` lacks the features of 0.7.0."""
-    return released.parent.name in BEFORE_0_7
-
-
-def is_before_0_8(released: Path) -> bool:
-    """Return whether the program from :func:`released` lacks the features of 0.8.0."""
-    return released.parent.name in BEFORE_0_8
-
-
-def is_before_0_9(released: Path) -> bool:
-    """Return whether the program from :func:`released` lacks the features of 0.9.0."""
-    return released.parent.name in BEFORE_0_9
 
 
 def upgrade(node: NodeProcess, more_options: Sequence[str] = ()) -> None:
@@ -190,6 +125,14 @@ def upgrade(node: NodeProcess, more_options: Sequence[str] = ()) -> None:
     node.stop()
     node.prefix = ()
     node.options = (*node.options, *more_options)
+    node.start()
+    until(lambda: node.ask("GET", "/readyz").status == 200, f"{node.id} is ready")
+
+
+def roll_back(node: NodeProcess, released: Path) -> None:
+    """Stop a node, and start it with the program from :func:`released`."""
+    node.stop()
+    node.prefix = sys.executable, str(released)
     node.start()
     until(lambda: node.ask("GET", "/readyz").status == 200, f"{node.id} is ready")
 

@@ -12,7 +12,7 @@ import pytest
 
 from hraftd.client.blocking import Client
 from tests.integration.lifecycle import members_file, recovered
-from tests.integration.releases import BEFORE_0_5, PREVIOUS, upgrade
+from tests.integration.releases import upgrade
 from tests.replicated.clusters import until_voters, voters
 from tests.tools.nodes import ask_leader, leader_among, write
 from tests.tools.ports import free_port
@@ -143,17 +143,8 @@ def test_recovered_node_does_not_wait_for_the_expected_voters(
     write([b], color="red")
 
 
-# 0.1.0 has no --expect, and 0.5.0 changed the cluster's id. Both before and after that,
-# an old node is the founder "a" in some cases, and joins in others.
-@pytest.mark.parametrize(
-    ("released", "old_ids"),
-    [
-        *(("0.2.0", "bc"), ("0.3.0", "a"), ("0.4.0", "bc")),
-        *(("0.5.0", "a"), ("0.6.0", "a"), ("0.6.0", "bc")),
-        *((PREVIOUS, "a"), (PREVIOUS, "bc")),
-    ],
-    indirect=["released"],
-)
+# An old node is the founder "a" in one case, and joins in the other.
+@pytest.mark.parametrize("old_ids", ["a", "bc"])
 def test_old_and_new_nodes_form_a_cluster_that_can_shrink_and_be_upgraded(
     processes: ProcessCluster, released: Path, old_ids: str
 ) -> None:
@@ -163,8 +154,7 @@ def test_old_and_new_nodes_form_a_cluster_that_can_shrink_and_be_upgraded(
             node.prefix = (sys.executable, str(released))
         node.start()
     until_voters(nodes)
-    omits_size = a.id in old_ids and released.parent.name in BEFORE_0_5
-    assert a.status()["cluster"].endswith("-expect3") != omits_size
+    assert a.status()["cluster"].endswith("-expect3")
     leader_among(nodes)
     # Otherwise it would join again as soon as it is removed.
     c.kill()

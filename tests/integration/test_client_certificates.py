@@ -1,4 +1,4 @@
-"""A user's client certificate at real nodes, of this version and of earlier ones."""
+"""A user's client certificate at real nodes, of this version and the previous one."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from hraftd.security.certificates import new_certificate
 from hraftd.security.contexts import NODE_NAME, for_clients, for_outbound_peers
 from hraftd.security.directory import add_certificate, add_user, read_directory
-from tests.integration.releases import SINCE_WIRE_4, is_before_0_6, upgrade
+from tests.integration.releases import upgrade
 from tests.integration.secure import status_of
 from tests.tools.processes import DEADLINE, until
 
@@ -32,7 +32,6 @@ def connect(port: int, context: ssl.SSLContext) -> ssl.SSLSocket:
 
 
 @pytest.mark.usefixtures("as_tls_admin")
-@pytest.mark.parametrize("released", SINCE_WIRE_4, indirect=True)
 def test_no_version_takes_a_users_certificate_for_a_nodes_or_an_administrators(
     processes: ProcessCluster, secure_directory: Path, released: Path, tmp_path: Path
 ) -> None:
@@ -71,9 +70,6 @@ def test_no_version_takes_a_users_certificate_for_a_nodes_or_an_administrators(
         assert status("GET", "/key/x") == as_user
         assert status("POST", "/snapshot") == as_administrator
 
-    if is_before_0_6(released):
-        check(as_user=401, as_administrator=401)
-    else:
-        check(as_user=200, as_administrator=403)
+    check(as_user=200, as_administrator=403)
     upgrade(node)
     check(as_user=200, as_administrator=403)

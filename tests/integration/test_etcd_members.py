@@ -24,7 +24,7 @@ from tests.integration.etcd_command import (
 from tests.tools.processes import until
 
 from .programs import attempt, eventually, needs
-from .releases import RELEASED, unpack
+from .releases import PREVIOUS, RELEASED, unpack
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -99,7 +99,7 @@ def test_cluster_grows_replaces_a_member_and_is_rolled_back(
         written = len(keys)
         until(lambda: len(keys) > written + 10, "more writes")
 
-        previous = unpack("0.8.0", RELEASED["0.8.0"], tmp_path_factory).parent
+        previous = unpack(PREVIOUS, RELEASED[PREVIOUS], tmp_path_factory).parent
         for node in nodes.values():
             node.process.terminate()
             node.ended()
@@ -111,7 +111,7 @@ def test_cluster_grows_replaces_a_member_and_is_rolled_back(
     everything = json.dumps({"key": b64("key"), "range_end": b64("kez")})
     for name in nodes:
         port = cluster.client[name]
-        assert json.loads(ask(port, None, "/status")[1])["version"] == "0.8.0"
+        assert json.loads(ask(port, None, "/status")[1])["version"] == PREVIOUS
         assert operator.ids(name).keys() == ids.keys()
         stored = json.loads(ask(port, None, "/v3/kv/range", everything)[1])["kvs"]
         assert set(keys) <= {it["key"] for it in stored}

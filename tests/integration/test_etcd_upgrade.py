@@ -1,4 +1,4 @@
-"""Clients of etcd's API keep working during a rolling upgrade from 0.3.0 or later."""
+"""Clients of etcd's API keep working during a rolling upgrade."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.tools.etcd_json import call, prefix
 from tests.tools.nodes import Connection
 from tests.tools.processes import PAUSE, until
 
-from .releases import PREVIOUS, speaks_wire_4, transfer_leadership_to, upgrade
+from .releases import transfer_leadership_to, upgrade
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -116,17 +116,7 @@ def until_abandoned_keys_are_gone(nodes: Sequence[NodeProcess]) -> None:
         )
 
 
-# From 0.4.0 on, all releases use the same commands, so each takes one of the two roles.
-@pytest.mark.parametrize(
-    ("released", "leading"),
-    [
-        *(("0.3.0", "old"), ("0.3.0", "new")),
-        *(("0.4.0", "new"), ("0.5.0", "old"), ("0.6.0", "new"), ("0.7.0", "new")),
-        *(("0.8.0", "old"), ("0.9.0", "new"), ("1.0.0", "old"), ("1.1.0", "new")),
-        *(("1.2.0", "old"), (PREVIOUS, "new")),
-    ],
-    indirect=["released"],
-)
+@pytest.mark.parametrize("leading", ["old", "new"])
 def test_writes_and_leases_survive_upgrading_the_last_old_member(
     processes: ProcessCluster, released: Path, leading: str
 ) -> None:
@@ -148,21 +138,17 @@ def test_writes_and_leases_survive_upgrading_the_last_old_member(
             for holder in holders:
                 holder.wait_for_more()
 
-        # In 0.3.0, a member that has received no etcd request never deletes these keys.
         abandon_lease(first)
         check_progress()
-        if speaks_wire_4(released):
-            # The old member evaluates the same commands, and must get the same results.
-            until_abandoned_keys_are_gone([last])
-            [counter] = call(first, "kv/range", COUNTER)["kvs"]
-            [later] = call(last, "kv/range", COUNTER)["kvs"]
-            assert later["create_revision"] == counter["create_revision"]
-            assert later["version"] == int(later["value"]) + 1 >= counter["version"]
+        # The old member evaluates the same commands, and must get the same results.
+        until_abandoned_keys_are_gone([last])
+        [counter] = call(first, "kv/range", COUNTER)["kvs"]
+        [later] = call(last, "kv/range", COUNTER)["kvs"]
+        assert later["create_revision"] == counter["create_revision"]
+        assert later["version"] == int(later["value"]) + 1 >= counter["version"]
         last.stop()
         abandon_lease(second)
         check_progress()
-        # The state machine evaluates the requests once all members speak version 4.
-        assert (first.get(CREATED) == TRACKS_ALL) == speaks_wire_4(released)
         abandon_lease(first)
         upgrade(last)
         last.learns(CREATED, TRACKS_ALL)

@@ -229,34 +229,6 @@ def test_no_other_command_line_opens_a_data_directory(
             assert send(port, path)[0] in (401, 503)
 
 
-def test_older_release_gets_neither_a_user_nor_a_protected_backup(
-    cluster: EtcdCommandCluster,
-    tmp_path: Path,
-    tmp_path_factory: pytest.TempPathFactory,
-) -> None:
-    previous = unpack(WITHOUT_USERS, RELEASED[WITHOUT_USERS], tmp_path_factory)
-    older = {"PYTHONPATH": str(previous.parent)}
-    nodes = Members(cluster, **older)
-    nodes.call("kv/put", **kv("app/key", "secret"))
-    for port in (nodes.ports["a"], nodes.ports["c"]):
-        assert send(port, "/v3/auth/user/add", {"name": "a", "password": "a"})[0] >= 400
-    assert "users" not in nodes.call("auth/user/list")
-
-    nodes.programs["c"].kill()
-    until_logged(READY, cluster.start("c", scheme="http"))
-    nodes.enable("app", "app/")
-    variables = {"HRAFTD_USER": "root:root", "HRAFTD_TLS": "off"}
-    at = f"localhost:{nodes.port}"
-    done = hraftd(tmp_path, "backup", "file", HRAFTD_ENDPOINTS=at, **variables)
-    assert done.returncode == 0, done.stderr
-
-    until_logged(READY, cluster.start("d", members="d", scheme="http", **older))
-    at = f"localhost:{cluster.client['d']}"
-    done = hraftd(tmp_path, "restore", "--yes", "file", HRAFTD_ENDPOINTS=at)
-    assert done.returncode == 1
-    assert send(cluster.client["d"], "/key")[1]["keys"] == []
-
-
 def test_enabling_waits_for_a_member_that_has_missed_the_first_user(
     cluster: EtcdCommandCluster,
 ) -> None:

@@ -153,7 +153,6 @@ def test_etcdctl_logs_in_with_a_password_over_tls(
 
 
 @pytest.mark.usefixtures("as_tls_admin")
-@pytest.mark.parametrize("released", ["0.6.0", "0.9.0"], indirect=True)
 def test_tokens_work_at_every_node_throughout_an_upgrade(
     processes: ProcessCluster, secure_directory: Path, released: Path
 ) -> None:
@@ -174,12 +173,11 @@ def test_tokens_work_at_every_node_throughout_an_upgrade(
 
     tokens: set[str] = set()
     for upgraded in nodes:
-        assert all(token.startswith("Basic ") for token in tokens)
         upgrade(upgraded)
         tokens |= {call(node, "auth/authenticate", login)["token"] for node in nodes}
         for node, token in product(nodes, tokens):
             until(partial(call, node, "kv/put", {"key": "YQ=="}, token), "a put works")
-    assert sum(token.startswith("hraftd1.") for token in tokens) == 1
+    assert [token.startswith("hraftd1.") for token in tokens] == [True]
 
 
 def resolve(port: int, name: str) -> list[str] | None:

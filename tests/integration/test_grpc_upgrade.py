@@ -1,4 +1,4 @@
-"""Under gRPC load, a cluster is upgraded to shared entries, and then rolled back."""
+"""Under gRPC load, a cluster is upgraded, and then rolled back."""
 
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +11,7 @@ import pytest
 from tests.tools.nodes import leader_among, until_caught_up
 from tests.tools.processes import DEADLINE, until
 
-from .releases import PREVIOUS, RELEASED, transfer_leadership_to, unpack
+from .releases import transfer_leadership_to
 
 # Not importorskip, as trial imports this module too.
 try:
@@ -79,17 +79,10 @@ def entries_saved(nodes):
     return index - leader.status()["commit_index"]
 
 
-@pytest.mark.parametrize(
-    ("origin", "target"),
-    [("1.0.0", "1.1.0"), ("1.1.0", "1.1.0"), ("1.2.0", "1.2.0"), (PREVIOUS, PREVIOUS)],
-)
 def test_every_put_keeps_its_revision_through_an_upgrade_and_a_rollback(
-    processes, tmp_path_factory, origin, target
+    processes, released
 ):
-    def release(version):
-        return sys.executable, str(unpack(version, RELEASED[version], tmp_path_factory))
-
-    old, current = release(origin), ()
+    old, current = (sys.executable, str(released)), ()
     nodes = processes.cluster(3, prefix=old, options=("--election-timeout", "2s"))
     first, second, last = nodes
     done = Event()
@@ -113,14 +106,12 @@ def test_every_put_keeps_its_revision_through_an_upgrade_and_a_rollback(
         try:
             restart(first, current)
             restart(second, current)
-            if origin == "1.0.0":
-                assert entries_saved(nodes) <= 0
             restart(last, current)
             until(lambda: entries_saved(nodes) > 0, "puts share entries")
             # This node goes back with a snapshot, whatever the others have.
             assert first.ask("POST", "/snapshot").status == 200
             for node in nodes:
-                restart(node, release(target))
+                restart(node, old)
         finally:
             done.set()
             for load in loads:

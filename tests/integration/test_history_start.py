@@ -1,9 +1,8 @@
-"""An older release and this one each take over after the other's disasters."""
+"""The previous release and this one each take over after the other's import."""
 
 from __future__ import annotations
 
 import json
-import shutil
 from base64 import b64encode
 from contextlib import closing
 from http.client import HTTPConnection
@@ -13,9 +12,8 @@ import pytest
 
 from hraftd.kv.snapshot_header import BUMP_FORMAT
 from tests.integration.mixed_members import Members
-from tests.integration.releases import PREVIOUS, transfer_leadership_to
 from tests.tools.disks import reload
-from tests.tools.nodes import ask_leader, until_caught_up, until_compared
+from tests.tools.nodes import until_caught_up
 from tests.tools.processes import DEADLINE, until
 
 if TYPE_CHECKING:
@@ -24,9 +22,6 @@ if TYPE_CHECKING:
     from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
-
-#: The last release that does not record where a history starts.
-OLDER = "1.1.0"
 
 
 def attempt(node: NodeProcess, key: str, since: int) -> int:
@@ -42,57 +37,6 @@ def attempt(node: NodeProcess, key: str, since: int) -> int:
     return until(decided, f"{node.id} decides on {key}")
 
 
-@pytest.mark.parametrize("released", [OLDER], indirect=True)
-@pytest.mark.parametrize(
-    ("event", "older"),
-    [
-        *(
-            (it, older)
-            for it in ("restore", "recovery", "bump")
-            for older in ("", "ab")
-        ),
-        ("import", "b"),
-    ],
-)
-def test_late_attempt_is_refused_after_a_rollback_and_an_upgrade(
-    processes: ProcessCluster, released: Path, tmp_path: Path, event: str, older: str
-) -> None:
-    """:param older: the members that run the older release during the event."""
-    members = Members(processes, released)
-    nodes = members.nodes
-    since = members.start(older)
-    backup = nodes[0].ask("GET", "/backup").body
-    members.stop()
-    for node in nodes:
-        shutil.copytree(node.data_dir, tmp_path / "copies" / node.id)
-    members.start(older)
-    assert attempt(nodes[0], "late", since) == 200
-    if event == "restore":
-        assert ask_leader(nodes, "POST", "/restore", backup).status == 200
-    members.stop()
-    if event == "recovery":
-        members.recover_copies(tmp_path / "copies", older)
-    elif event != "restore":
-        members.import_snapshot(since + 100, 10**9 if event == "bump" else 0)
-
-    for phase, rolled_back in enumerate((older, "a", "ab", "")):
-        index = members.start(rolled_back)
-        for node in nodes:
-            assert (node.status()["version"] == OLDER) == (node.id in rolled_back)
-        if rolled_back == "a":
-            until_compared(nodes)
-        for node in nodes:
-            transfer_leadership_to(node, nodes)
-            for other in nodes:
-                assert attempt(other, f"{phase}{node.id}{other.id}", index) == 200
-                if other.id not in rolled_back:
-                    assert attempt(other, "late", since) == 409
-        members.stop()
-    processes.assert_no_alarm()
-
-
-# 1.2.0 ends a bumped import with a recovery, unlike later releases.
-@pytest.mark.parametrize("released", ["1.2.0", PREVIOUS], indirect=True)
 @pytest.mark.parametrize("importers", ["", "ab"])
 @pytest.mark.parametrize("bump", [0, 10**9])
 def test_import_survives_a_rollback_and_an_upgrade(
@@ -120,7 +64,6 @@ def test_import_survives_a_rollback_and_an_upgrade(
     processes.assert_no_alarm()
 
 
-@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
 def test_previous_release_completes_a_bumped_import_that_has_had_no_leader(
     processes: ProcessCluster, released: Path
 ) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import sys
 from typing import TYPE_CHECKING
 
 import pytest
@@ -13,7 +12,7 @@ from tests.tools.nodes import ask_leader, write
 from tests.tools.ports import free_port
 from tests.tools.processes import until
 
-from .releases import released, transfer_leadership_to
+from .releases import transfer_leadership_to
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -22,8 +21,6 @@ if TYPE_CHECKING:
     from tests.tools.nodes import NodeProcess, ProcessCluster
 
 pytestmark = pytest.mark.release
-
-__all__ = ["released"]
 
 
 def _addresses(node: NodeProcess) -> dict[str, tuple[str, str]]:
@@ -185,31 +182,3 @@ def test_copy_of_a_running_member_cannot_be_elected(processes: ProcessCluster) -
     )
     copy.kill()
     until(lambda: not lagging.status()["weaknesses"], "the warning ends")
-
-
-@pytest.mark.parametrize("released", ["0.5.0"], indirect=True)
-def test_previous_release_leads_members_that_have_lost_their_addresses(
-    processes: ProcessCluster, released: Path
-) -> None:
-    """The log advises starting such a member or removing it, and both work."""
-    *running, voter = processes.cluster(3)
-    replica = processes.start("copy", join=[voter.http], options=("--nonvoter",))
-    until(lambda: "joined cluster" in replica.log, "the replica has joined")
-    for node, dead in zip(running, (voter, replica), strict=True):
-        dead.kill()
-        node.kill()
-        node.http_port, node.raft_port = dead.http_port, dead.raft_port
-    _start(running, join=running)
-    wanted = {node.id: (node.raft, node.http) for node in running}
-    wanted |= {voter.id: ("", ""), replica.id: ("", "")}
-    until(lambda: all(_addresses(node) == wanted for node in running), "both moved")
-    assert "with its new addresses and --join, or remove it" in running[0].log
-    old = running[0]
-    old.stop()
-    old.prefix = [sys.executable, str(released)]
-    old.start()
-    transfer_leadership_to(old, running)
-    _remove(running, replica)
-    voter.http_port, voter.raft_port = free_port(), free_port()
-    _start([voter], join=running)
-    _settle([*running, voter])

@@ -314,7 +314,6 @@ def test_failover_never_produces_two_primaries(
     assert watch.looks > 100
 
 
-@pytest.mark.parametrize("released", ["0.3.0", "0.4.0"], indirect=True)
 def test_primary_survives_upgrade_and_restore_and_rows_survive_recovery(
     released: Path, nodes: list[NodeProcess], members: list[Member], tmp_path: Path
 ) -> None:

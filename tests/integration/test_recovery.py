@@ -10,7 +10,6 @@ import pytest
 
 from hraftd.client.blocking import Client
 from tests.integration.lifecycle import last_entry, members_file, recover, recovered
-from tests.integration.releases import ROLLBACK_TARGETS
 from tests.tools.disks import MARK
 from tests.tools.nodes import leader_among, until_compared, write
 from tests.tools.ports import free_port
@@ -269,10 +268,6 @@ def test_former_members_cannot_interfere_with_the_recovered_cluster(
     former_members_cannot_interfere(processes, tmp_path, ())
 
 
-# The oldest release, the last whose recoveries kept the cluster's id, and recent ones.
-@pytest.mark.parametrize(
-    "released", ["0.1.0", "0.4.0", *ROLLBACK_TARGETS], indirect=True
-)
 def test_former_members_that_run_a_released_version_cannot_interfere_either(
     processes: ProcessCluster, tmp_path: Path, released: Path
 ) -> None:

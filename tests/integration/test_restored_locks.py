@@ -12,7 +12,6 @@ from tests.tools.nodes import until_caught_up, until_compared
 pytestmark = pytest.mark.release
 
 
-@pytest.mark.parametrize("released", ["1.4.0"], indirect=True)
 def test_older_members_keep_the_lock_too_and_restore_newer_backups(
     processes, released, tmp_path
 ):

@@ -9,7 +9,7 @@ import sys
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPSConnection
 from io import BytesIO
-from itertools import count, repeat
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -24,13 +24,7 @@ from tests.integration.etcd_users import Members, log_in, send
 from tests.integration.lifecycle import members_file, recover
 from tests.integration.programs import Etcdctl, background, needs
 from tests.integration.releases import (
-    BEFORE_1_3,
     PREVIOUS,
-    ROLLBACK_TARGETS,
-    is_before_0_6,
-    is_before_0_7,
-    is_before_0_8,
-    is_before_0_9,
     transfer_leadership_to,
 )
 from tests.integration.secure import run, status_of
@@ -54,9 +48,6 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.slow
 
-#: A cluster that avoids the features of 0.6.0 still writes only what 0.5.0 can read,
-#: since members of that release may be part of it.
-EARLIER = "0.5.0", *ROLLBACK_TARGETS
 
 #: Enough records for this version to encode their container in several parts.
 RECORDS = 3000
@@ -77,8 +68,7 @@ class MixedReleaseCluster:
         self._user = run("user", str(secure), "app", "write:app/").strip()
         self._certificate = directory / "app.crt", directory / "app.key"
         add_certificate(secure, "app", *self._certificate)
-        # A negative id prevents a rollback to earlier releases. 0 lets the node choose.
-        self._lease_ids = repeat(0) if is_before_0_8(released) else count(-1, -1)
+        self._lease_ids = count(-1, -1)
         self.members: list[RemoteMember] = []
 
     def add(self, name: str, *, is_old: bool) -> RemoteMember:
@@ -137,20 +127,15 @@ class MixedReleaseCluster:
         leader.request("append", stage)
         path, body = "/call/append", {"tag": f"remote {stage}"}
         until(lambda: leader.ask("POST", path, body).status == 200, "the call runs")
-        if not is_before_0_6(self._released):
-            # Zones are dropped until all members have announced their versions.
-            until(lambda: leader.request("add_moment", "Europe/Berlin"), "it is zoned")
-            for member in self.members:
-                assert self._status_with_certificate(member, "/key?prefix=app/") == 200
-                assert self._status_with_certificate(member, "/key") == 403
-        if leader.environment != self._old or not is_before_0_7(self._released):
-            self._use_features_of_0_7(leader, stage, lease)
-        if not is_before_0_9(self._released):
-            self._add_and_remove_a_member(leader)
+        # 1.4.0 drops zones until all members have announced their versions.
+        until(lambda: leader.request("add_moment", "Europe/Berlin"), "it is zoned")
+        for member in self.members:
+            assert self._status_with_certificate(member, "/key?prefix=app/") == 200
+            assert self._status_with_certificate(member, "/key") == 403
+        self._use_services(leader, stage, lease)
+        self._add_and_remove_a_member(leader)
 
-    def _use_features_of_0_7(
-        self, leader: RemoteMember, stage: str, lease: int
-    ) -> None:
+    def _use_services(self, leader: RemoteMember, stage: str, lease: int) -> None:
         """Take an etcd lock, win an election, and write with ``Hraftd-Since``."""
         for service in ("lock/lock", "election/campaign"):
             name = encoded(f"leased/{stage}/{service}", "key")
@@ -215,7 +200,6 @@ def restorable(stored: dict[str, Any]) -> object:
 
 
 @pytest.mark.usefixtures("as_tls_admin")
-@pytest.mark.parametrize("released", EARLIER, indirect=True)
 def test_rollback_in_place_keeps_everything(
     processes: ProcessCluster, released: Path, secure_directory: Path, tmp_path: Path
 ) -> None:
@@ -271,7 +255,6 @@ def test_rollback_in_place_keeps_everything(
         assert "Traceback" not in member.log
 
 
-@pytest.mark.parametrize("released", ROLLBACK_TARGETS, indirect=True)
 def test_previous_release_starts_from_a_recovery_by_this_version(
     processes: ProcessCluster, released: Path, tmp_path: Path
 ) -> None:
@@ -297,11 +280,9 @@ def test_previous_release_starts_from_a_recovery_by_this_version(
         node.learns("later", "2")
         assert node.get("kept") == "1"
         assert "Traceback" not in node.log
-    if released.parent.name not in BEFORE_1_3:
-        assert source.status()["log"]["recovered_from"]
+    assert source.status()["log"]["recovered_from"]
 
 
-@pytest.mark.parametrize("released", ROLLBACK_TARGETS, indirect=True)
 def test_semaphore_and_present_key_are_kept_through_a_rollback(
     processes: ProcessCluster, released: Path
 ) -> None:
@@ -329,7 +310,6 @@ def test_semaphore_and_present_key_are_kept_through_a_rollback(
     assert "Traceback" not in node.log
 
 
-@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
 def test_previous_release_verifies_the_files_and_resumes_an_etcd_watch(
     processes: ProcessCluster, released: Path
 ) -> None:
@@ -357,7 +337,6 @@ def test_previous_release_verifies_the_files_and_resumes_an_etcd_watch(
     assert [event["kv"]["key"] for event in first["events"]] == ["watched/new"]
 
 
-@pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
 def test_previous_release_keeps_etcds_users_and_their_tokens(
     released: Path, tmp_path: Path
 ) -> None:
@@ -385,7 +364,6 @@ def test_previous_release_keeps_etcds_users_and_their_tokens(
 
 
 @needs("etcdctl", "etcd")
-@pytest.mark.parametrize("released", EARLIER, indirect=True)
 def test_cluster_that_has_only_used_grpc_rolls_back(
     processes: ProcessCluster, released: Path, tmp_path: Path
 ) -> None:
@@ -428,8 +406,7 @@ def test_cluster_that_has_only_used_grpc_rolls_back(
     until_caught_up(nodes)
     for node in nodes:
         assert stored(node) == expected
-    if not is_before_0_6(released):
-        assert etcdctl.run("put", "a", "8", "--prev-kv") == ["OK", "a", "2"]
+    assert etcdctl.run("put", "a", "8", "--prev-kv") == ["OK", "a", "2"]
     leader = leader_among(nodes)
     call(leader, "lease/revoke", {"ID": int(kept, 16)})
     assert "kvs" not in call(leader, "kv/range", {"key": "leased"})

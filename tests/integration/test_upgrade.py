@@ -1,4 +1,4 @@
-"""Rolling upgrades from released versions while clients keep working."""
+"""Rolling upgrades from the previous release while clients keep working."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import json
 import os
 import re
 import sys
-from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
 from io import BytesIO
 from typing import TYPE_CHECKING
@@ -14,22 +13,16 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.client.blocking import Client
-from hraftd.client.errors import Refused
 from hraftd.client.transactions import Absent, Get, Set
-from tests.faults.clients import LEVELS, ONE_ELECTION, Clients
+from tests.faults.clients import ONE_ELECTION, Clients
 from tests.faults.counters import Counters
 from tests.faults.run import judge
 from tests.integration.lifecycle import first_answers
 from tests.integration.releases import (
-    BEFORE_WIRE_4,
-    EACH_WIRE_VERSION,
     RELEASED,
-    ROLLBACK_TARGETS,
-    SINCE_WIRE_4,
-    is_before_0_6,
-    speaks_wire_4,
+    before,
+    roll_back,
     transfer_leadership_to,
-    unpack,
     upgrade,
 )
 from tests.replicated.clusters import until_voters
@@ -39,7 +32,7 @@ from tests.replicated.processes import (
     take_snapshots,
     until_checkpointed,
 )
-from tests.security.authority import Authority
+from tests.tools.etcd_json import call
 from tests.tools.nodes import leader_among, until_caught_up, until_compared, write
 from tests.tools.processes import DEADLINE, ROOT, Program, until
 
@@ -51,10 +44,9 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.slow
 
-#: This version applies a write of this many keys in steps; 0.1.0 applies it at once.
+#: A node applies a write of this many keys in steps.
 MANY = 5000
 
-#: An option that 0.1.0 does not have.
 VOTES_MOVE = ("--dead-after", "2s")
 
 
@@ -88,9 +80,9 @@ class Writes:
         self._kept |= {f"{keys}/transaction": "ran", f"{keys}/lives": "an hour"}
         self._kept[f"{keys}/once"] = "written once"
 
-    def write_wire_4(self, earlier: str, latest: str) -> None:
+    def change(self, earlier: str, latest: str) -> None:
         """
-        Make the writes that need wire version 4, on the keys of an earlier stage.
+        Delete a prefix and change a TTL, among the keys of an earlier stage.
 
         Also check that the update in the latest stage has kept its key's TTL.
         """
@@ -102,20 +94,6 @@ class Writes:
             assert client.get(key, level="linearizable").ttl > least
         for number in range(MANY):
             del self._kept[f"{keys}/many/{number:04}"]
-
-    def check_wire_4_is_refused(self, upgraded: NodeProcess) -> None:
-        """Such writes would stop the members that are not upgraded yet."""
-
-        def is_refused() -> bool:
-            if leader_among(self._nodes) is not upgraded:
-                transfer_leadership_to(upgraded, self._nodes)
-            # Not through a client, which would retry until its timeout cut an attempt
-            # short, and then report an unknown outcome.
-            answer = upgraded.ask("DELETE", "/key?prefix=stage/")
-            assert answer.status != 200
-            return answer.status == 503 and b"upgrade or start" in answer.body
-
-        until(is_refused, "the leader asks for an upgrade")
 
     def check(self) -> None:
         """Check that each node has its keys, and no write was applied twice."""
@@ -177,53 +155,52 @@ def replace(
     return newcomer
 
 
-def test_rolling_upgrade_under_load_loses_no_writes(
+def test_rolling_upgrade_and_rollback_under_load_lose_no_writes(
     processes: ProcessCluster, released: Path
 ) -> None:
     """
     Nodes of both versions lead in turn. No write is applied twice, and no client waits
-    longer than for an election. The commands of wire version 4 are used as soon as all
-    members support them, and no sooner.
+    longer than for an election.
     """
     nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
     last = leader_among(nodes)
     first, second = (node for node in nodes if node is not last)
     writes = Writes(nodes)
-    # Version 0.1.0 does not know the level "lease".
     with (
-        Clients(nodes, seed=23, levels=LEVELS[1:]) as clients,
+        Clients(nodes, seed=23) as clients,
         Counters(nodes, 4) as counters,
     ):
         writes.write("old")
         upgrade(first, VOTES_MOVE)
         transfer_leadership_to(first, nodes)
         writes.write("new-leads-old")
-        if speaks_wire_4(released):
-            counters.until_batched()
-            writes.write_wire_4("old", "new-leads-old")
-        else:
-            writes.check_wire_4_is_refused(first)
+        counters.until_batched()
+        writes.change("old", "new-leads-old")
         upgrade(second, VOTES_MOVE)
         clients.wait_for_more(50, 60)
         transfer_leadership_to(second, nodes)
         until_compared([first, second])
         transfer_leadership_to(last, nodes)
         writes.write("old-leads-new")
-        if speaks_wire_4(released):
-            counters.until_batched()
-            writes.write_wire_4("new-leads-old", "old-leads-new")
-        else:
-            assert counters.shared_indexes == 0
+        counters.until_batched()
+        writes.change("new-leads-old", "old-leads-new")
         upgrade(last, VOTES_MOVE)
         counters.until_batched()
         writes.write("new")
         until_compared(nodes)
-        writes.write_wire_4("old-leads-new", "new")
+        writes.change("old-leads-new", "new")
         newcomer = replace(first, nodes, processes)
         clients.wait_for_more(50, 60)
         first.start()
         until(first.is_voter, "the old node has a vote again")
-    nodes.append(newcomer)
+        nodes = [*nodes, newcomer]
+        for node, leader in (first, first), (second, last), (last, second):
+            roll_back(node, released)
+            until(leader.is_voter, f"{leader.id} has a vote")
+            transfer_leadership_to(leader, nodes)
+            clients.wait_for_more(50, 60)
+        roll_back(newcomer, released)
+        writes.write("rolled-back")
     judge(clients, nodes)
     writes.check()
     assert clients.longest_gap() < ONE_ELECTION
@@ -231,52 +208,109 @@ def test_rolling_upgrade_under_load_loses_no_writes(
         assert "Traceback" not in node.log
 
 
-def until_too_old(
-    node: NodeProcess, wire_version: int, told: Sequence[NodeProcess]
-) -> None:
-    """Wait until the logs of some nodes say that a node's wire version is too old."""
-    reason = f"{node.id} is too old for this cluster, .* up to version {wire_version}"
-    until(lambda: all(re.search(reason, each.log) for each in told), reason)
+def keep_ttl(node: NodeProcess) -> int:
+    return node.ask("PUT", "/key/kept?keep_ttl&forward", b"2").status
 
 
-@pytest.mark.release
-def test_outdated_nodes_are_refused_once_the_log_contains_a_batch(
-    processes: ProcessCluster, tmp_path_factory: pytest.TempPathFactory
-) -> None:
-    """Both joining and returning nodes are refused, even after a restart."""
-    releases = [
-        unpack(name, RELEASED[name], tmp_path_factory) for name in BEFORE_WIRE_4
-    ]
-    nodes = processes.cluster(3)
-    returning = next(node for node in nodes if node is not leader_among(nodes))
-    returning.kill()
-    others = [node for node in nodes if node is not returning]
-    with Counters(others) as counters:
-        counters.until_batched()
-    for node in others:
-        assert node.ask("POST", "/snapshot").status == 200
+def restart_without(absent: NodeProcess, nodes: Sequence[NodeProcess]) -> None:
+    """Restart all nodes but one, so that they have never reached that member."""
+    for node in nodes:
         node.kill()
-        node.start()
-    leader = leader_among(others)
-    for wire_version, released in enumerate(releases, 1):
-        returning.kill()
-        returning.prefix = old_version = [sys.executable, str(released)]
-        joining = processes.prepare(
-            f"joining{wire_version}", join=[leader.http], prefix=old_version
-        )
-        joining.launch()
-        until_too_old(joining, wire_version, told=[joining])
-        assert len(leader.status()["members"]) == 3
-        joining.kill()
-        returning.launch()
-        until_too_old(returning, wire_version, told=[returning, leader])
-    upgrade(returning, VOTES_MOVE)
-    until(lambda: returning.ask("GET", "/key/count/0").status == 200, "it catches up")
+    running = [node for node in nodes if node is not absent]
+    for node in running:
+        node.launch()
+    until_caught_up(running)
 
 
-@pytest.mark.parametrize(
-    "released", [SINCE_WIRE_4[0], *ROLLBACK_TARGETS], indirect=True
-)
+def test_absent_member_holds_back_newer_commands_only_while_1_4_0_leads(
+    processes: ProcessCluster, released: Path
+) -> None:
+    nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
+    new, old, absent = nodes
+    write(nodes, kept="1")
+    new.prefix = ()
+    restart_without(absent, nodes)
+    transfer_leadership_to(old, [new, old])
+    until(lambda: keep_ttl(new) == keep_ttl(old) == 409, "both nodes refuse")
+    with Client(new.http, timeout=DEADLINE) as client:
+        assert client.update("kept", lambda value: value + "1").value == "11"
+    transfer_leadership_to(new, [new, old])
+    assert keep_ttl(new) == 200
+    call(new, "kv/put", {"key": "etcd"})
+    absent.start()
+    absent.learns("kept", "2")
+
+
+def test_new_cluster_accepts_every_command_while_a_member_is_absent(
+    processes: ProcessCluster,
+) -> None:
+    *running, absent = nodes = processes.cluster(3)
+    restart_without(absent, nodes)
+    assert [keep_ttl(node) for node in running] == [200, 200]
+
+
+@pytest.mark.parametrize("released", ["0.4.0", "1.0.0", "1.3.0"], indirect=True)
+def test_older_release_is_refused_on_both_sides(
+    processes: ProcessCluster, released: Path
+) -> None:
+    """It can neither stay in a cluster, nor join one, nor be joined."""
+    advice = "; upgrade it to 1.4.0 first, or stop all nodes and upgrade them together"
+    older = sys.executable, str(released)
+    *upgraded, old = nodes = processes.cluster(3, prefix=older)
+    write(nodes, color="red")
+    joining = processes.prepare("new", join=[old.http])
+    joining.launch()
+    until(lambda: advice in joining.log, "the new node refuses to join")
+    joining.kill()
+
+    for node in upgraded:
+        node.kill()
+        node.prefix = ()
+    for node in upgraded:
+        node.launch()
+    refusal = re.compile(f"{old.id} runs hraftd [^;]+{advice}")
+    until(lambda: all(refusal.search(it.log) for it in nodes), "all nodes say why")
+    write(upgraded, color="blue")
+    assert old.ask("GET", "/key/color?level=none").content == {"color": "red"}
+
+    joining = processes.prepare("old", join=[upgraded[0].http], prefix=older)
+    joining.launch()
+    until(lambda: advice in joining.log, "the old node is refused")
+    assert len(leader_among(upgraded).status()["members"]) == len(nodes)
+    upgrade(old)
+    old.learns("color", "blue")
+
+
+@pytest.mark.parametrize("released", RELEASED, indirect=True)
+def test_cluster_of_any_release_upgrades_with_all_nodes_stopped(
+    processes: ProcessCluster, released: Path
+) -> None:
+    """Up to 0.7.0, etcd's revision was the applied index, and it must not fall."""
+    has_etcd = released.parent.name not in before("0.3.0")
+    nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
+    leader, key = leader_among(nodes), {"key": "etcd"}
+    if has_etcd:
+        call(leader, "kv/put", key | {"value": "1"})
+    write(nodes, before="snapshot")
+    assert leader.ask("POST", "/snapshot").status == 200
+    index = write(nodes, after="snapshot").content["index"]
+    seen = call(leader, "kv/range", key) if has_etcd else None
+    for node in nodes:
+        node.stop()
+        node.prefix = ()
+    for node in nodes:
+        node.launch()
+    assert write(nodes, upgraded="yes").content["index"] > index
+    until_compared(nodes)
+    for node in nodes:
+        assert node.get("before") == node.get("after") == "snapshot"
+        if seen is not None:
+            found = call(node, "kv/range", key)
+            assert found["kvs"] == seen["kvs"]
+            assert found["header"]["revision"] >= seen["header"]["revision"]
+        assert "Traceback" not in node.log
+
+
 def test_released_nodes_can_join_and_return_once_the_log_contains_a_batch(
     processes: ProcessCluster, released: Path
 ) -> None:
@@ -304,7 +338,6 @@ def test_released_nodes_can_join_and_return_once_the_log_contains_a_batch(
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("released", SINCE_WIRE_4, indirect=True)
 def test_upgrade_and_rollback_of_a_replicated_class_run_each_call_once(
     processes: ProcessCluster, released: Path, tmp_path: Path
 ) -> None:
@@ -353,7 +386,6 @@ def test_upgrade_and_rollback_of_a_replicated_class_run_each_call_once(
         assert "Traceback" not in member.log
 
 
-@pytest.mark.parametrize("released", EACH_WIRE_VERSION, indirect=True)
 def test_upgraded_node_serves_requests_when_restarted_with_an_outdated_leader(
     processes: ProcessCluster, released: Path
 ) -> None:
@@ -370,7 +402,7 @@ def test_upgraded_node_serves_requests_when_restarted_with_an_outdated_leader(
     assert all(statuses == {200} for statuses in answers.values()), answers
 
 
-def test_bump_of_a_restore_is_carried_out_or_refused_but_never_ignored(
+def test_bump_of_a_restore_is_carried_out_by_either_version(
     processes: ProcessCluster, released: Path
 ) -> None:
     """The backup is sent to an old leader, and then to its upgraded follower."""
@@ -381,66 +413,15 @@ def test_bump_of_a_restore_is_carried_out_or_refused_but_never_ignored(
     write([old, new], key="changed")
     bump = 9 * 10**13
     with Client(old.http) as client:
-        if is_before_0_6(released):
-            with pytest.raises(Refused, match="too old to bump"):
-                client.restore(BytesIO(backup).read, bump_index=bump)
-        else:
-            lower = bump // 2
-            assert client.restore(BytesIO(backup).read, bump_index=lower).index > lower
-            write([old, new], key="changed")
+        lower = bump // 2
+        assert client.restore(BytesIO(backup).read, bump_index=lower).index > lower
+    write([old, new], key="changed")
     assert old.get("key") == "changed"
     new.learns("key", "changed")
     with Client(new.http) as client:
-        if released.parent.name in ("0.1.0", "0.2.0"):
-            with pytest.raises(Refused, match="upgrade them"):
-                client.restore(BytesIO(backup).read, bump_index=bump)
-            assert old.get("key") == "changed"
-            [warning] = client.restore(BytesIO(backup).read).warnings
-            assert "cannot raise" in warning
-            upgrade(old)
-
-            def is_bumped() -> bool:
-                with suppress(Refused):
-                    restored = client.restore(BytesIO(backup).read, bump_index=bump)
-                    return restored.index > bump
-                return False
-
-            until(is_bumped, "the upgraded cluster bumps its index")
-        else:
-            assert client.restore(BytesIO(backup).read, bump_index=bump).index > bump
-            assert write([old, new], later="write").content["index"] > bump
+        assert client.restore(BytesIO(backup).read, bump_index=bump).index > bump
+    assert write([old, new], later="write").content["index"] > bump
     old.learns("key", "saved")
-
-
-@pytest.mark.parametrize("released", ["0.2.0"], indirect=True)
-def test_old_and_new_versions_form_a_cluster_when_an_http_certificate_is_set(
-    processes: ProcessCluster, released: Path, secure_directory: Path
-) -> None:
-    """The old nodes present ``http.pem`` to every client, including other nodes."""
-    own = Authority()
-    (secure_directory / "ca.pem").write_bytes(own.pem)
-    (secure_directory / "ca.key").unlink()
-    for name, pem in ("node", own.issue()), ("http", own.issue(["localhost"])):
-        (secure_directory / f"{name}.pem").touch(0o600)
-        (secure_directory / f"{name}.pem").write_bytes(pem)
-    nodes: list[NodeProcess] = []
-    for prefix in (
-        [sys.executable, str(released)],
-        [],
-        [sys.executable, str(released)],
-    ):
-        node = processes.prepare(
-            f"node{len(nodes)}",
-            join=[node.http for node in nodes[-1:]],
-            options=("--secure", str(secure_directory)),
-            prefix=prefix,
-        )
-        node.launch()
-        nodes.append(node)
-    with Client(
-        [node.http for node in nodes], secure=secure_directory, timeout=DEADLINE
-    ) as client:
-        until(lambda: len(client.status()["members"]) == 3, "all are members")
 
 
 #: Takes a lock a given number of times, or until the key "stop" is set. Fails if
@@ -464,32 +445,28 @@ task.react(lambda reactor: defer.ensureDeferred(main(reactor)))
 
 
 def test_old_and_new_client_versions_can_share_a_lock(
-    processes: ProcessCluster, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+    processes: ProcessCluster, tmp_path: Path, released: Path
 ) -> None:
     """
-    A waiting client of each release gets the lock among new ones, and holds the lock
-    alone.
+    A waiting old client gets the lock among new ones, and holds the lock alone.
 
     Other writes are batched with theirs meanwhile.
     """
     node = processes.start("node0", options=["--inmem"])
     line = [sys.executable, "-c", TAKES_LOCKS, node.http]
     new = [Program(tmp_path / f"new{n}", line=[*line, "-1"]) for n in range(5)]
-    old = []
-    for name, commit in RELEASED.items():
-        source = {"PYTHONPATH": str(unpack(name, commit, tmp_path_factory).parent)}
-        old.append(Program(tmp_path / name, line=[*line, "10"], environment=source))
+    source = {"PYTHONPATH": str(released.parent)}
+    old = Program(tmp_path / "old", line=[*line, "10"], environment=source)
     try:
         for program in new:
             program.launch()
         with Counters([node]) as counters:
-            for program in old:
-                program.launch()
-                counters.until_batched()
-                assert program.ended() == 0, f"{program.directory.name}: {program.log}"
+            old.launch()
+            counters.until_batched()
+            assert old.ended() == 0, old.log
         node.set(stop="now")
         for program in new:
             assert program.ended() == 0, program.log
     finally:
-        for program in (*old, *new):
+        for program in (old, *new):
             program.kill()

@@ -78,8 +78,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a restore does not raise indexes that have passed the backup's",
         "gateway.backups.streaming",
-        "if gateway.all_peers_support_user_tokens():",
-        "if index >= gateway.applied_index:",
+        "restore_offset + jump",
+        "restore_offset + jump * (index >= gateway.applied_index)",
     ),
     _bug(
         "indexes continue in microseconds since 1970, with 16 digits",

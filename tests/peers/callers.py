@@ -20,7 +20,6 @@ from hraftd.interfaces import (
     TransferLeadership,
 )
 from hraftd.raft.configuration import Server, Suffrage
-from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import TimeoutNow
 from tests.peers import N2, Caller, PeersTestCase, arguments_of, vote
 
@@ -141,12 +140,9 @@ REQUESTS = [
     interfaces.RemoveServer("n4", force=True),
     interfaces.TransferLeadership("n4"),
     interfaces.TransferLeadership(None),
-    interfaces.CommandList((b"set", b"")),
 ]
 
 
 def outcome_for(request: interfaces.LeaderRequest) -> object:
     """Return an outcome of the kind that a request has."""
-    if isinstance(request, interfaces.CommandList):
-        return [Applied(7, "done", 0), NotLeader(LEADER)]
     return Applied(7, "done") if isinstance(request, interfaces.ClientRequest) else 7

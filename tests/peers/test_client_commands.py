@@ -8,9 +8,7 @@ import pytest
 from twisted.protocols import amp
 
 from hraftd import errors, interfaces
-from hraftd.common.causes import Cause
 from hraftd.encoding.entries import CodecError
-from hraftd.errors import Overloaded
 from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.peers.arguments import MAX_COUNT, MAX_PACKED
 from hraftd.peers.boxes import MAX_BOX, PAIR_COST, REQUEST_OVERHEAD
@@ -19,7 +17,6 @@ from hraftd.peers.client_commands import (
     DECLINED,
     MAX_COMMAND,
     ClientRequest,
-    CommandList,
     LeaderElsewhere,
     ReadIndex,
     decode_refusal,
@@ -89,7 +86,7 @@ def test_none_and_boolean_results_are_encoded_as_in_the_first_release(
 
 
 @pytest.mark.parametrize("offset", [None, 0, 10**13])
-def test_response_carries_the_index_offset_unless_the_leader_is_older(
+def test_response_carries_the_index_offset_if_there_is_one(
     offset: int | None,
 ) -> None:
     box = response_box(REQUESTS[0], Applied(7, None, offset))
@@ -206,39 +203,3 @@ def test_forwarding_limits_are_below_the_backlog_that_pauses_reading() -> None:
     one = MAX_COMMAND + REQUEST_OVERHEAD + 3 * pairs * (PAIR_COST + 64)
     assert many + (PAIR_COST + 64) * pairs < MAX_BOX / 2
     assert one < MAX_BOX - (4 << 20)
-
-
-def carried(outcomes: list[Applied | Exception]) -> list[Applied | Exception]:
-    request = interfaces.CommandList((b"",))
-    return CommandList.answer.read(response_box(request, outcomes))
-
-
-def test_each_outcome_in_a_list_round_trips() -> None:
-    full = Overloaded("no room", Cause.QUOTA_EXCEEDED)
-    applied, refused, elsewhere = carried([Applied(7, [1], 3), full, NotLeader(LEADER)])
-    assert (applied, applied.index_offset) == (Applied(7, [1]), 3)
-    assert (str(refused), refused.cause) == ("no room", Cause.QUOTA_EXCEEDED)
-    assert elsewhere.leader == LEADER
-
-
-@pytest.mark.medium
-def test_only_large_listed_results_are_refused_when_room_runs_out() -> None:
-    # Halving the size leaves hardly any room, however much there was.
-    large = [Applied(1, "x" * (MAX_PACKED >> shift), 0) for shift in range(12)]
-    small = [Applied(2, "x" * 200, 0)] * 1000
-    found = carried([*large, *small])
-    assert {type(each) for each in found[: len(large)]} == {Applied, Overloaded}
-    assert found[len(large) :] == small
-
-
-def test_unexpected_error_in_a_list_is_not_sent_as_a_refusal() -> None:
-    with pytest.raises(KeyError):
-        carried([KeyError()])
-
-
-@pytest.mark.parametrize("data", [b"", b"\x01", b"\x91\x01", b"\x90\x90"])
-def test_malformed_list_is_rejected(data: bytes) -> None:
-    with pytest.raises(ValueError, match="invalid encoding"):
-        CommandList.question.read({b"commands": data})
-    with pytest.raises(ValueError, match="invalid encoding"):
-        CommandList.answer.read({b"outcomes": data})

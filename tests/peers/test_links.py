@@ -18,6 +18,7 @@ from zope.interface.verify import verifyObject
 from hraftd.common.releases import CURRENT, UNKNOWN
 from hraftd.errors import OutdatedServer
 from hraftd.interfaces import IFloorChecks, IPeers
+from hraftd.peers import hello, inbound
 from hraftd.peers.arguments import MAX_PACKED
 from hraftd.peers.boxes import MAX_FIRST_BOX
 from hraftd.peers.hello import Versions
@@ -84,53 +85,84 @@ def answer_box(**keys: bytes) -> bytes:
 
 
 GOOD_HELLO = {
-    "version": b"1",
+    "version": b"%d" % CURRENT.wire,
+    "release": b"1.4.0",
     "oldest": b"1",
     "cluster": CLUSTER.encode(),
     "server": b"n2",
 }
 
 
+ADVICE = "upgrade it to 1.4.0 first, or stop all nodes and upgrade them together"
+
+
 class VersionTests(LinksTestCase):
-    def test_older_peer_disables_newer_features_until_it_is_upgraded(self) -> None:
-        """It counts even while the peer is disconnected."""
-        self.factory.versions = lambda: Versions(newest=2)
+    def runs(self, release: str | None) -> None:
+        """Make the servers name a release in their responses."""
+        self.patch(inbound, "__version__", release)
+
+    def test_version_of_a_peer_is_remembered_while_it_is_down(self) -> None:
+        self.runs("1.4.0")
         links = self.linked()
-        assert not links.all_peers_support_user_tokens()
+        assert links.honours_leases("n2")
         self.reset(self.connection)
         self.network.settle()
-        assert not links.all_peers_support_user_tokens()
-        self.factory.versions = Versions
-        self.network.advance(5, step=0.1)
-        assert links.is_linked("n2")
-        assert links.all_peers_support_user_tokens()
-        assert links.last_version("n2") == CURRENT
+        assert not links.honours_leases("n2")
+        assert links.last_version("n2") == CURRENT._replace(release="1.4.0")
         assert links.last_version("n9") is UNKNOWN
 
-    def test_outdated_peer_is_rejected_and_the_reason_is_logged(self) -> None:
-        self.factory.versions = lambda: Versions(oldest=4)
-        links = self.links()
-        links._versions = lambda: Versions(newest=3)
+    def test_older_release_is_refused_until_it_is_upgraded(self) -> None:
+        [old] = servers(n2=12002)
+        for release, name in ("1.3.0", "1.3.0"), (None, "older than 1.4.0"):
+            self.runs(release)
+            links = self.links(old)
+            probe = links.probe(old)
+            self.network.advance(5, step=0.1)
+            reason = f"n2 runs hraftd {name}; {ADVICE}"
+            assert str(self.failureResultOf(probe, OutdatedServer).value) == reason
+            assert self.logged() == [f"no connection to n2: {reason}", reason]
+            assert not links.is_linked("n2")
+            self.runs("1.4.0")
+            self.network.advance(2, step=0.1)
+            assert self.logged() == ["connected to n2 at 127.0.0.1:12002"]
+
+    def test_older_release_is_reported_with_its_instance(self) -> None:
+        self.runs("1.3.0")
+        self.factory.instance = "first"
+        links, found = self.links(), []
+        links.on_unsupported = lambda *arguments: found.append(arguments)
         links.configure(CLUSTER, servers(n2=12002))
         self.network.advance(0.5, step=0.1)
-        assert not links.is_linked("n2")
-        assert any("n1 is too old" in line for line in self.logged())
+        assert set(found) == {("n2", "first", f"n2 runs hraftd 1.3.0; {ADVICE}")}
 
-    def test_connecting_to_an_outdated_peer_fails_with_an_upgrade_hint(self) -> None:
-        self.factory.versions = lambda: Versions(newest=3)
-        links = self.links()
-        links._versions = lambda: Versions(oldest=4)
-        [old] = servers(n2=12002)
-        links.configure(CLUSTER, [old])
-        probe = links.probe(old)
-        self.network.advance(0.5, step=0.1)
+    def test_excluded_instance_loses_its_connection_and_cannot_return(self) -> None:
+        links = self.linked(instance="old")
+        self.factory.exclude("n1", "old", "it is too old")
+        self.network.advance(5, step=0.1)
         assert not links.is_linked("n2")
-        reason = str(self.failureResultOf(probe, OutdatedServer).value)
-        assert reason == (
-            "n2 is too old for this cluster, which requires wire version 4; it "
-            "supports only up to version 3, so upgrade it to hraftd 0.4.0 or later"
+        assert self.logged().count("refused n1 at 127.0.0.1: it is too old") == 1
+        assert self.links(*servers(n2=12002), instance="upgraded").is_linked("n2")
+
+    def test_caller_with_an_older_wire_version_is_refused(self) -> None:
+        links = self.links(*servers(n2=12002), versions=lambda: Versions(newest=5))
+        assert not links.is_linked("n2")
+        reason = f"n1 runs hraftd older than 1.4.0; {ADVICE}"
+        assert f"refused n1 at 127.0.0.1: {reason}" in self.logged()
+
+    def test_peers_that_lack_the_required_wire_version_are_refused(self) -> None:
+        newer = CURRENT.wire + 1
+        self.patch(hello, "RELEASES", {newer: "9.0.0"})
+        reason = (
+            f"is too old for this cluster, which requires wire version {newer}; it "
+            f"supports only up to version {CURRENT.wire}, so upgrade it to hraftd "
+            "9.0.0 or later"
         )
-        assert {reason, f"no connection to n2: {reason}"} <= set(self.logged())
+        links = self.links(*servers(n2=12002), versions=lambda: Versions(newer, newer))
+        assert not links.is_linked("n2")
+        assert self.logged() == [f"no connection to n2: n2 {reason}"]
+        self.factory.versions = lambda: Versions(newer, newer)
+        assert not self.links(*servers(n2=12002)).is_linked("n2")
+        assert f"refused n1 at 127.0.0.1: n1 {reason}" in self.logged()
 
 
 class InstanceTests(LinksTestCase):
@@ -462,7 +494,7 @@ class ReconnectTests(LinksTestCase):
             amp.ERROR_CODE: b"UNHANDLED",
             amp.ERROR_DESCRIPTION: b"Unhandled Command: b'Hello'",
         }
-        hello = answer_box(**GOOD_HELLO)
+        welcome = answer_box(**GOOD_HELLO)
         endless = b"".join(b"\x00\x02k%c\x01\x00" % n + bytes(256) for n in range(256))
         for data, reason in (
             (b"HTTP/1.1 400 Bad Request\r\n\r\n", "sent invalid AMP"),
@@ -471,7 +503,7 @@ class ReconnectTests(LinksTestCase):
             (answer_box(**GOOD_HELLO | {"version": b"x"}), "sent an invalid response"),
             (answer_box(**GOOD_HELLO | {"server": b"n3"}), "is n3, not n2"),
             (answer_box(**GOOD_HELLO | {"version": b"9", "oldest": b"8"}), "n1 speaks"),
-            (hello + hello, "responded to an unknown request"),
+            (welcome + welcome, "responded to an unknown request"),
             ({amp.ANSWER: b"2"}, "responded to an unknown request"),
             ({amp.ERROR: b"1"}, "AMP box that is not a response"),
             ({}, "sent an AMP box that is not a response"),

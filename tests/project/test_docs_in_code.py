@@ -61,7 +61,7 @@ def test_packages_modules_constants_and_fields_resolve_to_their_source() -> None
     assert place_of("hraftd.raft.log").first == 1
     assert place_of("hraftd.raft.outbox.MAX_COMMITTED").first > 1
     assert place_of("hraftd.raft.messages.HardState.voted_for").first > 1
-    imported = place_of("hraftd.memory_storage.MemoryStorage")
+    imported = place_of("hraftd.storage.MemoryStorage")
     assert imported.file == "hraftd/storage/memory_storage.py"
 
 

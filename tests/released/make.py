@@ -6,11 +6,10 @@ Also pass any names that the documents mention only in prose::
 
     PYTHONPATH=. python .../tests/released/make.py .../tests/released/VERSION NAME...
 
-To find those names, start from the previous release's ``offered.json``, and check the
-table of former names in ``docs/reference/upgrading.rst``. Also run ``make_formats.py``,
-``make_clusters.py``, ``make_zones.py``, ``make_course.py``, ``make_revisions.py``,
-``make_members.py`` and ``make_accounts.py``, and write a ``program.py`` that uses what
-the version's manual added.
+To find those names, start from the previous release's ``offered.json``. Also run
+``make_formats.py``, ``make_clusters.py``, ``make_zones.py``, ``make_course.py``,
+``make_revisions.py``, ``make_members.py`` and ``make_accounts.py``, and write a
+``program.py`` that uses what the version's manual added.
 
 A single node is run as a user would run it, and written to over HTTP. The other members
 never run, so they are written straight into its log by that version's own code.

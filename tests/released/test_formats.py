@@ -23,7 +23,7 @@ from hraftd.common.markers import MarkerFile
 from hraftd.kv.codec import decode_command
 from hraftd.kv.etcd.layout import KEYS, span_of
 from hraftd.server.identity.comparison import decode_recovery
-from tests.integration.releases import BEFORE_0_7, BEFORE_1_2, BEFORE_1_3
+from tests.integration.releases import before
 from tests.released.inventory import Inventory
 from tests.released.stored import (
     chunks_of,
@@ -187,7 +187,7 @@ def test_replaying_gives_the_original_keys_indexes_and_ttls(
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "data",
-    [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_0_7],
+    [archive for archive in ARCHIVES if archive.parent.name not in before("0.7.0")],
     ids=lambda archive: archive.parent.name,
     indirect=True,
 )
@@ -207,7 +207,7 @@ def test_deletions_of_etcd_keys_are_read_from_a_snapshot(data: Path) -> None:
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "data",
-    [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_1_2],
+    [archive for archive in ARCHIVES if archive.parent.name not in before("1.2.0")],
     ids=lambda archive: archive.parent.name,
     indirect=True,
 )
@@ -223,7 +223,7 @@ def test_start_of_a_recovered_history_is_read_from_a_snapshot(data: Path) -> Non
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "data",
-    [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_1_3],
+    [archive for archive in ARCHIVES if archive.parent.name not in before("1.3.0")],
     ids=lambda archive: archive.parent.name,
     indirect=True,
 )

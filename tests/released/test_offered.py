@@ -1,5 +1,5 @@
 """
-The public interface of each released version still works.
+The public interface of the previous release still works.
 
 ``VERSION/offered.json`` holds what that version offered: names that programs import,
 with their arguments, options of each command and of the simulator and the course,
@@ -20,7 +20,6 @@ import pytest
 
 from hraftd.simulator.__main__ import read_options
 from hraftd.web.openapi.document import DESCRIPTION
-from tests.integration.releases import BEFORE_0_8
 from tests.released.offered import (
     describe,
     etcd_flags,
@@ -38,13 +37,6 @@ VERSIONS = sorted(file.parent.name for file in RELEASED.glob("*/offered.json"))
 
 #: Keys in an API description whose values are only for human readers.
 FOR_PEOPLE = {"description", "summary", "title", "example", "examples", "default"}
-
-#: Statuses that were wrong. A write that reuses another write's idempotency key now
-#: gets 422, because in the IETF draft a 409 asks the client to retry.
-CORRECTED = {
-    *("//key/post/responses/409", "//key/{key}/put/responses/409"),
-    *("//key/{key}/delete/responses/409", "//txn/post/responses/409"),
-}
 
 #: A backup holds no deleted value, so after a restore, the response to the retry of an
 #: earlier write may lack a value that the write has read.
@@ -70,17 +62,6 @@ MADE_BY_CLIENTS = {
     *("hraftd.Semaphore", "hraftd.AsyncSemaphore", "hraftd.TwistedSemaphore"),
 }
 
-#: The help for ``--yes`` used to be followed by the fields of the members file. The
-#: former default level ``none`` is now called ``local``, since ``none`` may return very
-#: old data.
-RENAMED = {
-    ("recover", "--yes"): {'"id"', '"node0"', '"raft"', '"http"', '"voter"'},
-    ("", "--read-level"): {"none"},
-}
-
-#: Arguments whose default is an error message for people, which may be reworded.
-MESSAGES = {"sentence"}
-
 
 @cache
 def offered(version: str) -> dict[str, Any]:
@@ -98,7 +79,7 @@ def no_longer_taken(before: list[str], now: list[str]) -> str | None:
         _, may_be_left_out_now, default_now = by_name[name].partition("=")
         if may_be_left_out and not may_be_left_out_now:
             return f"{name} has to be given"
-        if default and default != default_now and name not in MESSAGES:
+        if default and default != default_now:
             return f"{name} is {default_now} by default"
         if not argument.startswith("*") and now.index(by_name[name]) != place:
             return f"{name} has another place"
@@ -139,13 +120,7 @@ def test_released_names_are_importable_and_accept_the_same_arguments(
             if member not in now:
                 wrong.append(f"{name} has no {member}")
             elif member == "except":
-                # A class may have been renamed, if its old name remains as an alias.
-                module = sys.modules[look_up(name).__module__]
-                bases = {
-                    getattr(getattr(module, old, None), "__name__", old)
-                    for old in arguments
-                }
-                if not bases <= set(now[member]):
+                if not set(arguments) <= set(now[member]):
                     wrong.append(f"{name} is no {arguments}")
             elif arguments is not None and now[member] is not None:
                 if why := no_longer_taken(arguments, now[member]):
@@ -197,7 +172,7 @@ def test_next_release_records_every_listed_member_and_no_wiring() -> None:
         if members is not None:
             assert set(recorded[name]) - {"()"} == set(members), name
     assert "batch_gap" not in recorded["hraftd.server.RaftServer"]
-    assert "version_of" not in recorded["hraftd.peers.links.PeerLinks"]
+    assert "last_version" not in recorded["hraftd.peers.links.PeerLinks"]
     assert "get" in recorded["hraftd.client.blocking.Client"]
 
 
@@ -218,12 +193,11 @@ def test_released_command_line_options_still_exist(version: str) -> None:
     for command, before in offered(version)["options"].items():
         now = options(command)
         for option, takes in before.items():
-            takes = set(takes) - RENAMED.get((command, option), set())
-            assert takes <= set(now[option]), (command, option)
+            assert set(takes) <= set(now[option]), (command, option)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", [v for v in VERSIONS if v not in BEFORE_0_8])
+@pytest.mark.parametrize("version", VERSIONS)
 def test_released_etcd_flags_are_still_accepted_and_honoured(version: str) -> None:
     before, now = offered(version)["etcd flags"], etcd_flags()
     assert set(before["honoured"]) <= set(now["honoured"])
@@ -333,4 +307,4 @@ def test_released_routes_keep_their_parameters_statuses_and_fields(
         without_references(now["paths"], now),
         "",
     )
-    assert set(gone) <= CORRECTED | WITHHELD
+    assert set(gone) <= WITHHELD

@@ -13,7 +13,7 @@ import pytest
 from hraftd.kv.codec import decode_command
 from hraftd.kv.etcd.batches import EtcdBatch
 from hraftd.kv.etcd.layout import KEYS
-from tests.integration.releases import BEFORE_1_2, BEFORE_1_3
+from tests.integration.releases import before
 from tests.released.stored import (
     chunks_of,
     commands_of,
@@ -47,7 +47,7 @@ def test_archive_has_the_record_of_revisions_and_the_marker_files(data):
 
 @pytest.mark.parametrize(
     "data",
-    [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_1_2],
+    [archive for archive in ARCHIVES if archive.parent.name not in before("1.2.0")],
     ids=lambda archive: archive.parent.name,
     indirect=True,
 )
@@ -61,7 +61,7 @@ def test_log_has_an_entry_that_several_puts_share(data):
 
 @pytest.mark.parametrize(
     "data",
-    [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_1_3],
+    [archive for archive in ARCHIVES if archive.parent.name not in before("1.3.0")],
     ids=lambda archive: archive.parent.name,
     indirect=True,
 )

@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.replicated import command
+from hraftd.replicated.checkpoints.codec import from_chunks
+from hraftd.replicated.journal.batches import decode_header
 from hraftd.replicated.testing import check_upgrade
 from tests.released.inventory import Calendar
 from tests.released.stored import (
@@ -80,6 +82,17 @@ def test_unchanged_class_gets_every_zone_and_fold(data: Path, name: str) -> None
     calendar = check_upgrade(Calendar, data / name)
     assert items_in(repr(calendar)) == items_in(expected(data / name))
     assert "ZoneInfo(key='Europe/Berlin')" in repr(calendar)
+
+
+@pytest.mark.medium
+def test_checkpoint_with_inlined_parts_is_taken_apart(tmp_path: Path) -> None:
+    """``make_inlined.py`` says how the data was made."""
+    shutil.unpack_archive(Path(__file__).parent / "1.4.0" / "inlined.zip", tmp_path)
+    backup = tmp_path / "inlined.backup"
+    checkpoint = load(chunks_of(backup)).journal.checkpoint
+    [recipes] = decode_header(next(from_chunks(checkpoint))).recipes.values()
+    assert len(recipes) > 2
+    assert items_in(repr(check_upgrade(Calendar, backup))) == items_in(expected(backup))
 
 
 @dataclass

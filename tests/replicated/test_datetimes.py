@@ -15,14 +15,14 @@ import msgspec
 import pytest
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.replicated import Remote, Unavailable, command, query
+from hraftd.replicated import Remote, command, query
 from hraftd.replicated.classes import Application
 from hraftd.replicated.encoding import zones
 from hraftd.replicated.encoding.datetimes import encode_zoned
 from hraftd.replicated.journal.outcomes import encode_outcome
 from hraftd.replicated.remote.queries import RemoteInterface
 from hraftd.replicated.runtime.calls import CallSender
-from hraftd.replicated.upgrades.manifests import TIME_ZONES
+from hraftd.replicated.upgrades.manifests import REMOTE_CALLS, TIME_ZONES
 from tests.replicated.members import post, started
 from tests.replicated.virtual import VirtualMembers
 from tests.tools.processes import DEADLINE
@@ -387,80 +387,19 @@ def test_data_has_format_3_only_while_it_has_zones():
     assert TIME_ZONES not in cluster.services["a"].replica.ledger.used
 
 
-@pytest.fixture
-def old_members(monkeypatch):
-    """Return a set of members that will not announce support for time zones."""
-    names, offers = set(), CallSender._offers
-
-    def fewer(sender):
-        is_old = sender._server.server_id in names
-        return [line for line in offers(sender) if not (is_old and line == TIME_ZONES)]
-
-    monkeypatch.setattr(CallSender, "_offers", fewer)
-    return names
-
-
-@pytest.mark.medium
-def test_old_member_gets_arguments_in_utc_and_no_checkpoint_with_zones(old_members):
-    old_members.add("c")
+def test_member_that_has_announced_nothing_does_not_hold_up_zones(monkeypatch):
     cluster = VirtualMembers(Diary)
-    cluster.call("a", "keep", LATE)
-    assert {repr(cluster.state(name).kept) for name in "abc"} == {repr([LATE_IN_UTC])}
-    with pytest.raises(Unavailable, match="c has not announced support for time zones"):
-        cluster.call("a", "keep", datetime.min.replace(tzinfo=BERLIN))
-    cluster.call("a", "localize")
-    cluster.until_checkpoint()
-    assert "c has not announced support for time zones" in cluster.warnings("a")
-    assert formats(cluster, "a") == (PLAIN, PLAIN)
-
-    old_members.clear()
-    cluster.restart("c", Diary)
-    assert repr(cluster.call("a", "keep", LATE)) == repr(LATE)
-    cluster.until_checkpoint()
-    assert not cluster.warnings("a")
-    assert formats(cluster, "a") == (ZONED, PLAIN)
-
-
-def with_silent_member(cluster, monkeypatch):
-    """Add the member ``d``; return a function that lets it announce itself."""
-    start = CallSender.start
     monkeypatch.setattr(CallSender, "start", lambda _: None)
     monkeypatch.setattr(cluster, "_has_settled", lambda _: True)
     cluster.add("d", Diary)
-    return lambda: start(cluster.services["d"]._sender)
-
-
-def test_calls_wait_in_order_for_a_member_that_is_about_to_announce(monkeypatch):
-    cluster = VirtualMembers(Diary)
-    announce, service = with_silent_member(cluster, monkeypatch), cluster.services["a"]
-    for value in LATE, datetime.min:
-        call = service.replica.application.encode_call(Diary.keep, [value], {})
-        service.call(call, lambda *_: None)
-    # Less than the time for which calls wait for an announcement.
-    cluster.run(0.2)
-    announce()
-    cluster.until(lambda: len(cluster.state("d").kept) == 2)
-    assert repr(cluster.state("d").kept) == repr([LATE, datetime.min])
-
-
-def test_member_that_stays_silent_changes_nothing_and_delays_only_one_call(monkeypatch):
-    cluster = VirtualMembers(Diary)
-    with_silent_member(cluster, monkeypatch)
-    assert repr(cluster.call("a", "keep", LATE)) == repr(LATE)
-    before = cluster.now
-    cluster.call("a", "keep", LATE)
-    # Waiting for the announcement again would take longer than this.
-    assert cluster.now - before < 0.2
-
-
-@pytest.mark.medium
-def test_silent_member_changes_nothing_once_the_data_has_zones(monkeypatch):
-    cluster = VirtualMembers(Diary)
-    cluster.call("a", "keep", LATE)
-    with_silent_member(cluster, monkeypatch)
     assert repr(cluster.call("a", "keep", LATE)) == repr(LATE)
     cluster.until_checkpoint()
     assert not cluster.warnings("a")
+
+
+def test_member_announces_what_1_4_0_waits_for():
+    offers = VirtualMembers(Diary).services["a"].replica.ledger.offers["a"]
+    assert {REMOTE_CALLS, TIME_ZONES} <= offers
 
 
 @pytest.mark.parametrize("how", ["kill", "stop"])
@@ -499,7 +438,7 @@ def test_offset_in_plain_json_is_kept(member):
     assert response[1]["result"] == LATE.isoformat()
 
 
-def test_request_with_zones_is_in_utc_for_release_0_5():
+def test_request_with_zones_is_in_utc_in_plain_json():
     method = RemoteInterface(Application(Diary)).commands["keep"]
     body = method.write_arguments([LATE], {})
     assert msgspec.json.decode(body) == {"at": "2027-10-31T01:30:00Z"}

@@ -1,4 +1,4 @@
-"""Earlier releases read whatever this version stores for a generated class."""
+"""The previous release reads whatever this version stores for a generated class."""
 
 import json
 import os
@@ -7,15 +7,13 @@ import sys
 import pytest
 
 from tests.cli.real import run_line
-from tests.integration.releases import ROLLBACK_TARGETS, released  # noqa: F401
+from tests.integration.releases import released  # noqa: F401
 from tests.replicated import generated_members
 from tests.tools.processes import ROOT, environment
 from tests.tools.seeds import SEED
 
 
 @pytest.mark.slow
-# Data without time zones is still written so that members of 0.5.0 can read it.
-@pytest.mark.parametrize("released", ["0.5.0", *ROLLBACK_TARGETS], indirect=True)
 def test_object_survives_an_upgrade_and_a_rollback(released, tmp_path):  # noqa: F811
     """Each version loads the other's checkpoint, and replays the calls after it."""
     seeds = [str(seed) for seed in range(SEED, SEED + 10)]

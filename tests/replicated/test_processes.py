@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.integration.releases import EACH_WIRE_VERSION, released, speaks_wire_4
+from tests.integration.releases import released
 from tests.integration.secure import as_tls_admin, run
 from tests.replicated.clusters import processes, until_voters
 from tests.replicated.processes import RemoteMember, Traffic, take_snapshots
@@ -143,12 +143,8 @@ def test_key_value_node_cannot_join_a_replicated_object_cluster(processes):
     assert_stranger_is_refused(processes, refusal)
 
 
-@pytest.mark.parametrize("released", EACH_WIRE_VERSION, indirect=True)
 def test_node_from_an_earlier_release_cannot_join_the_cluster(processes, released):
-    refusal = "stranger replicates only keys, but a replicates Archive"
-    if speaks_wire_4(released):
-        # From 0.4.0 on, a node knows about replicated classes and reports this itself.
-        refusal = "it replicates Archive, but this node replicates only keys"
+    refusal = "it replicates Archive, but this node replicates only keys"
     prefix = sys.executable, str(released)
     assert_stranger_is_refused(processes, refusal, prefix=prefix)
 

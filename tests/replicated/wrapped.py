@@ -94,27 +94,13 @@ def random_object(seed):
 
 
 def load_all(folder):
-    try:
-        from hraftd.replicated.checkpoints.codec import Part, from_chunks
-    except ImportError:
-        # The module paths of releases before 0.7.0.
-        from hraftd.replicated.batches import decode_header  # noqa: I001
-        from hraftd.replicated.checkpoints import Part, from_chunks
-    else:
-        try:
-            from hraftd.replicated.journal.batches import decode_header
-        except ImportError:
-            # Its path in releases before 1.1.0.
-            from hraftd.replicated.runtime.batches import decode_header
+    from hraftd.replicated.checkpoints.codec import Part, from_chunks
     from hraftd.replicated.classes import Application
+    from hraftd.replicated.journal.batches import decode_header
 
     for path in Path(folder).iterdir():
         expected = random_object(int(path.name))
-        try:
-            codec = Application(type(expected)).checkpoints
-        except TypeError:
-            print("unsupported")
-            continue
+        codec = Application(type(expected)).checkpoints
         header, *records = from_chunks(pickle.loads(path.read_bytes()))
         decode_header(header)
         parts = [msgspec.msgpack.decode(record, type=Part) for record in records]

@@ -58,9 +58,9 @@ class PromiseTests(SynchronousTestCase):
 
     def promises(self, but: str = "") -> dict[str, str]:
         return {
-            server_id: server.founder
+            server_id: server.health.founder
             for server_id, server in self.group.servers.items()
-            if server_id != but and server.founder is not None
+            if server_id != but and server.health.founder is not None
         }
 
     def consider(self, server_id: str) -> bool:
@@ -79,14 +79,14 @@ class PromiseTests(SynchronousTestCase):
         assert self.consider("a")
         a = self.group.servers["a"]
         self.group.until(lambda: a.is_established_leader)
-        assert a.founder is None
+        assert a.health.founder is None
         assert not self.consider("a"), "it has already bootstrapped"
         for server_id in "bc":
             server = self.group.servers[server_id]
             server.expect_cluster(str(a.cluster_id))
             answer = a.add_server(member(server_id))
             self.group.until(lambda answer=answer: answer.called)
-            assert server.founder is None
+            assert server.health.founder is None
         assert a.status().configuration.voter_ids == set("abc")
 
     def test_choice_of_bootstrap_node_is_saved_before_it_is_announced(self) -> None:
@@ -97,21 +97,21 @@ class PromiseTests(SynchronousTestCase):
             self.founding["a"].consider(self.promises("a"))
         )
         self.group.turn()
-        assert a.founder == UNDECIDED
+        assert a.health.founder == UNDECIDED
         self.group.disk("a").release()
         self.successResultOf(considered)
-        promise = a.founder
+        promise = a.health.founder
         assert promise is not None
         assert promise.startswith("a/")
         self.group.kill("a")
         self.founding["a"] = self.start("a")
         a = self.group.servers["a"]
-        assert (a.founder, a.is_joining, a.cluster_id) == (promise, True, None)
+        assert (a.health.founder, a.is_joining, a.cluster_id) == (promise, True, None)
 
     def test_joining_and_stopped_servers_do_not_choose_a_bootstrap_node(self) -> None:
         server = self.group.start("x")
         server.mark_joining()
-        assert server.founder is None
+        assert server.health.founder is None
         server.stopService()
         self.failureResultOf(server.promise("a/1"), Stopped)
         self.group.turn()

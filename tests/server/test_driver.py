@@ -46,13 +46,6 @@ class SingleServerTests(SynchronousTestCase):
         self.group.disk("a").finish(error=StorageError("the disk is full"))
         assert self.group.failures == ["division by zero"]
 
-    def test_take_runs_a_turn_without_waiting_for_the_reactor(self) -> None:
-        self.group.disk("a").hold()
-        self.server.propose(set_command("k", "v"))
-        assert self.group.disk("a").waits() == 0
-        self.server.take()
-        assert self.group.disk("a").waits() == 1
-
     def test_command_that_cannot_be_applied_stops_the_server(self) -> None:
         """A server never skips a committed command."""
         answer = self.server.propose(b"\xffno command")
@@ -100,7 +93,7 @@ def test_error_in_any_step_of_the_driver_loop_stops_the_server(
         group.cut("b")
     group.ticks(60)
     assert set(group.failures) == {f"half of {step}"}
-    assert a.has_failed
+    assert a.health.has_failed
 
 
 def test_transfer_ends_on_time_although_no_message_arrives() -> None:

@@ -39,7 +39,7 @@ def test_only_unsaved_entries_are_deducted_from_the_measured_room() -> None:
 def test_small_write_costs_whole_pages_only_of_a_leaders_last_room(kept: int) -> None:
     group, page_bytes = cluster("a"), 4096
     health = group.leader().health
-    group.leader().allowed_when_full = lambda _: True
+    group.leader().admission.allowed_when_full = lambda _: True
     health.record_disk_space(0)
     health.record_disk_room(inf, ROOM, "enlarge it", kept=kept)
     before = health.free_log_bytes

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.interfaces import ReadConfirmation, ReadIndex
+from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.messages import TimeoutNow
 from hraftd.server.leadership.leases import LeasePolicy
 from hraftd.testbed.peers import SimulatedPeers
@@ -141,24 +141,6 @@ class LeaseTests(SynchronousTestCase):
         self.earlier |= {"b", "c"}
         self.group.ticks(10)
         assert not self.reads_at_once(self.a)
-
-    def test_lease_read_becomes_a_majority_read_if_the_leader_has_no_lease_support(
-        self,
-    ) -> None:
-        read = self.b.read_barrier(ReadConfirmation.LEASE)
-        self.group.turn()
-        self.successResultOf(read)
-        assert (
-            self.group.sent_by("b", ReadIndex)[-1].assurance is ReadConfirmation.LEASE
-        )
-        self.earlier.add("a")
-        read = self.b.read_barrier(ReadConfirmation.LEASE)
-        self.group.turn()
-        self.successResultOf(read)
-        assert (
-            self.group.sent_by("b", ReadIndex)[-1].assurance
-            is ReadConfirmation.MAJORITY
-        )
 
 
 @pytest.mark.parametrize("drift", [-0.1, float("inf"), float("nan")])

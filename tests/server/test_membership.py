@@ -163,7 +163,7 @@ class RemovingTests(ChangesTestCase):
         assert self.a.status().configuration.get("b") is None
         self.group.ticks(100)
         assert self.b.status().role == "removed"
-        assert not self.b.is_member
+        assert not self.b.health.is_member
         assert self.removals_logged() == ["b"]
         self.write(self.a)
 

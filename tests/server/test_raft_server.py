@@ -55,7 +55,7 @@ class OneServerTests(SynchronousTestCase):
         self.successResultOf(self.group.settled(self.server.stopService()))
         again = self.group.start("a")
         assert again.cluster_id == cluster_id
-        assert again.is_member
+        assert again.health.is_member
         self.group.until(lambda: self.group.stores["a"].get("k") is not None)
         assert again.status().term > term
 
@@ -112,34 +112,17 @@ class OneServerTests(SynchronousTestCase):
         self,
     ) -> None:
         proposed = []
-        told = []
 
-        def hook(has_stopped: bool) -> None:
-            told.append(has_stopped)
-            if not proposed:
-                proposed.append(self.server.propose(set_command("k", "v")))
-                saves.append(len(self.disk.saves))
+        def hook() -> None:
+            proposed.append(self.server.propose(set_command("k", "v")))
+            saves.append(len(self.disk.saves))
 
         saves: list[int] = []
-        self.server.before_turn(hook)
-        self.server.wake()
-        assert not told
+        self.server.at_next_turn(hook)
+        assert not proposed
         self.group.turn()
         self.successResultOf(proposed[0])
         assert len(self.disk.saves) == saves[0] + 1
-        assert not any(told)
-        self.server.stopService()
-        assert told[-1]
-
-    def test_batching_hook_can_be_registered_under_its_former_name(
-        self,
-    ) -> None:
-        """That was its name in version 0.1."""
-        told: list[bool] = []
-        self.server.collect_with(collect=told.append)
-        self.server.wake()
-        self.group.turn()
-        assert told
 
     def test_stopped_server_refuses_all_requests(self) -> None:
         self.successResultOf(self.group.settled(self.server.stopService()))

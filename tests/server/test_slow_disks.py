@@ -249,13 +249,13 @@ def test_a_follower_whose_disk_hangs_counts_as_failed(logged) -> None:
     assert leader.status().failures_tolerated == 0
     assert slow_parts(leader) == [("hung_disk", "c")]
     assert follower.status().last_contact < 0.2
-    assert follower.staleness > 5
+    assert follower.health.staleness > 5
     assert not follower._driver._held
     assert "with c not responding" not in logged()
 
     group.disk("c").release()
     group.until(lambda: leader.status().failures_tolerated == 1)
-    assert follower.staleness < 0.2
+    assert follower.health.staleness < 0.2
 
 
 @pytest.mark.medium
@@ -264,7 +264,7 @@ def test_data_of_a_paused_server_keeps_aging(name: str) -> None:
     group, seconds = cluster(), 3
     group.world.pause(group.machines[name].running.process)
     group.ticks(round(seconds / TICK))
-    assert group.servers[name].staleness >= seconds - TICK
+    assert group.servers[name].health.staleness >= seconds - TICK
 
 
 @pytest.mark.medium

@@ -51,7 +51,7 @@ def test_follower_catches_up_over_a_low_bandwidth_link() -> None:
     assert slow_parts(leader) == [("slow_link", "c")]
     assert "kB/s" in status.slow[0].message
     assert status.failures_tolerated == 0
-    assert follower.staleness > 5
+    assert follower.health.staleness > 5
     group.until(lambda: follower.last_applied == leader.last_applied, ticks=240)
     group.ticks(20)
     assert (slow_parts(leader), leader.status().failures_tolerated) == ([], 1)

@@ -53,7 +53,7 @@ class SpaceTestCase(SynchronousTestCase):
         self.a = self.group.first("a")
         for name in self.names[1:]:
             self.group.join(name)
-        self.a.allowed_when_full = lambda _: True
+        self.a.admission.allowed_when_full = lambda _: True
         self.events = self.enterContext(capturedLogs())
 
     def measure_with(self, name: str, **methods) -> None:
@@ -143,7 +143,7 @@ class FullDiskTests(SpaceTestCase):
     def test_deleting_keys_frees_a_full_disk_once_the_snapshot_fits(self) -> None:
         self.load(20)
         self.take()
-        self.a.free_disk_bytes = 16 * VALUE_BYTES
+        self.a.health.free_disk_bytes = 16 * VALUE_BYTES
         self.delete(range(2))
         assert self.snapshots_after_a_while() == 0
         self.delete(range(2, 5))
@@ -153,7 +153,7 @@ class FullDiskTests(SpaceTestCase):
 
     def test_overwrites_cause_a_snapshot_only_when_it_frees_enough(self) -> None:
         self.load(20)
-        self.a.free_disk_bytes = 64 * VALUE_BYTES
+        self.a.health.free_disk_bytes = 64 * VALUE_BYTES
         self.take()
         self.load(2)
         assert self.snapshots_after_a_while() == 0

@@ -147,14 +147,17 @@ class EntryThresholdTests(SingleServerTestCase):
 
     def test_snapshot_on_a_full_disk_is_taken_only_if_it_fits(self) -> None:
         """It keeps no trailing entries."""
-        self.a.free_disk_bytes, self.a.allowed_when_full = 100, lambda _: True
+        self.a.health.free_disk_bytes, self.a.admission.allowed_when_full = (
+            100,
+            lambda _: True,
+        )
         self.write(20)
         self.group.ticks(5)
         assert self.disk.compacted == []
         taken = self.a.take_snapshot()
         self.group.ticks(5)
         assert "has only" in str(self.failureResultOf(taken, SnapshotImpossible).value)
-        self.a.free_disk_bytes = 10_000
+        self.a.health.free_disk_bytes = 10_000
         assert self.take().last_index + 1 == self.a.status().first_log_index
 
 

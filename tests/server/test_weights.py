@@ -214,7 +214,7 @@ def test_disk_that_fills_during_a_snapshot_keeps_nothing_for_a_slow_member(
     leave_behind(group, 20)
     group.disk("a").hold("snapshot")
     taken = group.settled(leader.take_snapshot())
-    leader.free_disk_bytes = free_bytes
+    leader.health.free_disk_bytes = free_bytes
     group.disk("a").release()
     group.settled(taken)
     assert trailing_entries(leader) == kept

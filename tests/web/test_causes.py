@@ -21,11 +21,7 @@ from hraftd.web.responses import error_content
             Cause.SNAPSHOT_BUSY,
         ),
         (SnapshotImpossible("no room"), None),
-        # As releases up to 0.7.0 respond.
-        (SnapshotImpossible("this node is busy sending"), Cause.SNAPSHOT_BUSY),
-        (SnapshotImpossible("see: hraftd recover --help"), Cause.NO_MAJORITY),
-        # As 1.1.0 and 1.2.0 respond.
-        (SnapshotImpossible("a leader at every read level"), Cause.USERS_NEED_LEADER),
+        (SnapshotImpossible("this node is busy sending"), None),
     ],
 )
 def test_cause_reaches_the_client(error: Exception, cause: Cause | None) -> None:
@@ -35,4 +31,4 @@ def test_cause_reaches_the_client(error: Exception, cause: Cause | None) -> None
 
 @pytest.mark.parametrize("sent", ["of_a_later_release", ["overloaded"], 7])
 def test_unknown_cause_is_ignored(sent: object) -> None:
-    assert read_cause(sent, "too many requests") is None
+    assert read_cause(sent) is None

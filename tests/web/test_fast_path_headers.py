@@ -77,7 +77,7 @@ EXTRAS = [
 
 
 def new_node(*, fast_path: bool, **options: object) -> OneNode:
-    def run(*_: object) -> Pending[bytes]:
+    def run(*_: object, **__: object) -> Pending[bytes]:
         return Pending.of(succeed(b"1"))
 
     node = OneNode(Clock())
@@ -177,7 +177,7 @@ def test_source_code_names_only_known_headers() -> None:
                 case ast.Call(ast.Attribute(attr=name) | ast.Name(id=name), arguments):
                     if name in READERS:
                         names |= names_in(arguments, constants)
-    assert b"Hraftd-Sent-On" in names
+    assert b"Authorization" in names
     assert names - KNOWN == PREFLIGHT
 
 
@@ -202,7 +202,7 @@ def test_every_fast_route_responds_and_audits_like_twisted_web(
         output: list[object] = []
         audit = AuditLog(output.append, int)
         node = new_node(fast_path=fast_path, security=Directory(), audit=audit)
-        for more in ("Cookie: a=b", "Connection: close", "Hraftd-Sent-On: 1"):
+        for more in ("Cookie: a=b", "Connection: close"):
             for route, (end, body) in routes.items():
                 if route not in SAMPLES:
                     # A lease gets a random id.

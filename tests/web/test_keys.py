@@ -187,12 +187,12 @@ class ReadLevelTests(SynchronousTestCase):
 class FullDiskTests(OneNodeTestCase):
     def test_large_delete_is_refused_when_the_disk_is_nearly_full(self) -> None:
         server = self.node.server
-        server.free_disk_bytes = 10_000
+        server.health.free_disk_bytes = 10_000
         deletes = [{"delete": f"{number:0100}"} for number in range(30)]
         body = json.dumps({"then": deletes}).encode()
         assert self.ask("POST", "/txn", body).code == 200
         assert "not enough space to log" in self.ask("POST", "/txn", body).json["error"]
-        server.free_disk_bytes = 0
+        server.health.free_disk_bytes = 0
         assert self.ask("DELETE", "/key/a").code == 200
         assert self.ask("POST", "/snapshot").code == 200
 
@@ -200,6 +200,6 @@ class FullDiskTests(OneNodeTestCase):
         for key in "abc":
             self.set(**{key: "x" * 900_000})
         taking = self.node.server.take_snapshot()
-        self.node.server.free_disk_bytes = 0
+        self.node.server.health.free_disk_bytes = 0
         self.clock.pump([0.025] * 4)
         assert "filled up" in self.failureResultOf(taking).getErrorMessage()

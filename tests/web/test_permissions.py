@@ -632,20 +632,14 @@ def test_long_body_is_refused_on_public_routes(line: str) -> None:
 
 
 def test_idempotency_keys_are_scoped_per_user() -> None:
-    """Keys that were recorded before an upgrade still apply."""
     nodes = SecureNodes(one="write", two="write")
 
     def put(user: str, value: str) -> Answer:
         return nodes.ask("PUT /key/x", user, value, "Idempotency-Key: deploy-42")
 
-    for owns_tokens in (False, True):
-        for node in nodes.nodes:
-            node.gateway.all_peers_support_user_tokens = (
-                lambda owns_tokens=owns_tokens: owns_tokens
-            )
-        first = put("one", "1")
-        assert first.json == {"index": 3}
-        assert put("two", "2").code == (200 if owns_tokens else 422)
-        assert put("one", "1").body == first.body
+    first = put("one", "1")
+    assert first.json == {"index": 3}
+    assert put("two", "2").code == 200
+    assert put("one", "1").body == first.body
     assert put("two", "3").code == 422
     assert nodes.ask("GET /key/x", "one").json == {"x": "2"}

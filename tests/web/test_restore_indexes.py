@@ -284,22 +284,6 @@ def test_committed_write_has_not_failed_even_if_the_follower_cannot_apply_it(
     assert answer.code == (504 if is_leader_older else 200)
 
 
-def test_write_through_an_older_leader_is_unknown_rather_than_given_a_wrong_index(
-    backup: bytes, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A restore through the follower still succeeds, and so does a later write."""
-    omit_offsets(monkeypatch)
-    cluster = SiteCluster()
-    hold_entries_for_b(cluster)
-    restore(cluster, backup)
-    write = cluster.start("b", "PUT", "/key/key?forward", b"value")
-    cluster.group.ticks(2)
-    release(cluster)
-    assert cluster.wait(write).code == 504
-    assert restore(cluster, backup, "b").json["index"] > index_of(cluster)
-    assert put(cluster, node="b") == index_of(cluster)
-
-
 def test_backup_that_overlaps_a_restore_has_the_index_of_its_contents(
     backup: bytes,
 ) -> None:

@@ -353,8 +353,7 @@ def _versions(members: Iterable[Mapping[str, Any]]) -> str:
     """Return a line that says which version of hraftd each member runs."""
     by_version: dict[str, list[str]] = {}
     for member in members:
-        unreported = "0.6.0 or older" if member["reachable"] else "unknown"
-        by_version.setdefault(member["version"] or unreported, []).append(member["id"])
+        by_version.setdefault(member["version"] or "unknown", []).append(member["id"])
     return "Version: " + "; ".join(
         f"{version} on {', '.join(names)}" for version, names in by_version.items()
     )

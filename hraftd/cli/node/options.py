@@ -190,9 +190,6 @@ class Options(NodeUsage):
             if option.partition("=")[0] in names:
                 option = f"-{option}"
             name, equals, value = option.partition("=")
-            if len(name) > len("--") and "--log-".startswith(name):
-                # Up to 1.1.0, no other option began with these abbreviations.
-                option = f"--log-level{equals}{value}"
             if not equals or name not in flags:
                 spelled.append(option)
                 continue

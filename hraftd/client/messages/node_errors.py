@@ -5,27 +5,18 @@ A node's status says something about the data: after its 503, for example, a wri
 had no effect. A proxy may send the same status after it has passed the write on, and
 its body may also be a JSON object with an ``error`` field.
 
-Every release sends ``Server: hraftd``, but nginx and some other proxies replace that
-header. Then the error's ``code`` identifies a node. Releases 0.1.0 to 0.4.0 send no
-code, so :mod:`hraftd.client.messages.fallbacks` recognizes them by what else they send.
+A node sends ``Server: hraftd``, but nginx and some other proxies replace that header.
+Then the error's ``code`` identifies a node.
 
 If in doubt, an error counts as a proxy's. That is the safe mistake: a 4xx still raises
 ``Refused``, and a write that got a 5xx has an unknown outcome.
 
 ``docs/reference/client.rst`` says which responses of a proxy are retried.
-
-A proxy's own errors say nothing about the data, even if they are JSON. Its 404 is not
-a missing key, and after its 503 the outcome of a write is unknown. The client
-recognizes a node's errors by the ``Server: hraftd`` header or by their ``code``. If
-the proxy replaces that header, as nginx does, and the node is older than 0.5.0, the
-client goes by the error's fields and wording.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
-
-from hraftd.client.messages.fallbacks import NO_SUCH_KEY, is_from_old_node
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -51,14 +42,11 @@ CODES = frozenset(
 )
 
 
-def is_from_node(
-    status: int, headers: Mapping[str, str], content: Mapping[str, Any], body: bytes
-) -> bool:
+def is_from_node(headers: Mapping[str, str], content: Mapping[str, Any]) -> bool:
     """
     Return whether a response is an error that a node has generated.
 
     :param content: the JSON object in the body.
-    :param body: the beginning of the body.
     """
     error = content.get("error")
     code = content.get("code")
@@ -67,15 +55,9 @@ def is_from_node(
     # Some proxies add their own name.
     if "hraftd" in headers.get("server", "").split(", "):
         return True
-    if isinstance(code, str) and code in CODES:
-        return True
-    if status == 404 and is_missing_key(content):
-        return True
-    return is_from_old_node(status, headers, content, body)
+    return isinstance(code, str) and code in CODES
 
 
 def is_missing_key(content: Mapping[str, Any]) -> bool:
     """Return whether a 404 is about a key, rather than a path or a proxy's route."""
-    if "code" in content:
-        return bool(content["code"] == "key_not_found")
-    return content.get("error") == NO_SUCH_KEY
+    return content.get("code") == "key_not_found"

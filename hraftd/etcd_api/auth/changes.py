@@ -25,7 +25,7 @@ from hraftd.etcd_api.execution import TIMED_OUT
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.pending import Pending
 from hraftd.kv.accounts import Accounts
-from hraftd.kv.commands import ACCOUNTS_VERSION, SetAccounts
+from hraftd.kv.commands import SetAccounts
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal, unavailable
 
@@ -136,17 +136,7 @@ class AccountChanges:
         gateway = self._context.gateway
         if self._backend.store.accounts is not None and not accounts.is_announced:
             await self._announce(accounts)
-        try:
-            applied = await gateway.write(SetAccounts(accounts), OnFollower.FORWARD)
-        except Refusal as refusal:
-            names = ", ".join(gateway.gate.outdated_members(ACCOUNTS_VERSION))
-            if refusal.code is not ErrorCode.MEMBER_OUTDATED or not names:
-                raise
-            message = (
-                "the first user or role needs every member to run hraftd 1.1.0 or "
-                f"later; upgrade or start {names}, or use etcdctl member remove"
-            )
-            raise unavailable(refusal.code, message) from refusal
+        applied = await gateway.write(SetAccounts(accounts), OnFollower.FORWARD)
         return applied.index if applied.result is True else None
 
     async def _announce(self, accounts: Accounts) -> None:

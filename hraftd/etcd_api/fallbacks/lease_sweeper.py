@@ -1,4 +1,4 @@
-"""Cleans up after etcd leases that expired while a member ran hraftd 0.3.0."""
+"""Cleans up after etcd leases that expired before the cluster required version 4."""
 
 from __future__ import annotations
 
@@ -30,10 +30,8 @@ class LeaseSweeper(Periodic):
     """
     Deletes keys that were left behind when their lease expired.
 
-    hraftd 0.3.0 does not delete a lease's keys when the lease expires. Keys can
-    therefore be left behind as long as any member runs that version, and may still
-    exist after the upgrade. From wire version 4 on, the state machine deletes a lease
-    and its keys together.
+    From wire version 4 on, the state machine deletes a lease and its keys together.
+    Below it, the keys stay, so an old data directory or backup can still hold them.
     """
 
     _log = Logger()

@@ -1,8 +1,8 @@
 """
-Recognises the requests that releases up to 0.7.0 cannot apply.
+Recognises the requests that need wire version 5.
 
-They are those with a negative lease id, and deletes of very many keys. The cluster
-requires the newer version only once a client needs it, since that rules out a rollback.
+They are those with a negative lease id, and deletes of very many keys. While 1.4.0
+leads, the cluster may not require that version yet, so such a request raises it first.
 """
 
 from __future__ import annotations

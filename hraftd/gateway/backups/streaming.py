@@ -39,7 +39,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from hraftd.common.parsing import format_size
-from hraftd.common.releases import UNKNOWN, Feature
+from hraftd.common.releases import REPAIRS_LOCKS, UNKNOWN
 from hraftd.common.steps import pause, run_in_steps
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.encoding.entries import CodecError
@@ -100,11 +100,6 @@ CLOCK_WAIT_SECONDS = 5.0
 
 #: Refusals that waiting for another leader does not end.
 _OUT_OF_ROOM = (ErrorCode.QUOTA_EXCEEDED, ErrorCode.DISK_FULL)
-
-_CANNOT_JUMP = (
-    "some members run an older version of hraftd, so the restore cannot raise the "
-    "cluster's index"
-)
 
 
 class Backup:
@@ -270,7 +265,7 @@ class RestoreUpload:
         self._number = 0
         self._has_sent = False
         self._has_leases = False
-        #: The restored keys get a higher index than this one, if indexes can jump.
+        #: The restored keys get a higher index than this one, once it is chosen.
         self._jumps_to: int | None = None
         #: The index of the latest chunk's entry, as clients see it.
         self._uploaded_at = 0
@@ -307,7 +302,7 @@ class RestoreUpload:
         server = self._backups.server
         leader = server.consensus.leader_id or server.server_id
         version = gateway.gate.member_version(leader)
-        if version == UNKNOWN or version.supports(Feature.LOCK_REPAIRS):
+        if version == UNKNOWN or version.is_at_least(REPAIRS_LOCKS):
             return
         call_later = self._backups.clock.callLater
         if await run_in_steps(gateway.store.find_locks(), call_later):
@@ -343,8 +338,7 @@ class RestoreUpload:
         """
         Choose the index from which the cluster continues after the restore.
 
-        Call this before sending the first chunk. If any server is too old to support an
-        index offset, indexes simply continue from the current position in the log.
+        Call this before sending the first chunk.
 
         :param index: the last index in the backup. Clients may have seen higher
             indexes, from writes made after the backup was taken.
@@ -354,21 +348,10 @@ class RestoreUpload:
         gateway.check_write(self._on_follower)
         # The offset is the distance from the end of the log, which a follower may lack.
         await gateway.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
-        index_offset = gateway.store.restore_offset
-        if gateway.all_peers_support_user_tokens():
-            known = max(index, gateway.applied_index + MIN_JUMP)
-            self._jumps_to = await self._choose_index(known)
-            jump = self._jumps_to - gateway.applied_index
-            index_offset = gateway.store.restore_offset + jump
-        elif self._bump_index:
-            raise Refusal(
-                ErrorCode.RESTORE_CONFLICT,
-                f"{_CANNOT_JUMP}; nothing was changed, so upgrade them and try again",
-            )
-        else:
-            self.warnings = [
-                f"{_CANNOT_JUMP}; clients may see lower indexes than before"
-            ]
+        known = max(index, gateway.applied_index + MIN_JUMP)
+        self._jumps_to = await self._choose_index(known)
+        jump = self._jumps_to - gateway.applied_index
+        index_offset = gateway.store.restore_offset + jump
         for warning in self.warnings:
             _log.warn("restoring a backup: {warning}", warning=warning)
         self._name = encode_restore_name(self._name, index_offset, self._origins)

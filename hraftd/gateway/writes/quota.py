@@ -127,7 +127,6 @@ class Quota:
                 if not is_settled or self._forecast.restore_index:
                     # A restore, or the entries of earlier terms, may yet delete data.
                     raise Overloaded("the leader is still applying its log; try again")
-                # Releases up to 0.7.0 derive the code disk_full from ", is full".
                 raise Overloaded(
                     f"the quota of the leader, {self._server.server_id}, is full: the "
                     f"data takes {format_size(used)} of {format_size(limit)}, and this "

@@ -13,8 +13,13 @@ any of its parts needs (:mod:`hraftd.kv.declarations`), and there are two rules:
    restarts and snapshots. Commands of that version can then be used even while a member
    is down and its version cannot be checked.
 
+Every member supports the baseline version, even one that is down, because older
+releases are refused. But a leader that runs 1.4.0 insists on having reached each
+member, so its followers do too.
+
 The required version is raised when a new command is first needed, not when the last
-node is upgraded. ``hraftd/README.rst`` has the steps for adding a command.
+node is upgraded. It also decides how commands are applied, so only an entry may raise
+it. ``hraftd/README.rst`` has the steps for adding a command.
 """
 
 from __future__ import annotations
@@ -24,7 +29,12 @@ from typing import TYPE_CHECKING
 from attrs import define, field
 
 from hraftd.common.causes import Cause
-from hraftd.common.releases import CURRENT, PeerVersion
+from hraftd.common.releases import (
+    ASSUMES_BASELINE,
+    BASELINE_VERSION,
+    CURRENT,
+    PeerVersion,
+)
 from hraftd.errors import Overloaded
 from hraftd.kv.codec import command_version
 from hraftd.kv.commands import FIRST_VERSION
@@ -69,11 +79,18 @@ class VersionGate:
 
     def outdated_members(self, version: int) -> list[str]:
         """Return the members that are not known to speak a wire version."""
+        if version <= BASELINE_VERSION and not self._has_older_leader():
+            return []
         return [
             member.id
             for member in self._server.configuration.servers
             if self.member_version(member.id).wire < version
         ]
+
+    def _has_older_leader(self) -> bool:
+        leader = self._server.consensus.leader_id
+        version = CURRENT if leader is None else self.member_version(leader)
+        return version.wire > 0 and not version.is_at_least(ASSUMES_BASELINE)
 
     def member_version(self, server_id: str) -> PeerVersion:
         """Return what is known of a member's version, even if it is down."""

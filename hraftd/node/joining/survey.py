@@ -9,7 +9,6 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.error import ConnectError, DNSLookupError, TimeoutError
 from twisted.internet.protocol import Factory, Protocol
 
-from hraftd.client.messages.fallbacks import requires_tls
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.transport.connections import Connections, NotSent, ResponseLost
 from hraftd.common.addresses import Address, is_loopback, parse_address
@@ -320,7 +319,7 @@ def refused(reply: Reply, spelling: Spelling) -> NotJoined:
     if reply.status == 429:
         # A member throttles an address that has sent too many wrong passwords.
         return NotJoined(f"{_WRONG_PASSWORD} (it says: {reply.message})")
-    if requires_tls(reply.code, reply.message):
+    if reply.code == "tls_required":
         return NotJoined(
             f"the cluster is secure; start this node with {spelling.credentials}"
         )

@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
-from hraftd.common.releases import Feature, PeerVersion
 from hraftd.node.joining.survey import awaiting_running
 from hraftd.server.identity.bootstrap import GRACE_SECONDS
 from hraftd.server.identity.cluster_ids import ClusterId
@@ -41,15 +40,12 @@ def voters_to_list(
     """
     Return the other voters of a new cluster, given the status at each Raft address.
 
-    There are none if a node could not take its place, because it is too old or has
-    another name. The nodes then join one by one.
+    There are none if a node could not take its place, because it has another name. The
+    nodes then join one by one.
     """
     for founder in founders:
         status = statuses.get(founder.raft)
-        if status is None:
-            continue
-        is_able = PeerVersion(release=status.version).supports(Feature.ETCD_MEMBERS)
-        if not is_able or status.id != founder.id:
+        if status is not None and status.id != founder.id:
             return ()
     return founders
 

@@ -367,10 +367,6 @@ class CheckpointCodec[State]:
             for label in self.description.schema[path][kind].fields
         ]
 
-    def class_at(self, path: Path) -> Any:
-        """Return ``list``, ``dict`` or the class of the record at a part's path."""
-        return self._shape_at(path).cls
-
     def _shape_at(self, path: Path) -> _Shape:
         shape = self._shape
         for step in path:

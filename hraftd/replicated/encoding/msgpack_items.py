@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from msgspec import Raw
 from msgspec.msgpack import Decoder
 
@@ -11,44 +9,19 @@ _ARRAY = Decoder(list[Raw])
 
 # The first bytes of MessagePack values.
 _FIXMAP = range(0x80, 0x90)
-_FIXARRAY = range(0x90, 0xA0)
-_ARRAY_16 = 0xDC
-_ARRAY_32 = 0xDD
 _MAP_16 = 0xDE
 _MAP_32 = 0xDF
+_ARRAY_32 = b"\xdd"
 
-_HEADER_SIZES = {_ARRAY_16: 3, _ARRAY_32: 5, _MAP_16: 3, _MAP_32: 5}
-
-
-class Header(NamedTuple):
-    """The bytes before the items of an array or a map."""
-
-    size: int
-    #: The number of items in an array, or of pairs in a map.
-    length: int
-    is_map: bool
-
-
-def decode_header(data: bytes | Raw) -> Header:
-    view = memoryview(data)
-    first = view[0]
-    if first in _FIXMAP:
-        return Header(1, first - _FIXMAP.start, is_map=True)
-    if first in _FIXARRAY:
-        return Header(1, first - _FIXARRAY.start, is_map=False)
-    size = _HEADER_SIZES[first]
-    return Header(size, int.from_bytes(view[1:size]), first in (_MAP_16, _MAP_32))
-
-
-def encode_header(length: int, *, is_map: bool) -> bytes:
-    return bytes([_MAP_32 if is_map else _ARRAY_32]) + length.to_bytes(4)
+_MAP_HEADER_SIZES = {**dict.fromkeys(_FIXMAP, 1), _MAP_16: 3, _MAP_32: 5}
 
 
 def items_of(data: bytes | Raw) -> list[Raw]:
     """Split an array into its items, or a map into its keys and values by turns."""
-    header = decode_header(data)
-    if not header.is_map:
+    view = memoryview(data)
+    size = _MAP_HEADER_SIZES.get(view[0])
+    if size is None:
         return _ARRAY.decode(data)
+    pairs = view[0] - _FIXMAP.start if size == 1 else int.from_bytes(view[1:size])
     # A map is read as an array, since its keys may be maps themselves.
-    as_array = encode_header(2 * header.length, is_map=False)
-    return _ARRAY.decode(as_array + memoryview(data)[header.size :])
+    return _ARRAY.decode(_ARRAY_32 + (2 * pairs).to_bytes(4) + view[size:])

@@ -18,15 +18,13 @@ format byte and a :class:`CheckpointHeader`, followed by the parts of the object
 of the format.
 
 Format 2 adds remote calls: ``tags`` in a batch, and ``segments`` in a checkpoint. Data
-without them is still written in format 1, which release 0.4.0 can read.
+without them is still written in format 1.
 
 Format 3 adds the zoned encoding (:mod:`hraftd.replicated.encoding.datetimes`) of
 arguments and of parts. It too is used only by data that needs it.
 """
 
 from __future__ import annotations
-
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.msgpack import Decoder, encode
@@ -36,10 +34,6 @@ from hraftd.kv.commands import JournalEntry
 from hraftd.replicated.checkpoints.inlining import Recipe  # noqa: TC001
 from hraftd.replicated.upgrades.edits import Report  # noqa: TC001
 from hraftd.replicated.upgrades.manifests import manifest_in
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
 
 #: The first byte of each journal entry, and of each checkpoint.
 FORMAT = 1
@@ -68,7 +62,7 @@ class Batch(msgspec.Struct, array_like=True, frozen=True):
     #: For each call, its tag if it is remote, or else nothing. Empty if none is remote.
     tags: list[bytes] = []
     #: The journal's epoch when this batch was sent, which differs from the present one
-    #: if it came with a backup. Releases up to 0.5.0 omit this, and ignore it.
+    #: if it came with a backup. Releases up to 0.5.0 omit this.
     epoch: int | None = None
 
 
@@ -83,8 +77,7 @@ class Ledger(msgspec.Struct, array_like=True):
     offers: dict[str, frozenset[str]] = {}
     #: The layout of all calls that were ever applied, except to retired commands.
     used: set[str] = set()
-    #: The interface of each version that has been announced, oldest first. Releases up
-    #: to 0.5.0 ignore this.
+    #: The interface of each version that has been announced, oldest first.
     interfaces: list[int] = []
 
     def latest_number(self, session: int) -> int:
@@ -131,14 +124,15 @@ class CheckpointHeader(msgspec.Struct, array_like=True, frozen=True):
     segments: int = 0
     #: The fields at every depth; see
     #: :data:`hraftd.replicated.upgrades.schemas.StoredField`. Release 0.4.0 does not
-    #: write this, and ignores it.
+    #: write this.
     fields: list[tuple[str, str, str, bool]] = []
     #: See :meth:`hraftd.replicated.journal.remote_calls.RemoteCalls.ages`. Releases up
-    #: to 0.5.0 do not write this, and ignore it.
+    #: to 0.5.0 do not write this.
     ages: list[float] = []
-    #: What the writer saw in the object. Those releases also ignore this and the rest.
+    #: What the writer saw in the object. Those releases do not write this either.
     report: Report | None = None
-    #: By the number of a block of the object, how to take it apart.
+    #: By the number of a block of the object, how to take it apart. Only releases up
+    #: to 1.4.0 write this.
     recipes: dict[int, list[Recipe]] = {}
 
 
@@ -167,14 +161,6 @@ def _format(is_remote: bool, is_zoned: bool) -> int:
     if is_zoned:
         return ZONED_FORMAT
     return REMOTE_FORMAT if is_remote else FORMAT
-
-
-def has_zones(checkpoint: list[bytes], entries: Iterable[bytes] = ()) -> bool:
-    """Return whether the chunks of a checkpoint, or any entries, have format 3."""
-    # A chunk starts with a byte of its own.
-    if checkpoint and checkpoint[0][1] == ZONED_FORMAT:
-        return True
-    return any(entry[0] == ZONED_FORMAT for entry in entries)
 
 
 def decode_header(block: bytes) -> CheckpointHeader:

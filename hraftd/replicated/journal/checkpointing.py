@@ -12,15 +12,14 @@ parts of the object (:mod:`hraftd.replicated.checkpoints.codec`).
 
 from __future__ import annotations
 
-from collections import deque
-from itertools import chain, islice, starmap
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
 from attrs import define, field, frozen
 from msgspec.msgpack import Decoder, encode
 
 from hraftd.replicated.checkpoints.codec import Part, from_chunks, to_chunks
-from hraftd.replicated.checkpoints.inlining import Block, group, inline, take_apart
+from hraftd.replicated.checkpoints.inlining import take_apart
 from hraftd.replicated.encoding.audits import Audit, VaryingDefaults
 from hraftd.replicated.encoding.datetimes import is_zoned
 from hraftd.replicated.journal.batches import (
@@ -28,10 +27,8 @@ from hraftd.replicated.journal.batches import (
     Ledger,
     decode_header,
     encode_header,
-    has_zones,
 )
 from hraftd.replicated.journal.remote_calls import RemoteCalls
-from hraftd.replicated.journal.versions import zones_missing_on
 from hraftd.replicated.upgrades.edits import (
     Incompatible,
     Report,
@@ -44,7 +41,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
     from hraftd.kv.store import KeyValueStore
-    from hraftd.replicated.checkpoints.inlining import Recipe
     from hraftd.replicated.classes import Application
     from hraftd.replicated.journal.versions import Versions
 
@@ -169,7 +165,7 @@ class Checkpointer[State]:
         for segment in contents.remote_calls.encode():
             segments.append(segment)
             yield
-        chunks, recipes, zoned = yield from self._encode_object(contents.state)
+        chunks, zoned = yield from self._encode_object(contents.state)
         checksums = yield from codec.inventory(contents.state, audit.inspect)
         version = self._application.stored_version
         report = Report(position, checksums, [*audit.in_use], version, contents.source)
@@ -181,7 +177,6 @@ class Checkpointer[State]:
             fields=codec.stored_fields(audit),
             ages=contents.remote_calls.ages(),
             report=report,
-            recipes=recipes,
         )
         first = encode_header(header, is_zoned=zoned)
         chunk_bytes = self._store.tuning.checkpoint_chunk_bytes
@@ -190,31 +185,19 @@ class Checkpointer[State]:
 
     def _encode_object(
         self, state: State
-    ) -> Generator[None, None, tuple[list[bytes], dict[int, list[Recipe]], bool]]:
-        """Return the chunks, the recipes by block, and whether any part is zoned."""
-        codec = self._application.checkpoints
+    ) -> Generator[None, None, tuple[list[bytes], bool]]:
+        """Return the object's chunks, and whether any part is zoned."""
         tuning = self._store.tuning
-        parts = []
-        for part in codec.split(state, tuning.part_items):
-            parts.append(part)
-            yield
-        # Earlier releases cannot load zoned parts, so there is no need to inline any.
-        zoned = any(is_zoned(data) for _, data in parts)
-        cls = self._application.cls
-        # Each block is dropped once it has been copied, to save memory.
-        blocks = deque(starmap(Block, parts) if zoned else group(parts, cls))
-        parts.clear()
         chunks: list[bytes] = []
-        recipes = {}
-        for number in range(len(blocks)):
-            part, inlined = yield from inline(blocks.popleft(), codec)
-            if inlined:
-                recipes[number] = inlined
+        zoned = False
+        for part in self._application.checkpoints.split(state, tuning.part_items):
+            _, data = part
+            zoned |= is_zoned(data)
             yield
             for chunk in to_chunks(encode(part), tuning.checkpoint_chunk_bytes):
                 chunks.append(chunk)
                 yield
-        return chunks, recipes, zoned
+        return chunks, zoned
 
     def store(self, checkpoint: Checkpoint, epoch: int) -> None:
         """
@@ -225,10 +208,6 @@ class Checkpointer[State]:
         journal = self._store.journal
         header = checkpoint.header
         self.error = self._versions.checkpoint_obstacle(header)
-        if has_zones(checkpoint.chunks) and (
-            lacking := self._versions.lacking_zones(header.ledger, journal)
-        ):
-            self.error = zones_missing_on(lacking)
         if self.error is None:
             journal.compact(epoch, checkpoint.report.position, checkpoint.chunks)
         if journal.checkpoint is checkpoint.chunks:

@@ -16,15 +16,13 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
-from hraftd.replicated.journal.batches import has_zones
 from hraftd.replicated.upgrades.edits import root_of
-from hraftd.replicated.upgrades.manifests import RELEASE, TIME_ZONES, manifest_in
+from hraftd.replicated.upgrades.manifests import RELEASE, manifest_in
 from hraftd.replicated.upgrades.schemas import lost_fields, structure_conflicts
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from hraftd.kv.journal import Journal
     from hraftd.replicated.classes import Application, Invocation
     from hraftd.replicated.journal.batches import CheckpointHeader, Ledger
     from hraftd.replicated.upgrades.manifests import Manifest
@@ -175,20 +173,6 @@ class Versions:
         earlier = takewhile(lambda member: member != self.member, ledger.offers)
         return [member for member in earlier if versions.get(member) == own]
 
-    def lacking_zones(self, ledger: Ledger, journal: Journal) -> list[str]:
-        """
-        Return the other members that may be unable to read data with time zones.
-
-        That includes those that have announced nothing, unless the journal already has
-        such data, which would stop them anyway.
-        """
-        offers = ledger.offers
-        lacking = [m for m in self.others if TIME_ZONES not in offers.get(m, ())]
-        are_silent = bool(lacking) and offers.keys().isdisjoint(lacking)
-        if are_silent and has_zones(journal.checkpoint, journal.entries):
-            return []
-        return lacking
-
     def possible_callers(self, ledger: Ledger, name: str) -> list[str]:
         """Return the other members that have neither retired nor deleted a command."""
         return [m for m in self.others if _may_call(ledger.offers.get(m), name)]
@@ -261,10 +245,6 @@ def _may_call(offers: frozenset[str] | None, name: str) -> bool:
         return False
     manifest = manifest_in(offers)
     return manifest is None or not manifest.commands[name].is_retired
-
-
-def zones_missing_on(members: list[str]) -> str:
-    return f"{members[0]} has not announced {TIME_ZONES}; upgrade or start it"
 
 
 def _blame(member: str, conflict: str) -> str:

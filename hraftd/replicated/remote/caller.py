@@ -174,11 +174,7 @@ class _BaseRemote[State]:
 
 
 def _with_age(request: Request, age: float) -> Request:
-    """
-    Return a retry that states its age, so that the command cannot run twice.
-
-    Release 0.5.0 refuses such a request with a 400.
-    """
+    """Return a retry that states its age, so that the command cannot run twice."""
     return evolve(request, query={**request.query, "age": str(ceil(age))})
 
 

@@ -2,8 +2,7 @@
 The description of its class that each member announces when it starts.
 
 A *manifest* travels as one more line among the member's layouts (``Batch.offers``).
-Release 0.4.0 stores and passes on that line without understanding it, and announces no
-manifest itself. The line starts with the number of its format.
+Data from release 0.4.0 has none. The line starts with the number of its format.
 """
 
 from __future__ import annotations
@@ -33,8 +32,8 @@ _PREFIX = "manifest 1 "
 #: The line in a member's layout that says that it can apply remote calls.
 REMOTE_CALLS = "support for remote calls (hraftd 0.5)"
 
-#: The line that says that a member can read format 3. It is never among the needs of a
-#: batch, which would rule out earlier releases even after the zones have gone.
+#: The line that says that a member can read format 3. Without it, a member of 1.4.0
+#: would convert datetimes to UTC.
 TIME_ZONES = "support for time zones (hraftd 0.6)"
 
 #: The line that names a member's release of hraftd. Releases up to 1.4.0 omit it.

@@ -229,9 +229,6 @@ class ReplicaChecks:
             self._round.outvoted.add(server_id)
         if digest is not None:
             self._count(server_id, digest, is_witness=response.digest is not None)
-        elif response.digest is not None:
-            # Release 0.8.0 does not know whether its state is a copy.
-            self._count(server_id, response.digest, is_witness=False)
 
     def _count(self, server_id: str, digest: int, *, is_witness: bool) -> None:
         current = self._round

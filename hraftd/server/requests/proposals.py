@@ -28,8 +28,6 @@ from hraftd.interfaces import Applied
 from hraftd.server.waiters import Waiters
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from hraftd.raft.messages import Entry
 
 
@@ -61,41 +59,6 @@ class DeferredProposer:
 
     def failed(self, error: Exception) -> None:
         self.answer.errback(error)
-
-
-class ListOutcomes:
-    """Collects the outcomes of a list of commands, in the order of the list."""
-
-    def __init__(self, count: int, index_offset: Callable[[], int]) -> None:
-        #: Fires once every command has an outcome, and never fails.
-        self.answer: Deferred[list[Applied | Exception]] = Deferred()
-        self.index_offset = index_offset
-        self._count = count
-        self._outcomes: dict[int, Applied | Exception] = {}
-
-    def record(self, position: int, outcome: Applied | Exception) -> None:
-        self._outcomes[position] = outcome
-        if len(self._outcomes) == self._count:
-            self.answer.callback([self._outcomes[each] for each in range(self._count)])
-
-
-class ListedProposer:
-    """A proposer that reports the outcome of one command in a list."""
-
-    __slots__ = ("_outcomes", "_position")
-
-    def __init__(self, outcomes: ListOutcomes, position: int) -> None:
-        self._outcomes = outcomes
-        self._position = position
-
-    def applied(self, index: int, result: object) -> None:
-        # A later entry may be a restore, which changes the offset.
-        offset = self._outcomes.index_offset()
-        self._outcomes.record(self._position, Applied(index, result, offset))
-
-    def failed(self, error: Exception) -> None:
-        # The traceback refers to the outcomes, and a node rarely collects cycles.
-        self._outcomes.record(self._position, error.with_traceback(None))
 
 
 class Proposals:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from attrs import define, evolve, field
 
 from hraftd.common.steps import run_in_steps
-from hraftd.kv.commands import FIRST_VERSION
 from hraftd.raft.roles import Candidate
 from hraftd.simulator.whole.checks.availability import Availability, Period
 from hraftd.simulator.whole.checks.history import History
@@ -101,9 +100,7 @@ class Cluster:
     _counts: Counter[str] = field(factory=Counter)
 
     def __attrs_post_init__(self) -> None:
-        self.history = History(
-            self.world, self.verdict, self._lowest_version, self._needs_floor
-        )
+        self.history = History(self.world, self.verdict, self._needs_floor)
         self.availability = Availability(
             self.world, self.verdict, self.options.limits.may_overload
         )
@@ -120,14 +117,6 @@ class Cluster:
     @property
     def world(self) -> World:
         return self.network.world
-
-    def _lowest_version(self) -> int:
-        """Return the lowest wire version that a running node has recorded."""
-        steps = (each.applied for each in self.machines if each.running is not None)
-        return min(
-            (step.state.version if step else FIRST_VERSION for step in steps),
-            default=FIRST_VERSION,
-        )
 
     def _needs_floor(self) -> bool:
         """Return whether a running node reports its applied index to etcd's clients."""

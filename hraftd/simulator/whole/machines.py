@@ -11,12 +11,11 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
 from attrs import define, evolve, field, frozen
-from msgspec.structs import replace
 
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.cli.node.options import Options
 from hraftd.kv.codec import kind_of
-from hraftd.kv.commands import ETCD_BATCH_VERSION, BackupChunk
+from hraftd.kv.commands import BackupChunk
 from hraftd.kv.store import KeyValueStore
 from hraftd.node.listening import CannotStart
 from hraftd.node.node import Node
@@ -136,8 +135,6 @@ class NodeOptions:
     application: str | None
     #: Whether nodes start as ``hraftd-etcd``, and without :attr:`words`.
     has_etcd_flags: bool = False
-    #: Whether the first node is too old for batches of etcd's writes until it restarts.
-    has_older_founder: bool = False
 
     @property
     def is_in_memory(self) -> bool:
@@ -438,14 +435,6 @@ class RunningNode:
         if cluster.options.is_optimized:
             self.reactor.use_optimized_loop()
         tuning = machine.tuning()
-        is_first_run = machine.id == "s1" and machine.host not in cluster.exited_at
-        self.is_older = (
-            cluster.options.has_older_founder
-            and is_first_run
-            and machine.applied is None
-        )
-        if self.is_older:
-            tuning = evolve(tuning, etcd_batches=False)
         self._probes = Probes(machine.id, tuning, cluster.transcript, self._leaders)
         system = System(
             tuning=tuning,
@@ -458,10 +447,6 @@ class RunningNode:
             memory_limit=lambda: MemoryLimit(1 << 30, "the simulated machine"),
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
-        if self.is_older:
-            after(
-                self.node, "_versions", partial(replace, newest=ETCD_BATCH_VERSION - 1)
-            )
         self.has_failed_sync = False
         self.acknowledgements = Acknowledgements(
             machine.id,
@@ -649,9 +634,6 @@ class _ObservedStore(KeyValueStore):
                 command,
                 number,
             )
-        running = self._machine.running
-        if running and running.is_older and self.version >= ETCD_BATCH_VERSION:
-            self._fail(f"is too old for entry {index}")
         if len(steps) > 1:
             Situation.SHARED_ENTRY.count(
                 self._machine.cluster.transcript, self._machine.id

@@ -67,8 +67,6 @@ class Plan:
     has_balancer: bool = False
     #: Whether the nodes have etcd's flags, and the operator only manages etcd's users.
     has_etcd_users: bool = False
-    #: See :class:`~hraftd.simulator.whole.machines.NodeOptions`.
-    has_older_founder: bool = False
 
     @property
     def fills_quota(self) -> bool:
@@ -263,7 +261,6 @@ def _shared_entries(plan: Plan, rng: Random) -> Plan:
         operator_pause=1.0,
         tasks=_with_tasks(plan, ["etcd crowds", "etcd watch"]),
         user_pause=0.5,
-        has_older_founder=rng.random() < 0.4,
     )
 
 

@@ -392,7 +392,7 @@ def _versions(
 ) -> Iterator[Metric]:
     family = InfoMetricFamily(
         "hraftd_member",
-        "Each member's version; unknown if it is not connected, or older than 0.7.0.",
+        "Each member's version; unknown if it is not connected.",
     )
     for member in server.configuration.servers:
         version = connected_version(member.id).release or "unknown"

@@ -15,7 +15,6 @@ from twisted.logger import capturedLogs, formatEvent
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.client import Client, HraftdError
-from hraftd.common.releases import PeerVersion
 from hraftd.gateway.etcd.roster import numeric_id
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.raft.configuration import Suffrage
@@ -208,15 +207,6 @@ def test_node_with_another_name_than_in_the_founders_list_joins(
     cluster.start("b", name="x", initial_cluster=peers)
     cluster.write("a", "k")
     assert list(cluster.client_urls("a")) == ["a", "x"]
-
-
-def test_members_join_one_by_one_if_one_cannot_take_a_place(
-    cluster: VirtualCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("hraftd.web.site.CURRENT", PeerVersion(5, "0.8.0"))
-    cluster.start("ab")
-    cluster.write("a", "k")
-    assert list(cluster.client_urls("a")) == ["a", "b"]
 
 
 @pytest.mark.parametrize("entry", ["b=http://a:1", "b/c=http://b:1"])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
-from itertools import pairwise, permutations
+from itertools import pairwise
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -246,7 +246,7 @@ class BootstrapTests(SynchronousTestCase):
         for server_id in "abc":
             self.start(server_id, join="abc")
         b, c = (self.group.servers[name] for name in "bc")
-        self.until(lambda: {node_of(it.founder or "") for it in (b, c)} == {"a"})
+        self.until(lambda: {node_of(it.health.founder or "") for it in (b, c)} == {"a"})
         self.lose("a")
         survey = Survey(self.group.clock, self.network.agent, recovered_at="old:1")
         Deferred.fromCoroutine(survey.statuses_of(["b:11000"]))
@@ -299,7 +299,7 @@ class BootstrapTests(SynchronousTestCase):
         for server_id in "bcd":
             self.start(server_id)
         servers = self.group.servers
-        while any(node_of(servers[one].founder or "") != "b" for one in "cd"):
+        while any(node_of(servers[one].health.founder or "") != "b" for one in "cd"):
             self.network.settle(0.025)
             assert servers["b"].cluster_id is None
         self.joiners["b"].stopService()
@@ -762,18 +762,6 @@ class MovingTests(Joining):
                 leader.server.configuration = current
                 assert self.requested_suffrage(leader, me) is asked
 
-    def test_address_change_keeps_a_promotion_or_demotion_that_the_node_missed(
-        self,
-    ) -> None:
-        """The follower that the node asks first has missed the change too."""
-        for before, after in permutations((Suffrage.VOTER, Suffrage.NONVOTER)):
-            follower, leader = self.member(ME), self.member(LEADER)
-            follower.server.outcome = NotLeader(LEADER)
-            self.newcomer.configuration = with_newcomer_as(before)
-            follower.server.configuration = with_newcomer_as(before)
-            leader.server.configuration = with_newcomer_as(after)
-            assert self.requested_suffrage(leader) is after
-
     def test_leader_that_started_as_a_nonvoter_keeps_its_vote_when_it_moves(
         self,
     ) -> None:
@@ -996,7 +984,7 @@ class RequestTests(Joining):
             isLeaf = True
 
             def render_GET(self, request: Request) -> bytes:
-                return b'{"me": {"id": "x", "address": "y:1"}, "cluster": "c"}'
+                return b'{"me": {"id": "x"}, "cluster": "c", "version": "1.4.0"}'
 
             def render_POST(self, request: Request) -> bytes:
                 bodies.append(json.loads(request.content.read()))

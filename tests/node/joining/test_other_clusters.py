@@ -114,7 +114,7 @@ def test_second_cluster_at_the_address_of_a_member_is_found_without_join() -> No
     respond(cluster, "c:11000", SECOND)
     start_check(cluster)
     next_check(cluster)
-    [found] = cluster.group.servers["a"].other_clusters
+    [found] = cluster.group.servers["a"].health.other_clusters
     assert found.addresses == ("c:11000",)
     # An emptied voter is refused for as long as it is listed.
     assert "remove that member first" in found.describe("ours")
@@ -128,7 +128,7 @@ def test_only_member_of_a_cluster_looks_for_a_second_cluster_too() -> None:
     respond(cluster, "x:1", SECOND)
     start_check(cluster, "x:1")
     next_check(cluster)
-    assert cluster.group.servers["a"].other_clusters
+    assert cluster.group.servers["a"].health.other_clusters
 
 
 @pytest.mark.parametrize(
@@ -176,7 +176,7 @@ def test_node_that_was_removed_from_a_recovered_cluster_still_finds_another() ->
     respond(cluster, "x:1", SECOND)
     start_check(cluster, "x:1")
     next_check(cluster)
-    assert ("x:1",) in [it.addresses for it in server.other_clusters]
+    assert ("x:1",) in [it.addresses for it in server.health.other_clusters]
 
 
 @pytest.mark.medium

@@ -16,17 +16,13 @@ from attrs import define, evolve, field, frozen
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.kv.commands import (
-    FIRST_VERSION,
     DeletePrefix,
-    Expire,
-    SetKeepingTTL,
     Transaction,
 )
 from hraftd.kv.records import Versioned
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.server.requests.refusals import Refusal, invalid
 from hraftd.simulator.whole.checks.promises import Promise
-from hraftd.simulator.whole.checks.states import VERSION_4
 from hraftd.simulator.whole.checks.timeline import TRACKED, Cause, Timeline
 from hraftd.simulator.whole.checks.transitions import check_clock, check_transition
 from hraftd.testbed.checks.linearizability import Listed, Operation, Read, check_order
@@ -67,8 +63,6 @@ class Start:
     timeline: Timeline
     #: The highest index that any user had seen.
     highest: int
-    #: The lowest wire version that any running node had recorded as required.
-    lowest_version: int
     #: The highest revision in the header of a linearizable etcd call.
     revision: int
     #: Whether any running node was reporting its applied index as etcd's revision.
@@ -94,39 +88,6 @@ class Request(Operation):
         """
         return isinstance(self.outcome, Refusal)
 
-    @property
-    def may_be_too_new(self) -> bool:
-        """
-        Whether the cluster may refuse the request for its version.
-
-        Until a command has shown otherwise, a leader assumes that a member that it has
-        never reached runs an older release.
-        """
-        command = self.command
-        timeline = self.start.timeline
-        recorded = timeline.since(self.invoked)[0].state.version
-        if timeline.is_replaced:
-            recorded = FIRST_VERSION
-        return _required_version(command) > recorded
-
-
-def _required_version(command: object) -> int:
-    """Return the wire version that a write needs, according to the manual."""
-    if isinstance(command, Transaction):
-        operations = *command.then, *command.otherwise
-        return max(map(_required_version, operations), default=FIRST_VERSION)
-    is_new = isinstance(command, DeletePrefix | Expire | SetKeepingTTL)
-    return VERSION_4 if is_new else FIRST_VERSION
-
-
-def is_for_version(request: Request, status: int) -> bool:
-    """Return whether a 4xx status may be the refusal of a request that is too new."""
-    if status != 409 or request.command is None:
-        return False
-    # A node judges by its own state, which may lag behind the cluster's.
-    version = _required_version(request.command)
-    return request.may_be_too_new or version > request.start.lowest_version
-
 
 @define(eq=False)
 class History:
@@ -140,7 +101,6 @@ class History:
 
     _world: World
     _verdict: Verdict
-    _lowest_version: Callable[[], int]
     _needs_floor: Callable[[], bool]
     timelines: list[Timeline] = field(factory=lambda: [Timeline(0.0)])
     requests: list[Request] = field(factory=list)
@@ -203,7 +163,6 @@ class History:
             self._world.now,
             self.timeline,
             self._highest,
-            self._lowest_version(),
             self.timeline.highest_revision,
             self._needs_floor(),
         )

@@ -111,7 +111,7 @@ def price_of(stay: Stay) -> int:
     return ceil(price)
 
 
-#: Earlier releases cannot look into this type, so checkpoints store it in another way.
+#: A checkpoint has to look through this type to find the container.
 Pages = NewType("Pages", dict[int, list[float]])
 
 

@@ -19,7 +19,7 @@ from hraftd.kv.commands import Set, SetKeepingTTL, Transaction
 from hraftd.kv.conditions import Absent, HasValue
 from hraftd.kv.results import TransactionResult
 from hraftd.server.requests.refusals import invalid
-from hraftd.simulator.whole.checks.history import ConditionFailed, is_for_version
+from hraftd.simulator.whole.checks.history import ConditionFailed
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.quota import QUOTA_EXCEEDED
 from hraftd.simulator.whole.users.actions import KEYS, Actions, as_versioned
@@ -34,10 +34,6 @@ _CROWDS = 2, 2, 5, 40
 
 #: Timeouts that end a call in its first attempt, or at some stage of a failover.
 _SHORT_TIMEOUTS = 0.001, 0.05, 0.6, 0.8, 1.0, 1.2, 2.0
-
-
-class _Abandoned(Exception):
-    """Ends an update before it writes."""
 
 
 async def use_keys(user: User, who: str) -> None:
@@ -73,7 +69,7 @@ async def perform(user: User, who: str, action: Action) -> None:
     is_cancelled = give_up_after is not None and rng.random() < 0.3
     method = getattr(user.client, action.method)
     timeout = None if is_cancelled else give_up_after
-    is_judged = give_up_after is None and not request.may_be_too_new
+    is_judged = give_up_after is None
     judging = user.calling(who, action.method, writes=[request])
     try:
         with judging if is_judged else nullcontext():
@@ -86,7 +82,7 @@ async def perform(user: User, who: str, action: Action) -> None:
     except Failed as error:
         if error.code == QUOTA_EXCEEDED:
             user.cluster.quota.check_refusal(request)
-        elif isinstance(error, Refused) and not is_for_version(request, error.status):
+        elif isinstance(error, Refused):
             user.verdict.fail(Promise.OWN_RESPONSE, f"{request} was refused: {error}")
         history.end(request, invalid(str(error)))
     except OutcomeUnknown:
@@ -115,14 +111,10 @@ async def _update(user: User, who: str, actions: Actions) -> None:
         else:
             write = Transaction((HasValue(key, old),), (SetKeepingTTL(key, value),))
         attempts.append(history.begin(who, key, write))
-        if attempts[-1].may_be_too_new:
-            # The client would imitate the write, with a slightly different TTL.
-            history.end(attempts[-1], invalid("abandoned"))
-            raise _Abandoned
         return value
 
     judging = user.calling(who, "update", may_wait=True, writes=attempts)
-    with suppress(HraftdError, _Abandoned), judging:
+    with suppress(HraftdError), judging:
         updated = await user.client.update(key, change)
         result = TransactionResult(True, (None,))
         history.end(attempts[-1], Applied(updated.index, result))

@@ -18,7 +18,7 @@ from hraftd.gateway.forwarding import SEEN_SECONDS
 from hraftd.gateway.reads import ReadLevel
 from hraftd.server.requests.refusals import invalid
 from hraftd.simulator.whole.checks.availability import Call
-from hraftd.simulator.whole.checks.history import ConditionFailed, is_for_version
+from hraftd.simulator.whole.checks.history import ConditionFailed
 from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.quota import QUOTA_EXCEEDED
@@ -230,7 +230,7 @@ class _Batch:
         # No schedule fills both. Like any other fault, a full disk excuses a refusal.
         if is_full := lacks_room and user.cluster.quota.can_fill:
             user.cluster.quota.check_refusal(request)
-        may_be_refused = request.may_be_too_new or exchange.freshness is not None
+        may_be_refused = exchange.freshness is not None
         # A connection that has outlived a power cut is reset when it is next used.
         age = user.now - self._connection.opened_at
         was_broken = reply is None and not user.cluster.availability.has_been_calm(age)
@@ -251,7 +251,7 @@ class _Batch:
         if is_definite:
             self._record(exchange, request, reply)
             return reply
-        if lacks_room or status == 503 or is_for_version(request, reply.status):
+        if lacks_room or status == 503:
             user.history.end(request, invalid(reply.message))
         else:
             details = f"{request} got a {status} from {host}: {content}"

@@ -343,8 +343,8 @@ class Guests:
         copies = [service.replica.state.lines for service in services]
         if any(copy != copies[0] for copy in copies):
             return f"the copies of the replicated object differ: {copies}"
-        # Time zones and upgrades postpone checkpoints.
-        may_warn = self._has_zones or self._cluster.class_version
+        # Upgrades postpone checkpoints.
+        may_warn = self._cluster.class_version
         for service in services:
             self._check(service.replica.state, {})
             if not may_warn and (warnings := service.problems()):

@@ -1,10 +1,9 @@
-"""Containers behind any annotation are stored in steps, as earlier releases expect."""
+"""Containers behind any annotation are stored in steps."""
 
 import os
 import pickle
 import subprocess
 import sys
-from collections import Counter
 
 import pytest
 
@@ -15,7 +14,7 @@ from hraftd.replicated.checkpoints.codec import CheckpointCodec
 from hraftd.replicated.classes import Application
 from hraftd.replicated.journal.checkpointing import Checkpointer, Contents
 from hraftd.replicated.journal.versions import Versions
-from tests.integration.releases import SINCE_WIRE_4, released  # noqa: F401
+from tests.integration.releases import released  # noqa: F401
 from tests.replicated import wrapped
 from tests.tools.seeds import SEED
 
@@ -64,8 +63,7 @@ def test_object_is_restored_from_the_small_parts_that_it_was_split_into(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("released", SINCE_WIRE_4, indirect=True)
-def test_released_versions_load_the_whole_object(released, tmp_path):  # noqa: F811
+def test_previous_release_loads_the_whole_object(released, tmp_path):  # noqa: F811
     seeds = range(SEED, SEED + 60)
     for seed in seeds:
         chunks = encoded(wrapped.random_object(seed))
@@ -79,7 +77,4 @@ def test_released_versions_load_the_whole_object(released, tmp_path):  # noqa: F
         check=False,
     )
     assert done.returncode == 0, done.stderr
-    outcomes = Counter(done.stdout.splitlines())
-    # These releases refuse some of the classes, whatever their data.
-    assert outcomes.keys() <= {"same", "unsupported"}
-    assert outcomes["same"] > len(seeds) / 2
+    assert done.stdout.splitlines() == ["same"] * len(seeds)

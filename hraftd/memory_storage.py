@@ -1,5 +1,0 @@
-"""An alias for :class:`hraftd.storage.memory_storage.MemoryStorage`."""
-
-from hraftd.storage.memory_storage import MemoryStorage
-
-__all__ = ["MemoryStorage"]

@@ -1,5 +1,0 @@
-"""An alias for :class:`hraftd.interfaces.Applied`."""
-
-from hraftd.interfaces import Applied
-
-__all__ = ["Applied"]

@@ -1,5 +1,0 @@
-"""An alias for :class:`hraftd.server.snapshots.lifecycle.SnapshotPolicy`."""
-
-from hraftd.server.snapshots.lifecycle import SnapshotPolicy
-
-__all__ = ["SnapshotPolicy"]
