@@ -34,7 +34,7 @@ from urllib.parse import quote, unquote
 from attrs import field, frozen
 
 from hraftd.common.environment import unwrap
-from hraftd.common.redaction import GENERATED_PASSWORD
+from hraftd.common.redaction import GENERATED_PASSWORD, may_be_secret
 from hraftd.security.errors import SecurityError
 from hraftd.security.rights import (
     ALL_RIGHTS,
@@ -58,6 +58,10 @@ SHORTEST_PASSWORD = 16
 
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
 _DIGEST = re.compile(r"[0-9a-f]{64}")
+
+#: The form of a right such as ``deny:prod/``, which a password is unlikely to have.
+_WORD_AND_PATH = re.compile(r"[a-z-]+:.*/.*")
+_NOT_SHOWN = "(not shown, since it may be a password)"
 
 #: Starts a certificate's line. Versions before 0.6.0 skip that line as a comment.
 _CERTIFICATE = "#hraftd-certificate"
@@ -121,9 +125,11 @@ def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
         right, colon, prefix = word.partition(":")
         if right not in prefixes or (colon and not prefix):
             # Other programs take a new user's password in this position.
-            shown = word if get_close_matches(right.lower(), prefixes) else "***"
+            is_misspelled = get_close_matches(right.lower(), prefixes)
+            has_prefix = _WORD_AND_PATH.fullmatch(word) and not may_be_secret(word)
+            shown = repr(word) if is_misspelled or has_prefix else _NOT_SHOWN
             raise SecurityError(
-                f"invalid access right {shown!r}; expected read, read:PREFIX, write or "
+                f"invalid access right {shown}; expected read, read:PREFIX, write or "
                 "write:PREFIX (or call or call:METHOD for a replicated class)"
             )
         try:
@@ -168,7 +174,8 @@ def user_line(name: str, password: str | None, rights: Sequence[str]) -> str:
     """
     Return a user's line for the ``users`` file; ``anyone`` has no password.
 
-    :param rights: rights such as ``read:config/``, with unencoded prefixes.
+    :param rights: rights such as ``read:config/``, with unencoded prefixes. An asterisk
+        needs a backslash before it, so that nobody takes it for a wildcard.
     :raises SecurityError: if the name or a right is invalid.
     """
     check_name(name)
@@ -178,8 +185,15 @@ def user_line(name: str, password: str | None, rights: Sequence[str]) -> str:
 
 def with_rights(line: str, rights: Sequence[str]) -> str:
     """Return a ``users`` line with its rights replaced; see :func:`user_line`."""
-    encoded = [quote(right, safe="/:", errors="surrogateescape") for right in rights]
+    literal = [right.replace(r"\*", "*") for right in rights]
+    encoded = [quote(right, safe="/:", errors="surrogateescape") for right in literal]
     parse_rights(encoded)
+    for right in rights:
+        if "*" in right.replace(r"\*", ""):
+            raise SecurityError(
+                f"invalid access right {right!r}: * is not a wildcard. A prefix covers "
+                r"all keys that start with it; for a literal asterisk, write \*"
+            )
     return " ".join((*line.split()[:2], *encoded))
 
 

@@ -175,7 +175,12 @@ def test_anonymous_user_gets_rights_but_no_password(directory: Path) -> None:
     [
         (["a b", "read"], "not a valid user name"),
         (["a", "reed"], "invalid access right 'reed'"),
-        (["a", "hunter2"], "invalid access right '***'"),
+        (["a", "hunter2"], "invalid access right (not shown"),
+        (["a", "app:hunter2"], "invalid access right (not shown"),
+        (["a", "admin:hunter/2"], "invalid access right (not shown"),
+        (["a", "deny:prod/"], "invalid access right 'deny:prod/'"),
+        (["a", "read:prod/*/flags/"], "* is not a wildcard"),
+        (["a", "read", "call:get_*"], "* is not a wildcard"),
         (["admin"], "admin"),
         (["--remove", "a"], "unknown user a"),
         (["--remove", "admin"], "admin.password"),

@@ -34,6 +34,16 @@ def test_basic_and_bearer_auth_identify_the_same_user() -> None:
         assert (user.name, user.is_known) == ("app", True)
 
 
+def test_right_can_name_keys_with_an_asterisk() -> None:
+    """A file may also have a bare asterisk, as earlier releases accepted it."""
+    line = user_line("anyone", None, [r"read:certs/\*."])
+    for each in line, "anyone - read:certs/*.":
+        anyone = users(each).find(None)
+        assert anyone is not None
+        assert anyone.may_read("certs/*.example.com")
+        assert not anyone.may_read("certs/www.example.com")
+
+
 def test_wrong_or_malformed_credentials_match_no_user() -> None:
     password = new_password()
     known = users(user_line("app", password, []), user_line("web", new_password(), []))
