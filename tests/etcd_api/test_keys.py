@@ -186,7 +186,8 @@ class KeyTests(WithNode):
         limits = self.node.gateway.limits
         put = {"request_put": kv("a")}
         for method, fields, problem in (
-            ("kv/put", kv("a" * limits.max_key_bytes), "the key is longer than"),
+            ("kv/put", kv("a" * 1016), "the etcd key is longer than 1015 bytes"),
+            ("kv/put", kv("é" * 254), "a non-ASCII byte counts as two"),
             ("kv/put", kv("a", "a" * (limits.max_value_bytes + 1)), "too large"),
             ("kv/txn", {"success": [put] * (limits.max_operations + 1)}, "too many"),
             ("kv/txn", {"success": [{}]}, "exactly one request"),
