@@ -141,10 +141,16 @@ groups:
 
       - alert: HraftdDiskFills
         # From node_exporter on the nodes' machines. Select the file system that holds
-        # the data. In Kubernetes, use kubelet_volume_stats_available_bytes.
+        # the data. In Kubernetes, use kubelet_volume_stats_available_bytes. Both jobs must
+        # call a machine by the same name or address, or this alert never fires.
         expr: |
-          node_filesystem_avail_bytes{mountpoint=~"/|/var|/var/lib|/var/lib/hraftd"}
-            / node_filesystem_size_bytes < 0.1
+          label_replace(
+            node_filesystem_avail_bytes{mountpoint=~"/|/var|/var/lib|/var/lib/hraftd"}
+              / node_filesystem_size_bytes < 0.1,
+            "machine", "$1", "instance", "(.+?)(:[0-9]+)?"
+          )
+          and on (machine)
+          label_replace(up{job="hraftd"}, "machine", "$1", "instance", "(.+?)(:[0-9]+)?")
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -147,6 +147,22 @@ CASES = {
         },
         ["HraftdDiskFills"],
     ),
+    "a disk is nearly full, and the addresses are in IPv6": (
+        {
+            "up{job='hraftd', instance='[::1]:11000'}": "1x40",
+            "node_filesystem_avail_bytes{mountpoint='/', instance='[::1]:9'}": "9x40",
+            "node_filesystem_size_bytes{mountpoint='/', instance='[::1]:9'}": "99x40",
+        },
+        ["HraftdDiskFills"],
+    ),
+    "a disk is nearly full on a machine without hraftd": (
+        {
+            "up{job='node', instance='ab:9100'}": "1x40",
+            "node_filesystem_avail_bytes{mountpoint='/', instance='ab:9100'}": "9x40",
+            "node_filesystem_size_bytes{mountpoint='/', instance='ab:9100'}": "99x40",
+        },
+        [],
+    ),
     "a member lags by a few large entries": (
         {
             "hraftd_peer_lag_entries{instance='a', peer='b'}": "300x40",
