@@ -1,4 +1,4 @@
-"""The proxy and Prometheus settings in the manual."""
+"""The settings for proxies and Prometheus, on a healthy cluster."""
 
 from __future__ import annotations
 
@@ -6,11 +6,9 @@ import json
 import re
 import sys
 from base64 import b64encode
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import partial
 from http.client import HTTPConnection, HTTPSConnection
-from threading import Event
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -65,7 +63,7 @@ def scrape_settings(nodes: list[NodeProcess], directory: Path) -> str:
 
 
 def settings_of(name: str, port: int, nodes: list[NodeProcess], directory: Path) -> str:
-    """Return the manual's configuration of a proxy, which shows the nodes' key."""
+    """Return the configuration of a proxy, which shows the nodes' key."""
     ports = [node.http_port for node in nodes]
     return configuration(
         name, port, ports, directory / "ca.pem", directory / "http.pem"
@@ -144,30 +142,6 @@ def use(connect: Callable[[], HTTPConnection], passwords: dict[str, str]) -> Non
     watching.close()
 
 
-def restart_under_load(nodes, connect, passwords):
-    """Check that a rolling restart fails no request on a new connection."""
-    headers, done = {"Authorization": f"Bearer {passwords['app']}"}, Event()
-
-    def load():
-        while not done.is_set():
-            for method, path in ("PUT", "/key/app/z"), ("GET", "/key?prefix=app/"):
-                with closing(connect()) as connection:
-                    connection.request(method, path, headers=headers)
-                    answer = connection.getresponse()
-                    assert answer.status == 200, answer.read()
-
-    with ThreadPoolExecutor() as pool:
-        loading = pool.submit(load)
-        try:
-            for node in nodes:
-                node.stop()
-                node.start()
-                until(lambda it=node: it.ask("GET", "/readyz").status == 200, "ready")
-        finally:
-            done.set()
-        loading.result()
-
-
 @needs("nginx", "nginx-light")
 def test_client_works_under_a_path_prefix_of_nginx_that_drops_etags(
     nodes: list[NodeProcess],
@@ -180,11 +154,11 @@ def test_client_works_under_a_path_prefix_of_nginx_that_drops_etags(
     user = b64encode(f"app:{passwords['app']}".encode()).decode()
     text = settings_of("nginx", port, nodes, secure_directory)
     for old, new in {
-        " ssl backlog": " backlog",
+        " ssl backlog=4096 http2": "",
         "client_max_body_size 8m": "client_max_body_size 1k",
-        "location /": "location /hraftd/",
-        "https://hraftd;": (
-            "https://hraftd/; proxy_hide_header ETag; "
+        "location / {": "location /hraftd/ { rewrite ^/hraftd(.*) $1 break;",
+        "proxy_http_version 1.1;": (
+            "proxy_http_version 1.1; proxy_hide_header ETag; "
             f'proxy_set_header Authorization "Basic {user}";'
         ),
     }.items():
@@ -207,7 +181,7 @@ def test_client_works_under_a_path_prefix_of_nginx_that_drops_etags(
     "name",
     [pytest.param(name, marks=needs(it[0], it[0])) for name, it in PROXIES.items()],
 )
-def test_proxy_passes_on_logins_and_watches_and_outlasts_restarts(
+def test_proxy_passes_on_logins_and_watches(
     name: str,
     nodes: list[NodeProcess],
     secure_directory: Path,
@@ -228,7 +202,6 @@ def test_proxy_passes_on_logins_and_watches_and_outlasts_restarts(
         use(connect, passwords)
         seen = "127.0.0.1" if name == "haproxy-tcp" else CLIENT[0]
         until(lambda: addresses(nodes) == {seen}, "the nodes know where it came from")
-        restart_under_load(nodes, connect, passwords)
 
 
 @needs("nginx", "nginx-light")

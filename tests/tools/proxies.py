@@ -1,4 +1,4 @@
-"""Runs the proxies with the complete configurations that the manual gives."""
+"""Runs the proxies with the complete configurations in ``conf/``."""
 
 from __future__ import annotations
 
@@ -6,19 +6,17 @@ import re
 import shutil
 from typing import TYPE_CHECKING
 
-from tests.project.pages import blocks, text_of
+from tests.project.pages import text_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-PAGE = "docs/reference/proxies.rst"
-
-#: By name: the program, the language of its block in the manual, and words in it.
+#: By name: the program, and its configuration in ``conf/``.
 PROXIES = {
-    "haproxy-tcp": ("haproxy", "text", "mode tcp"),
-    "haproxy-http": ("haproxy", "text", "mode http"),
-    "nginx": ("nginx", "nginx", "upstream"),
+    "haproxy-tcp": ("haproxy", "haproxy-tcp.cfg"),
+    "haproxy-http": ("haproxy", "haproxy-http.cfg"),
+    "nginx": ("nginx", "nginx.conf"),
 }
 
 
@@ -35,8 +33,7 @@ def configuration(
 
     :param certificate: has the certificate and the key that the proxy's clients see.
     """
-    _, language, words = PROXIES[name]
-    [text] = (it for it in blocks(text_of(PAGE), language) if words in it)
+    text = text_of(f"conf/{PROXIES[name][1]}")
     for number, node_port in enumerate(node_ports):
         text = text.replace(f"10.0.0.1{number}:11000", f"127.0.0.1:{node_port}")
     assert "10.0.0." not in text
