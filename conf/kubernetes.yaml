@@ -1,4 +1,5 @@
 # Three nodes in Kubernetes: kubectl apply --filename conf/kubernetes.yaml
+# After every change, run conf/rollout.sh, which replaces the pods.
 # Programs find them at hraftd-client:11000.
 
 # For the nodes: each has a DNS name, and "hraftd" resolves to all of them.
@@ -27,7 +28,7 @@ spec:
   ports:
     - {name: http, port: 11000}
 ---
-# Draining machines evicts one node at a time, and waits until that node is back.
+# Draining machines and rollout.sh evict one node at a time, and wait until it is back.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -45,9 +46,11 @@ metadata:
 spec:
   replicas: 3
   serviceName: hraftd
-  # The first node waits for the others, so all start at once. Updates still replace one
-  # pod after the other, and wait until it is ready.
+  # The first node waits for the others, so all start at once.
   podManagementPolicy: Parallel
+  # Kubernetes' own rolling update would then stop a node even while another is down, and
+  # so cost the majority. rollout.sh replaces the pods instead.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector:
     matchLabels: {app: hraftd}
   template:
@@ -76,11 +79,19 @@ spec:
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_IPS
+              valueFrom: {fieldRef: {fieldPath: status.podIPs}}
+          # [::] includes IPv4, but a kernel without IPv6 refuses it.
+          command:
+            - /bin/sh
+            - -c
+            - >-
+              case "$POD_IPS" in *:*) all="[::]" ;; *) all=0.0.0.0 ;; esac;
+              exec hraftd --haddr="$all:11000" --raddr="$all:12000" "$@"
+            - sh
           args:
             - --id=$(POD)
-            - --haddr=0.0.0.0:11000
             - --hadv=$(POD).hraftd:11000
-            - --raddr=0.0.0.0:12000
             - --radv=$(POD).hraftd:12000
             - --expect=3
             - --join=hraftd:11000

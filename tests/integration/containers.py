@@ -32,7 +32,8 @@ echo ready
 exec cat
 """
 
-#: Runs a command as process 1 of a container: name, number, data directory, command.
+#: Runs a command as process 1 of a container: name, number, data directory,
+#: address, command.
 _CONTAINER = """
 ip netns add "$1-$2"
 ip link add "port$2" type veth peer name eth0 netns "$1-$2"
@@ -43,8 +44,13 @@ exec nsenter --net="/run/netns/$1-$2" \\
     unshare --uts --pid --fork --kill-child --mount-proc sh -c '
         hostname "$1"
         ip link set lo up
-        ip address add "10.0.1.$2/16" dev eth0 && ip link set eth0 up
-        shift 3
+        case "$4" in
+            *:*) ip address add "$4/64" dev eth0 nodad ;;
+            *) ip address add "$4/16" dev eth0 ;;
+        esac
+        ip link set eth0 up
+        export POD_IPS="$4"
+        shift 4
         exec "$@"
     ' sh "$@"
 """
@@ -79,12 +85,13 @@ class Container:
     def start(self) -> None:
         """Start the process with a new address."""
         number = next(self._machine.numbers)
-        self.address = f"10.0.1.{number}"
+        self.address = f"{self._machine.network}{number}"
         self._machine.write_names()
         arguments = ["sh", "-ec", _CONTAINER, "sh", self.name, str(number)]
+        arguments += [str(self.data), self.address]
         with self.log_file.open("ab") as log:
             self._process = subprocess.Popen(
-                [*self._machine.inside, *arguments, str(self.data), *self._line],
+                [*self._machine.inside, *arguments, *self._line],
                 env=environment({**self.environment, "PATH": self._machine.path}),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -140,6 +147,8 @@ class Machine:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.numbers = count(2)
+        #: What the containers' addresses begin with; IPv6 works too.
+        self.network = "10.0.1."
         self.containers: list[Container] = []
         self.path = f"{Path(command('hraftd')).parent}:/usr/sbin:/usr/bin:/sbin:/bin"
         self._names = directory / "hosts"

@@ -14,6 +14,7 @@ import shutil
 import subprocess
 import sys
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -26,7 +27,6 @@ from .containers import Machine
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
-    from pathlib import Path
 
     from .containers import Container
 
@@ -54,6 +54,10 @@ class Runtime:
     def containers(self) -> list[Container]:
         return self._machine.containers
 
+    def use_ipv6(self) -> None:
+        """Give the containers IPv6 addresses instead of IPv4 addresses."""
+        self._machine.network = "fd00::"
+
     def type(self, line: str) -> None:
         match shlex.split(line):
             case ["docker", "compose", "--file", file, "up", *options]:
@@ -79,7 +83,8 @@ class Runtime:
                 [nodes] = (one for one in manifests if one["kind"] == "StatefulSet")
                 self._nodes = nodes["spec"]
                 self._scale(self._nodes["replicas"])
-            case ["kubectl", "rollout", "status", "statefulset/hraftd"]:
+            case ["conf/rollout.sh"]:
+                # test_kubernetes.py runs the script itself.
                 for pod in self._pods:
                     until(partial(is_ready, pod), f"{pod.name} is ready", LONG)
             case ["kubectl", "exec", name, "--", *words]:
@@ -131,7 +136,7 @@ class Runtime:
         while len(self._pods) < count:
             name = f"hraftd-{len(self._pods)}"
             words = [word.replace("$(POD)", name) for word in container["args"]]
-            pod = self._machine.add(name, ["hraftd", *words])
+            pod = self._machine.add(name, [*container["command"], *words])
             if self._secret.exists():
                 pod.environment["HRAFTD_SECURE"] = str(self._secret / "..data")
             pod.start()
@@ -245,6 +250,7 @@ def test_docker_cluster_is_healthy_and_survives_a_full_restart(
     for container in containers:
         healthy = container.run("python3", str(ROOT / "conf/healthy.py"))
         assert healthy.returncode == 0, healthy.stderr
+        assert "TLS" not in container.log
         assert "Traceback" not in container.log
 
 
@@ -257,10 +263,25 @@ def test_kubernetes_cluster_scales_down_from_five_nodes(runtime: Runtime) -> Non
     until_cluster_forms(runtime.containers[:4])
 
 
+@pytest.mark.skipif(not Path("/proc/net/if_inet6").exists(), reason="needs IPv6")
+def test_kubernetes_cluster_forms_and_answers_probes_over_ipv6(
+    runtime: Runtime,
+) -> None:
+    runtime.use_ipv6()
+    for line in typed()["kubernetes"][:3]:
+        runtime.type(line)
+    until_cluster_forms(runtime.containers)
+    for pod in runtime.containers:
+        url = f"http://[{pod.address}]:11000/readyz"
+        assert pod.run("curl", "--fail", "--noproxy", "*", url).returncode == 0
+
+
 def test_kubernetes_secret_makes_the_cluster_secure(runtime: Runtime) -> None:
     runtime.type(f"{command('hraftd')} secure secure")
     for line in [*typed()["secret"], *typed()["kubernetes"][:3]]:
         runtime.type(line)
     for pod in runtime.containers:
-        assert pod.run("python3", str(ROOT / "conf/healthy.py")).returncode == 0
+        # With --secure instead of the variable, the check's environment has no hint.
+        check = "env", "-u", "HRAFTD_SECURE", "python3", str(ROOT / "conf/healthy.py")
+        assert pod.run(*check).returncode == 0
         assert pod.run("env", "-u", "HRAFTD_SECURE", "hraftd", "nodes").returncode

@@ -1,4 +1,8 @@
-"""kube-apiserver keeps its objects in a secure cluster, using a client certificate."""
+"""
+kube-apiserver keeps its objects in a secure cluster, using a client certificate.
+
+With Kubernetes' controllers, it also runs the manifest and the script in ``conf/``.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from hraftd.security.directory import add_certificate, add_user
 from tests.tools.ports import free_port
-from tests.tools.processes import DEADLINE, until
+from tests.tools.processes import DEADLINE, ROOT, until
 
 from .programs import background, eventually, kill_leader, needs
 
@@ -92,6 +96,23 @@ class Kubernetes:
                 return self._has("/readyz") and self._has("/api/v1/namespaces/default")
 
             until(is_ready, "kube-apiserver is ready", 3 * DEADLINE)
+            yield
+
+    @contextmanager
+    def controlling(self) -> Iterator[None]:
+        """Run the controllers of StatefulSets and disruption budgets."""
+        self.run("config", "set-credentials", "it", "--token=secret")
+        self.run("config", "set-cluster", "it", *self.kubectl[3:5])
+        self.run("config", "set-context", "it", "--cluster=it", "--user=it")
+        self.run("config", "use-context", "it")
+        line = [
+            "kube-controller-manager",
+            f"--kubeconfig={self._folder / 'kube'}",
+            "--leader-elect=false",
+            "--secure-port=0",
+            "--controllers=statefulset,disruption,serviceaccount",
+        ]
+        with background(self._folder / "kube-controller-manager", line):
             yield
 
     def _has(self, path: str) -> bool:
@@ -196,3 +217,50 @@ def test_kube_apiserver_survives_a_failover_and_restarts_with_large_config_maps(
         kube.apply({"f": "new"})
         current = kube.page("fieldSelector=metadata.name%3Df")
         assert values_in(current) == {"f": "new"}
+
+
+@needs("kube-controller-manager", "kubernetes-server")
+def test_rollout_never_stops_a_ready_node_while_another_is_not_ready(
+    processes: ProcessCluster, secure_directory: Path, tmp_path: Path
+) -> None:
+    """There is no kubelet, so the test reports the states of the pods."""
+    _, etcd_options = start_cluster(processes, secure_directory)
+    kube = Kubernetes(tmp_path, etcd_options)
+
+    def pods() -> dict[str, str]:
+        items = json.loads(kube.run("get", "pods", "--output=json"))["items"]
+        return {each["metadata"]["name"]: each["metadata"]["uid"] for each in items}
+
+    def report(name: str, *, is_ready: bool) -> None:
+        conditions = [{"type": "Ready", "status": str(is_ready)}]
+        patch = json.dumps({"status": {"phase": "Running", "conditions": conditions}})
+        kube.run("patch", "pod", name, "--subresource=status", f"--patch={patch}")
+
+    def replaced() -> set[str]:
+        return {name for name, uid in pods().items() if uid != original[name]}
+
+    def wait_for_refusals() -> None:
+        count = rollout.log.count("disruption budget")
+        until(lambda: rollout.log.count("disruption budget") > count + 2, "refusals")
+
+    with kube.serving(), kube.controlling():
+        kube.run("apply", "--filename", str(ROOT / "conf/kubernetes.yaml"))
+        until(lambda: len(pods()) == 3, "the pods exist")
+        original = pods()
+        for name in original:
+            report(name, is_ready=name != "hraftd-1")
+        kube.run("rollout", "restart", "statefulset/hraftd")
+        line = [str(ROOT / "conf/rollout.sh"), *kube.kubectl[1:]]
+        with background(tmp_path / "rollout", line) as rollout:
+            # The broken pod goes first, since the change may be what fixes it.
+            done: set[str] = set()
+            while done != set(original):
+                until(lambda: replaced() - done, "a pod is replaced")
+                if len(done) < 2:
+                    wait_for_refusals()
+                [name] = replaced() - done
+                assert done or name == "hraftd-1"
+                assert rollout.is_running
+                done.add(name)
+                report(name, is_ready=True)
+            assert rollout.ended() == 0

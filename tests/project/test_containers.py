@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import re
 import shlex
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from hraftd.cli.tap import STOP_TIMEOUT, Options
-from tests.project.pages import text_of
+from tests.project.pages import blocks, text_of
 
 CONF = Path(__file__).parents[2] / "conf"
 
@@ -83,6 +85,29 @@ def test_kubernetes_nodes_join_through_the_headless_service(
     for manifest in manifests.values():
         selector = manifest["spec"]["selector"]
         assert selector.get("matchLabels", selector) == labels
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs a POSIX shell")
+@pytest.mark.parametrize(
+    ("addresses", "host"),
+    [("10.0.1.2", "0.0.0.0"), ("fd00::2", "[::]"), ("10.0.1.2,fd00::2", "[::]")],
+)
+def test_kubernetes_node_uses_ipv6_only_if_its_pod_has_such_an_address(
+    manifests: dict[str, Any], addresses: str, host: str
+) -> None:
+    [node] = manifests["StatefulSet hraftd"]["spec"]["template"]["spec"]["containers"]
+    line = [word.replace("exec hraftd", "echo") for word in node["command"]]
+    words = subprocess.check_output([*line, "x"], env={"POD_IPS": addresses}, text=True)
+    assert words.split() == [f"--haddr={host}:11000", f"--raddr={host}:12000", "x"]
+
+
+def test_readme_leaves_each_secure_docker_node_its_own_volume(compose: Any) -> None:
+    yaml = pytest.importorskip("yaml")
+    found = blocks(text_of("conf/README.rst"), "yaml")
+    [changes] = (yaml.safe_load(block) for block in found if "../secure" in block)
+    assert changes.keys() == compose.keys()
+    for name, service in compose.items():
+        assert set(service["volumes"]) < set(changes[name]["volumes"])
 
 
 def test_readme_adds_the_kubernetes_service_name_to_the_certificates(
