@@ -1,12 +1,14 @@
 """
-Every recipe of ``docs/reference/recipes.rst``, in four trials.
+Every recipe of ``docs/reference/recipes.rst``, in five trials on a secure cluster.
 
-The user's function raises, or it hangs; the cluster is away for a minute; the quota is
-full. Each recipe carries on, or else its section of the manual says what happens. All
-recipes run side by side, each in a thread, and meet the fault in the user's function.
+The user's function raises, or it hangs; the lock is lost; the cluster is away for a
+minute; the quota is full. Each recipe carries on, or else its section of the manual
+says what happens. All recipes run side by side, each in a thread, and meet the fault in
+the user's function.
 """
 
 import asyncio
+import os
 import re
 import subprocess
 import sys
@@ -18,10 +20,14 @@ from threading import Event, Thread
 import pytest
 from attrs import frozen
 
-from hraftd import AsyncClient, Client, HraftdError, Refused, Unavailable
+from hraftd import AsyncClient, Client, HraftdError, LockLost, Refused, Unavailable
+from hraftd.security.directory import add_user
+from tests.integration.secure import as_tls_admin, secure_directory
 from tests.project.pages import blocks
 from tests.tools.nodes import NodeProcess
 from tests.tools.processes import DEADLINE, ROOT, environment, until
+
+__all__ = ["as_tls_admin", "secure_directory"]
 
 pytestmark = pytest.mark.release
 
@@ -51,8 +57,7 @@ class Stop(BaseException):
 class Program:
     """Runs a recipe, and stands in for its user's function."""
 
-    def __init__(self, address, folder, *, raises):
-        self.address = address
+    def __init__(self, folder, *, raises):
         self.calls = 0
         self.error = None
         self.resume = Event()
@@ -91,11 +96,11 @@ class Program:
             await self.async_step()
 
     def client(self):
-        return self._clients.enter_context(Client(self.address, timeout=TIMEOUT))
+        return self._clients.enter_context(Client.from_env(timeout=TIMEOUT))
 
     def run_async(self, function, *arguments):
         async def main():
-            async with AsyncClient(self.address, timeout=TIMEOUT) as client:
+            async with AsyncClient.from_env(timeout=TIMEOUT) as client:
                 await function(client, *arguments)
 
         asyncio.run(main())
@@ -109,7 +114,7 @@ class Program:
         source = "\n".join([*sources, *(it.read_text("utf-8") for it in files)])
         source = re.sub(r"ttl=1[05]\b", f"ttl={TTL}", source)
         source = source.replace("~/.cache", self._folder.as_posix())
-        source = re.sub(r"\bClient\.from_env", "new_client", source)
+        source = re.sub(r"\bClient\.from_env\(\)", "new_client()", source)
         names = {"__name__": "recipe", "new_client": self.client}
         exec(own_keys(source, recipe), names)
         return names
@@ -151,7 +156,7 @@ def daily_job(program, names):
     for day in count():
         calls = program.calls
         for _ in range(2):
-            names["once_a_day"](program.address, day, program.step)
+            names["once_a_day"](day, program.step)
         assert program.calls == calls + 1
 
 
@@ -244,6 +249,7 @@ class Recipe:
     #: For each trial that ends it, the words in which its section says so.
     raises: str | None = None
     outage: str | None = None
+    lost_lock: str | None = None
     needs: str | None = None
 
 
@@ -262,6 +268,7 @@ RECIPES = [
         "locks/report",
         raises="An exception in ``write``",
         outage="or an outage, releases the lock and reaches the caller",
+        lost_lock="If the lock is lost, the caller gets ``LockLost``",
     ),
     Recipe(
         "A job that every machine starts",
@@ -269,6 +276,7 @@ RECIPES = [
         "locks/job",
         raises="If ``work`` raises",
         outage="or an outage outlasts the timeout, the call fails",
+        lost_lock="If the lock is lost, the call raises ``LockLost``",
     ),
     *(
         Recipe("Leader election", use, "leader/workers", raises="ends the leadership")
@@ -316,8 +324,14 @@ def held_by(client, recipe):
 
 
 @pytest.fixture
-def node(tmp_path):
-    node = NodeProcess(tmp_path, "node0", options=["--quota", "1MB"])
+def node(tmp_path, secure_directory, as_tls_admin, monkeypatch):
+    """Run a secure node, and set the variables by which a program finds it."""
+    password = add_user(secure_directory, "app", ["write"])
+    options = ["--quota", "1MB", "--secure", str(secure_directory)]
+    node = NodeProcess(tmp_path, "node0", options=options)
+    monkeypatch.setenv("HRAFTD_ENDPOINTS", node.http)
+    monkeypatch.setenv("HRAFTD_CA", str(secure_directory / "ca.pem"))
+    monkeypatch.setenv("HRAFTD_USER", f"app:{password}")
     try:
         until(node.start().leads, "it leads")
         yield node
@@ -326,10 +340,10 @@ def node(tmp_path):
 
 
 @contextmanager
-def running(recipes, address, folder, *, raises):
+def running(recipes, folder, *, raises):
     """Start a program for each recipe, and wait until all are in their functions."""
     programs = {
-        recipe: Program(address, folder, raises=raises and recipe.has_function)
+        recipe: Program(folder, raises=raises and recipe.has_function)
         for recipe in recipes
     }
     threads = [Thread(target=it.run, args=[recipe]) for recipe, it in programs.items()]
@@ -348,21 +362,22 @@ def running(recipes, address, folder, *, raises):
 
 
 @pytest.mark.parametrize(
-    "trial", ["raises", "hangs", "outage", "quota", "raises at a full quota"]
+    "trial",
+    ["raises", "hangs", "lost lock", "outage", "quota", "raises at a full quota"],
 )
 def test_recipe_carries_on_unless_the_manual_says_otherwise(trial, node, tmp_path):
     recipes = [it for it in RECIPES if it.needs is None or find_spec(it.needs)]
     raises = "raises" in trial
     with ExitStack() as stack:
-        client = stack.enter_context(Client(node.http, timeout=DEADLINE))
+        client = stack.enter_context(Client.from_env(timeout=DEADLINE))
         seed(client)
         if "quota" in trial:
             fill_quota(client)
-        programs = stack.enter_context(
-            running(recipes, node.http, tmp_path, raises=raises)
-        )
+        programs = stack.enter_context(running(recipes, tmp_path, raises=raises))
         if trial == "hangs":
             assert_keys_are_kept(client, [it for it in recipes if it.key])
+        if trial == "lost lock":
+            take_keys_away(client, [it for it in recipes if it.key])
         if trial == "outage":
             node.kill()
         for program in programs.values():
@@ -372,24 +387,43 @@ def test_recipe_carries_on_unless_the_manual_says_otherwise(trial, node, tmp_pat
                 client.get("a", timeout=OUTAGE)
             until(node.start().leads, "it leads again")
         for recipe, program in programs.items():
-            words = recipe.raises if raises else trial == "outage" and recipe.outage
+            words, kind = {
+                "raises": (recipe.raises, Bug),
+                "outage": (recipe.outage, HraftdError),
+                "lost lock": (recipe.lost_lock, LockLost),
+            }.get("raises" if raises else trial, (None, None))
             if words:
                 assert words in " ".join(SECTIONS[recipe.section].split())
                 error = until(lambda it=program: it.error, f"{recipe} ends")
-                assert isinstance(error, Bug if raises else HraftdError), recipe
+                assert isinstance(error, kind), recipe
                 if raises and recipe.key:
                     assert not held_by(client, recipe), recipe
             else:
                 assert_carries_on(program, recipe)
         if raises:
             assert client.value("queue/dead/0000") == "work"
+        if trial == "lost lock":
+            for prefix in "servers/", "workers/":
+                until(lambda it=prefix: list(client.items(it)), f"{prefix} is back")
+
+
+def take_keys_away(client, recipes):
+    """Delete the recipes' keys, and wait until their renewals have noticed."""
+    for recipe in recipes:
+        [key] = held_by(client, recipe)
+        client.delete(key)
+    outlast_ttl(client)
+
+
+def outlast_ttl(client):
+    client.set("timer", "", ttl=TTL + 1)
+    until(lambda: not client.get("timer"), "the TTL has passed")
 
 
 def assert_keys_are_kept(client, recipes):
     assert "even if your function hangs" in " ".join(_INTRODUCTION.split())
     before = [held_by(client, recipe) for recipe in recipes]
-    client.set("timer", "", ttl=TTL + 1)
-    until(lambda: not client.get("timer"), "the TTL has passed")
+    outlast_ttl(client)
     assert all(before)
     assert [held_by(client, recipe) for recipe in recipes] == before
 
@@ -404,7 +438,7 @@ def test_rate_limit_can_use_up_the_margin_of_a_full_quota(node):
     section, names = SECTIONS["A rate limit"], {}
     assert "use up the margin that locks need" in " ".join(section.split())
     exec("\n".join(blocks(section, "python")), names)
-    with Client(node.http, timeout=DEADLINE) as client:
+    with Client.from_env(timeout=DEADLINE) as client:
         fill_quota(client)
         assert names["is_allowed"](client, "first", 1)
         with suppress(Refused):
@@ -412,6 +446,18 @@ def test_rate_limit_can_use_up_the_margin_of_a_full_quota(node):
                 names["is_allowed"](client, user, 1)
         with pytest.raises(Refused, match="quota"):
             client.lock("locks/report", TTL).acquire()
+
+
+def test_pydantic_ignores_no_key_silently(node, tmp_path, caplog):
+    pytest.importorskip("pydantic_settings")
+    [recipe] = (it for it in RECIPES if it.use is pydantic_settings)
+    stored = {"app/DATABASE_URL": "sqlite://", "app/pool-size": "9", "app/debgu": "on"}
+    program = Program(tmp_path, raises=False)
+    with program._clients:
+        program.client().set_all(stored)
+        settings = program.load(recipe)["settings"]
+    assert (settings.database_url, settings.pool_size) == ("sqlite://", 9)
+    assert caplog.messages == ["ignoring the unknown setting 'debgu'"]
 
 
 def test_every_section_with_code_is_on_trial():
@@ -424,7 +470,7 @@ def test_time_limit_lets_another_worker_replace_a_leader_that_hangs(node):
     """The watchdog ends the process, although its event loop is blocked."""
     sources = (SECTIONS[title] for title in ("Leader election", TIME_LIMIT))
     source = "\n".join(block for text in sources for block in blocks(text, "python"))
-    main = f"""
+    main = """
 import asyncio, io, sys, threading
 from hraftd import AsyncClient
 
@@ -438,13 +484,18 @@ async def lead(token):
     with watchdog(0.5):
         threading.Event().wait()
 
-asyncio.run(work(AsyncClient("{node.http}"), "hung", lead))
+asyncio.run(work(AsyncClient.from_env(), "hung", lead))
 """
     line = [sys.executable, "-c", source.replace("ttl=10", f"ttl={TTL}") + main]
+    variables = {name: os.environ[name] for name in os.environ if "HRAFTD_" in name}
     hung = subprocess.run(
-        line, env=environment({}), capture_output=True, text=True, timeout=DEADLINE
+        line,
+        env=environment(variables),
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE,
     )
     assert (hung.returncode, hung.stdout) == (1, "the first step was in time\n")
     assert " in lead\n" in hung.stderr
-    with Client(node.http) as client:
+    with Client.from_env() as client:
         assert client.election("leader/workers", "next", TTL).acquire(timeout=DEADLINE)

@@ -134,7 +134,6 @@ class Configuration:
 class Job:
     """The job runs every day, and only once unless there is a fault."""
 
-    addresses: list[str]
     days: list[int] = field(factory=list)
 
     def tasks(self, clients: list[Client]) -> Iterator[Awaitable[Any]]:
@@ -143,9 +142,7 @@ class Job:
             while True:
                 work = partial(self.days.append, day)
                 with suppress(HraftdError):
-                    await asyncio.to_thread(
-                        RECIPES.once_a_day, self.addresses, day, work
-                    )
+                    await asyncio.to_thread(RECIPES.once_a_day, day, work)
                     day += 1
 
         return map(machine, clients)
@@ -158,9 +155,12 @@ class Job:
 
 
 @pytest.mark.slow
-def test_every_recipe_recovers_after_an_outage(trio: list[NodeProcess]) -> None:
+def test_every_recipe_recovers_after_an_outage(
+    trio: list[NodeProcess], monkeypatch: pytest.MonkeyPatch
+) -> None:
     addresses = [node.http for node in trio]
-    recipes = [Report(), Workers(), Servers(), Configuration(), Job(addresses)]
+    monkeypatch.setenv("HRAFTD_ENDPOINTS", ",".join(addresses))
+    recipes = [Report(), Workers(), Servers(), Configuration(), Job()]
 
     async def main() -> None:
         clients = [Client(addresses), Client(addresses)]

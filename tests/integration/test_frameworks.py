@@ -43,6 +43,10 @@ RECIPES = sections(text_of("docs/reference/recipes.rst"))
 #: Spawned workers inherit this, as they do not inherit every option of ``python``.
 STRICT = {"PYTHONWARNINGS": "error", "PYTHONUNBUFFERED": "1"}
 
+#: Python warns about any fork in a process with threads. Celery's main process has its
+#: own threads, and gunicorn's has a mirror's thread if it preloads the site.
+FORKS = "ignore:This process (pid=:DeprecationWarning"
+
 #: Django accepts a POST if its cookie and its header have the same token.
 _CSRF = {"Cookie": f"csrftoken={'a' * 32}", "X-CSRFToken": "a" * 32}
 
@@ -182,6 +186,8 @@ def test_django_site_keeps_its_settings_and_flags_when_workers_are_replaced(
     options = f"--bind=127.0.0.1:{port}", "--workers=2", "--max-requests=1", *preload
     # gunicorn's synchronous workers exit without closing their listening socket.
     lenient = {"PYTHONWARNINGS": "error,ignore::ResourceWarning"}
+    if preload:
+        lenient["PYTHONWARNINGS"] += f",{FORKS}"
     site = partial(server, shop, trio, "gunicorn", *options, "shop.wsgi", **lenient)
     checkout = partial(request, port, "GET", "/checkout")
 
@@ -296,21 +302,26 @@ for name in sys.argv[1:]:
 """
 
 
-def test_celery_task_runs_once_at_a_time_and_survives_kills(
-    tmp_path: Path, trio: list[NodeProcess]
-) -> None:
-    """First the cluster's leader is killed, and then the process that has the lock."""
+WORKER = "celery", "-A", "tasks", "worker", "--pool=prefork", "--concurrency=3"
+
+
+def celery_project(tmp_path: Path) -> tuple[Path, dict[str, str]]:
+    """Return a copy of the example, and the variables that give it a broker."""
     needs("celery")
     project, queue = copy_of("celery_app", tmp_path), tmp_path / "queue"
     queue.mkdir()
     (project / "config.py").write_text(CELERY_CONFIG.format(queue=str(queue)))
-    variables = {
-        "CELERY_CONFIG_MODULE": "config",
-        # Celery warns if the tests run as root.
-        "PYTHONWARNINGS": "error,ignore:You're running the worker with superuser",
-    }
-    line = "celery", "-A", "tasks", "worker", "--pool=prefork", "--concurrency=3"
-    with server(project, trio, *line, **variables) as worker:
+    as_root = "ignore:You're running the worker with superuser"
+    warnings = f"error,{as_root},{FORKS}"
+    return project, {"CELERY_CONFIG_MODULE": "config", "PYTHONWARNINGS": warnings}
+
+
+def test_celery_task_runs_once_at_a_time_and_survives_kills(
+    tmp_path: Path, trio: list[NodeProcess]
+) -> None:
+    """First the cluster's leader is killed, and then the process that has the lock."""
+    project, variables = celery_project(tmp_path)
+    with server(project, trio, *WORKER, **variables) as worker:
 
         def writers(page: int, name: str) -> list[str]:
             return re.findall(rf"(\d+) page {page} of {name} ", worker.log)
@@ -330,13 +341,47 @@ def test_celery_task_runs_once_at_a_time_and_survives_kills(
     assert tokens(worker) == sorted(tokens(worker))
 
 
+#: Takes the lock away during the first attempt's last page, after the last check. Also
+#: adds a task for a chain's next step.
+LOSE_LOCK_ONCE = """
+import builtins, sys
+
+def print(line):
+    builtins.print(line)
+    if line.startswith("page 2") and not client.get("lost"):
+        client.set("lost", "")
+        client.delete("locks/report")
+        sys._getframe(1).f_locals["lock"].lost()
+
+@app.task
+def mail(_):
+    builtins.print("mailed")
+"""
+
+
+def test_celery_chain_waits_for_an_attempt_that_keeps_its_lock(
+    tmp_path: Path, trio: list[NodeProcess]
+) -> None:
+    project, variables = celery_project(tmp_path)
+    with (project / "tasks.py").open("a") as tasks:
+        tasks.write(LOSE_LOCK_ONCE)
+    send = "import tasks; (tasks.write_report.s(name='a') | tasks.mail.s()).delay()"
+    with Client([node.http for node in trio], timeout=DEADLINE) as client:
+        client.delete("locks/report")
+    with server(project, trio, *WORKER, **variables) as worker:
+        python(project, "-c", send, **variables)
+        until(lambda: "mailed" in worker.log, "the chain finishes")
+    steps = re.findall(r"page \d|mailed", worker.log)
+    assert steps == ["page 0", "page 1", "page 2"] * 2 + ["mailed"]
+
+
 #: Runs the task in this process, and takes its lock away during each attempt.
 ALWAYS_LOST = """
 import tasks, unittest.mock
 tasks.app.conf.task_always_eager = True
 with unittest.mock.patch("hraftd.Lock.check", side_effect=tasks.LockLost) as check:
-    tasks.write_report.delay("a")
-print(check.call_count, "attempts")
+    result = tasks.write_report.delay("a")
+print(result.state, "after", check.call_count, "attempts")
 """
 
 
@@ -346,7 +391,7 @@ def test_celery_task_that_always_loses_its_lock_gives_up(
     needs("celery")
     project = copy_of("celery_app", tmp_path)
     output = python(project, "-c", ALWAYS_LOST, HRAFTD_ENDPOINTS=trio[0].http)
-    assert output.splitlines()[-1] == "3 attempts"
+    assert output.splitlines()[-1] == "FAILURE after 3 attempts"
 
 
 def test_examples_pass_mypy(shop: Path, tmp_path: Path) -> None:

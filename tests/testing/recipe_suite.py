@@ -84,10 +84,10 @@ def test_a_lock_around_work_that_must_not_be_done_twice(hraftd_client, run):
     assert hraftd_client.value("report/1") == "text"
 
 
-def test_a_job_that_every_machine_starts(hraftd_endpoint, run):
+def test_a_job_that_every_machine_starts(run):
     done = []
     for _ in range(2):
-        job.once_a_day(hraftd_endpoint, "monday", lambda: done.append("work"))
+        job.once_a_day("monday", lambda: done.append("work"))
     assert done == ["work"]
 
 

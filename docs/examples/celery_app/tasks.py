@@ -1,6 +1,6 @@
 import time
 
-from celery import Celery
+from celery import Celery, Task
 
 from hraftd import Client, HraftdError, LockLost
 
@@ -9,6 +9,7 @@ client = Client.from_env()
 
 
 @app.task(
+    bind=True,
     autoretry_for=(HraftdError,),
     dont_autoretry_for=(LockLost,),
     max_retries=None,
@@ -17,14 +18,14 @@ client = Client.from_env()
     acks_late=True,
     reject_on_worker_lost=True,
 )
-def write_report(name: str, losses: int = 0) -> None:
+def write_report(self: Task[..., None], name: str, losses: int = 0) -> None:
     try:
         with client.lock("locks/report", ttl=15, wait=0) as lock:
             for page in range(3):
                 lock.check()
                 print(f"page {page} of {name} with token {lock.token}")
                 time.sleep(0.5)  # Your work.
-    except LockLost:
+    except LockLost as error:
         if losses == 2:
             raise
-        write_report.delay(name, losses + 1)
+        raise self.retry(args=(name,), kwargs={"losses": losses + 1}) from error
