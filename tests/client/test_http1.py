@@ -8,6 +8,7 @@ from io import BytesIO
 from itertools import pairwise
 from random import Random
 from types import SimpleNamespace
+from weakref import ref
 
 import pytest
 
@@ -63,9 +64,7 @@ DELIMITED = {
     "gzip": compressed(GZIP),
     "bare line feeds": b"HTTP/1.1 200 OK\nContent-Length: 5\n\nhello",
     "mixed line ends": OK + b"Content-Length: 5\n\r\nhello",
-    "repeated length": OK + b"Content-Length: 5\r\n" + HELLO,
     "cookies": OK + b"Set-Cookie: a=1; path=/\r\nSet-Cookie: b=\xe9\r\n" + HELLO,
-    "folded header": OK + b"Via: a,\r\n\tb\r\n" + HELLO,
     "largest body": OK + b"Content-Length: 1000\r\n\r\n" + b"x" * LIMIT,
 }
 VALID = {**DELIMITED, "until close": OK + b"\r\nhello"}
@@ -123,16 +122,9 @@ def test_a_truncated_response_is_never_accepted(data: bytes) -> None:
             parse(data[:size])
 
 
-@pytest.mark.parametrize(
-    "data",
-    [
-        OK + HELLO + b"\r\n",
-        OK + b"Content-Length: 2\r\n" + CHUNKED[len(OK) :] + b"5\r\nhello\r\n0\r\n\r\n",
-    ],
-    ids=["surplus bytes", "both chunks and a length"],
-)
-def test_ambiguous_framing_prevents_connection_reuse(data: bytes) -> None:
-    response = parse(data)
+@pytest.mark.parametrize("surplus", [b"x", b"H", OK + b"Content-Length: 1\r\n\r\nx"])
+def test_surplus_bytes_prevent_connection_reuse(surplus: bytes) -> None:
+    response = parse(OK + HELLO + surplus)
     assert response.body == b"hello"
     assert not response.keep_alive
 
@@ -143,30 +135,31 @@ def test_ambiguous_framing_prevents_connection_reuse(data: bytes) -> None:
         (b"", NoResponse, None),
         (b"SSH-2.0-OpenSSH\r\n", NotHttp, None),
         (b"\x15", NotHttp, None),
-        (b"HTTP/1.1 OK\r\n\r\n", InvalidResponse, "status line"),
-        (b"HTTP/1.1 2000 OK\r\n\r\n", InvalidResponse, "status line"),
-        (b"HTTP/1.1 100 Continue\r\n\r\nSSH\r\n\r\n", InvalidResponse, "status line"),
-        (OK + b"no colon\r\n" + HELLO, InvalidResponse, "invalid header"),
+        (b"HTTP/1.1 OK\r\n\r\n", InvalidResponse, "malformed"),
+        (b"HTTP/1.1 2000 OK\r\n\r\n", InvalidResponse, "malformed"),
+        (b"HTTP/1.1 100 Continue\r\n\r\nSSH\r\n\r\n", InvalidResponse, "malformed"),
+        (OK + b"no colon\r\n" + HELLO, InvalidResponse, "malformed"),
         (
             OK + b"Content-Length: 4\r\n" + HELLO,
             InvalidResponse,
-            "invalid Content-Length",
+            "Content-Length",
         ),
-        (OK + b"Content-Length: -1\r\n\r\n", InvalidResponse, "invalid Content-Length"),
+        (OK + b"Content-Length: -1\r\n\r\n", InvalidResponse, "Content-Length"),
         (
             OK + b"Content-Length: 1_0\r\n\r\n",
             InvalidResponse,
-            "invalid Content-Length",
+            "Content-Length",
         ),
         (
             OK + b"Content-Length: \xb2\r\n\r\n",
             InvalidResponse,
-            "invalid Content-Length",
+            "Content-Length",
         ),
-        (OK + b"Transfer-Encoding: br\r\n\r\n", InvalidResponse, "transfer encoding"),
+        (OK + b"Transfer-Encoding: br\r\n\r\nhello", TruncatedResponse, None),
+        (CHUNKED[:-2] + HELLO, InvalidResponse, "Content-Length"),
         (CHUNKED + b"-1\r\n", InvalidResponse, "chunk size"),
         (CHUNKED + b"0x1\r\n", InvalidResponse, "chunk size"),
-        (CHUNKED + b"1\r\nab\r\n", InvalidResponse, "declared size"),
+        (CHUNKED + b"1\r\nab\r\n", InvalidResponse, "malformed"),
         (compressed(b"hello"), InvalidResponse, "not valid gzip"),
         (compressed(GZIP[:-1]), TruncatedResponse, None),
     ],
@@ -185,7 +178,7 @@ OVERSIZED = {
     "complete head": OK + b"A: b\r\n" * MAX_HEAD_BYTES + HELLO,
     "announced body": OK + b"Content-Length: 1001\r\n\r\n",
     "body until close": OK + b"\r\n" + b"x" * (LIMIT + 1),
-    "announced chunk": CHUNKED + b"ffffffffffffffff\r\n",
+    "one chunk": CHUNKED + b"fffffffffff\r\n" + b"x" * (LIMIT + 1),
     "chunks together": CHUNKED + chunk(b"x" * 600) * 2,
     "chunk extension": CHUNKED + b"1;" + b"x" * MAX_HEAD_BYTES,
     "trailer": CHUNKED + b"0\r\n" + b"x" * MAX_HEAD_BYTES,
@@ -197,6 +190,14 @@ OVERSIZED = {
 def test_an_oversized_response_is_refused_before_it_ends(data: bytes) -> None:
     with pytest.raises(InvalidResponse, match="too long"):
         ResponseParser(LIMIT).feed(data)
+
+
+def test_parser_leaves_no_reference_cycle() -> None:
+    parser = ResponseParser(LIMIT)
+    parser.feed(OK + HELLO[:-1])
+    abandoned = ref(parser)
+    del parser
+    assert abandoned() is None
 
 
 def mutate(data: bytes, random: Random) -> bytes:

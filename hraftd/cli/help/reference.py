@@ -59,6 +59,6 @@ def write_reference(options: Namespace, screen: Screen) -> int:
     else:
         from hraftd.cli.help.manual import page
 
-        lines = page(all_commands(), __version__)
+        lines = [*page(all_commands(), __version__)]
     screen.exact("".join(f"{line}\n" for line in lines))
     return DONE

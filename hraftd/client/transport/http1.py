@@ -2,17 +2,19 @@
 Serializes and parses HTTP/1.1 messages (RFC 9112), without doing any I/O.
 
 This is as much of the protocol as a client needs to talk to a node, directly or through
-a proxy: one request at a time, and a response that fits in memory.
+a proxy: one request at a time, and a response that fits in memory. httptools does the
+parsing; this module adds the limits, and tells the kinds of failure apart.
 """
 
 from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Generator
 from typing import TYPE_CHECKING
+from weakref import ref
 
 from attrs import frozen
+from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from hraftd.client.responses import InvalidResponse
 from hraftd.client.transport.transport_errors import (
@@ -25,19 +27,10 @@ if TYPE_CHECKING:
     from hraftd.client.messages.request import Request
 
 
-#: A step of the parser. It yields whenever it needs more bytes.
-type _Parsing[T] = Generator[None, None, T]
-
-#: The maximum size of a response's head, and of each line around its chunks.
+#: Roughly the maximum size of a response's head, and of what is between its chunks.
 MAX_HEAD_BYTES = 64 * 1024
 
-# A bare line feed ends a line too (RFC 9112, section 2.2).
-_END_OF_LINE = re.compile(rb"\n")
-_END_OF_HEAD = re.compile(rb"\n\r?\n")
-
-_STATUS_LINE = re.compile(r"HTTP/1\.([0-9]) ([1-9][0-9][0-9])(?:\s|\Z)")
-_CONTENT_LENGTH = re.compile(r"[0-9]{1,18}")
-_CHUNK_SIZE = re.compile(r"([0-9a-fA-F]{1,16})\s*(?:;|\Z)")
+_PROTOCOL = b"HTTP/"
 _TARGET = re.compile(r"[!-~]+")
 
 _TOO_LONG = "the response is too long"
@@ -80,26 +73,78 @@ class Response:
     keep_alive: bool
 
 
-class ResponseParser:
-    """
-    Parses one response, which may arrive in chunks of any size.
+class _Message:
+    """Collects what httptools finds in the final response, and ignores the rest."""
 
-    :ivar has_head: whether the headers of the final (not 1xx) response have arrived.
-    """
+    def __init__(self, owner: ResponseParser) -> None:
+        # httptools holds these methods, so a strong reference would make a cycle.
+        self._owner = ref(owner)
+        self.headers: dict[str, str] = {}
+        self.body = bytearray()
+        #: It is 0 until the head has arrived.
+        self.status = 0
+        self.keep_alive = False
+        self.is_complete = False
+
+    def on_message_begin(self) -> None:
+        # Surplus bytes would be mistaken for the next response.
+        self.keep_alive = False
+
+    def on_header(self, raw_name: bytes, raw_value: bytes) -> None:
+        if not self.status:
+            name = raw_name.decode("latin-1").lower()
+            value = raw_value.decode("latin-1").strip()
+            earlier = self.headers.get(name)
+            self.headers[name] = value if earlier is None else f"{earlier}, {value}"
+
+    def on_headers_complete(self) -> None:
+        owner = self._owner()
+        if owner is None or self.status:
+            return
+        status = owner.parser.get_status_code()
+        if status < 200:
+            # An interim response has no body, and precedes the final one.
+            self.headers.clear()
+        else:
+            self.status = status
+            self.keep_alive = owner.parser.should_keep_alive()
+
+    def on_body(self, data: bytes) -> None:
+        if not self.is_complete:
+            self.body += data
+
+    def on_message_complete(self) -> None:
+        self.is_complete = bool(self.status)
+
+
+class ResponseParser:
+    """Parses one response, which may arrive in chunks of any size."""
 
     def __init__(self, max_body_bytes: int) -> None:
         self._max_body_bytes = max_body_bytes
-        self._buffer = bytearray()
-        self._is_at_eof = False
-        self._has_data = False
-        self.has_head = False
-        self._body_bytes: int | None = None
-        self._steps = self._response()
+        self._message = _Message(self)
+        self.parser = HttpResponseParser(self._message)
+        # RFC 9112 allows both (sections 2.2 and 7.1.1).
+        self.parser.set_dangerous_leniencies(
+            lenient_optional_cr_before_lf=True, lenient_spaces_after_chunk_size=True
+        )
+        #: The first bytes, until they have shown the protocol.
+        self._start = b""
+        #: How many bytes have arrived since the body last grew.
+        self._framing_bytes = 0
+
+    @property
+    def has_head(self) -> bool:
+        """Whether the headers of the final (not 1xx) response have arrived."""
+        return bool(self._message.status)
 
     @property
     def progress(self) -> tuple[int, int | None]:
         """The bytes of an incomplete body that have arrived, and its size if known."""
-        return len(self._buffer), self._body_bytes
+        length = self._message.headers.get("content-length") if self.has_head else None
+        # Python refuses to convert thousands of digits, even if they are zeros.
+        size = None if length is None else int(length.lstrip("0") or 0)
+        return len(self._message.body), size
 
     def feed(self, data: bytes) -> Response | None:
         """
@@ -112,147 +157,53 @@ class ResponseParser:
         :raises NotHttp: if the server speaks another protocol.
         :raises InvalidResponse: if the response is malformed or too long.
         """
-        if data:
-            self._has_data = True
-            self._buffer += data
-        elif self._has_data:
-            self._is_at_eof = True
-        else:
-            raise NoResponse
-        try:
-            next(self._steps)
-        except StopIteration as finished:
-            response: Response = finished.value
-            return response
-        if self._is_at_eof:
-            raise TruncatedResponse
+        if not data:
+            return self._response_at_close()
+        if len(self._start) < len(_PROTOCOL):
+            self._start += data[:MAX_HEAD_BYTES]
+            if not _PROTOCOL.startswith(self._start[: len(_PROTOCOL)]):
+                raise NotHttp(self._start.splitlines()[0])
+        for offset in range(0, len(data), MAX_HEAD_BYTES):
+            self._parse(data[offset : offset + MAX_HEAD_BYTES])
+            if self._message.is_complete:
+                has_surplus = offset + MAX_HEAD_BYTES < len(data)
+                return self._response(self._message.keep_alive and not has_surplus)
         return None
 
-    def _response(self) -> _Parsing[Response]:
-        yield from self._check_protocol()
-        while True:
-            head = yield from self._read_until(_END_OF_HEAD)
-            status_line, *header_lines = head.split("\n")
-            minor_version, status = _parse_status_line(status_line)
-            # Interim responses (1xx) have no body, and precede the real one.
-            if status >= 200:
-                break
-        headers = _parse_headers(header_lines)
-        self.has_head = True
-        body = yield from self._body(status, headers)
-        if body and "content-encoding" in headers:
-            body = _decompress(body, headers["content-encoding"], self._max_body_bytes)
-        # Surplus bytes would be mistaken for the next response.
-        is_clean = not (self._buffer or self._is_at_eof)
-        keep_alive = is_clean and _allows_reuse(minor_version, headers)
-        return Response(status, headers, body, keep_alive)
-
-    def _check_protocol(self) -> _Parsing[None]:
-        """Fail as soon as the data cannot be HTTP, without waiting for the headers."""
-        while not self._buffer.startswith(b"HTTP/"):
-            if not b"HTTP/".startswith(self._buffer):
-                raise NotHttp(bytes(self._buffer.splitlines()[0]))
-            yield
-
-    def _body(self, status: int, headers: dict[str, str]) -> _Parsing[bytearray]:
-        """Read the body, determining its length as in RFC 9112, section 6.3."""
-        if status in (204, 304):
-            return bytearray()
-        if "transfer-encoding" in headers:
-            if headers["transfer-encoding"].lower() != "chunked":
-                raise InvalidResponse("the response has an unknown transfer encoding")
-            return (yield from self._chunked_body())
-        if "content-length" in headers:
-            size = self._body_bytes = _parse_content_length(headers["content-length"])
-            return (yield from self._read(size, self._max_body_bytes))
-        while not self._is_at_eof and len(self._buffer) <= self._max_body_bytes:
-            yield
-        return (yield from self._read(len(self._buffer), self._max_body_bytes))
-
-    def _chunked_body(self) -> _Parsing[bytearray]:
-        body = bytearray()
-        while size := _parse_chunk_size((yield from self._read_line())):
-            body += yield from self._read(size, self._max_body_bytes - len(body))
-            if (yield from self._read_line()):
-                raise InvalidResponse(
-                    "the response contains a chunk that does not match its declared "
-                    "size"
-                )
-        # Skip the trailers.
-        while (yield from self._read_line()):
-            pass
-        return body
-
-    def _read(self, size: int, limit: int) -> _Parsing[bytearray]:
-        if size > limit:
+    def _parse(self, data: bytes) -> None:
+        message = self._message
+        before = len(message.body)
+        try:
+            self.parser.feed_data(data)
+        except (HttpParserError, HttpParserUpgrade) as error:
+            if not message.is_complete:
+                raise InvalidResponse(f"the response is malformed: {error}") from None
+            message.keep_alive = False
+        has_grown = len(message.body) > before
+        self._framing_bytes = 0 if has_grown else self._framing_bytes + len(data)
+        size = len(message.body) if message.is_complete else self._expected_bytes()
+        if size > self._max_body_bytes or self._framing_bytes >= MAX_HEAD_BYTES:
             raise InvalidResponse(_TOO_LONG)
-        while len(self._buffer) < size:
-            yield
-        data = self._buffer[:size]
-        del self._buffer[:size]
-        return data
 
-    def _read_line(self) -> _Parsing[str]:
-        line = yield from self._read_until(_END_OF_LINE)
-        return line.removesuffix("\r")
+    def _expected_bytes(self) -> int:
+        arrived, announced = self.progress
+        return announced or arrived
 
-    def _read_until(self, delimiter: re.Pattern[bytes]) -> _Parsing[str]:
-        """Return the text before a delimiter, and consume both."""
-        while (end := delimiter.search(self._buffer, 0, MAX_HEAD_BYTES)) is None:
-            if len(self._buffer) >= MAX_HEAD_BYTES:
-                raise InvalidResponse(_TOO_LONG)
-            yield
-        text = self._buffer[: end.start()].decode("latin-1")
-        del self._buffer[: end.end()]
-        return text
+    def _response_at_close(self) -> Response:
+        """Return a response whose body ends with the connection (RFC 9112, 6.3)."""
+        if not self._start:
+            raise NoResponse
+        framing = self._message.headers.keys() & {"content-length", "transfer-encoding"}
+        if framing or not self.has_head:
+            raise TruncatedResponse
+        return self._response(keep_alive=False)
 
-
-def _parse_status_line(line: str) -> tuple[int, int]:
-    """Return the minor version of HTTP, and the status code."""
-    parsed = _STATUS_LINE.match(line)
-    if parsed is None:
-        raise InvalidResponse("the response has an invalid status line")
-    return int(parsed[1]), int(parsed[2])
-
-
-def _parse_headers(lines: list[str]) -> dict[str, str]:
-    headers: dict[str, str] = {}
-    name = None
-    for line in lines:
-        if name is not None and line.startswith((" ", "\t")):
-            # Obsolete line folding, which clients must accept (RFC 9112, section 5.2).
-            headers[name] += f" {line.strip()}"
-            continue
-        name, colon, value = line.partition(":")
-        if not colon:
-            raise InvalidResponse("the response has an invalid header")
-        name = name.strip().lower()
-        value = value.strip()
-        headers[name] = f"{headers[name]}, {value}" if name in headers else value
-    return headers
-
-
-def _parse_content_length(header: str) -> int:
-    """Parse ``Content-Length``. A proxy may repeat it, but all values must agree."""
-    length, *copies = header.split(", ")
-    if not _CONTENT_LENGTH.fullmatch(length) or copies.count(length) < len(copies):
-        raise InvalidResponse("the response has an invalid Content-Length")
-    return int(length)
-
-
-def _parse_chunk_size(line: str) -> int:
-    parsed = _CHUNK_SIZE.match(line)
-    if parsed is None:
-        raise InvalidResponse("the response has an invalid chunk size")
-    return int(parsed[1], 16)
-
-
-def _allows_reuse(minor_version: int, headers: dict[str, str]) -> bool:
-    """Return whether the response headers allow the connection to be reused."""
-    if "transfer-encoding" in headers and "content-length" in headers:
-        # The sender and a proxy may disagree about where this response ends.
-        return False
-    return minor_version > 0 and "close" not in headers.get("connection", "").lower()
+    def _response(self, keep_alive: bool) -> Response:
+        message = self._message
+        body = message.body
+        if body and (encoding := message.headers.get("content-encoding")):
+            body = _decompress(body, encoding, self._max_body_bytes)
+        return Response(message.status, message.headers, body, keep_alive)
 
 
 def _decompress(body: bytearray, encoding: str, limit: int) -> bytearray:
