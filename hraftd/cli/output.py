@@ -241,6 +241,8 @@ def _lines(
     """
     Yield the lines of a table, the headings first.
 
+    ``rich.table`` is not used, because it takes seconds for thousands of rows.
+
     :param width: the width of the terminal, at which the last column is truncated;
         ``None`` for no limit.
     """

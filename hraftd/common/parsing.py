@@ -3,6 +3,8 @@ Parses user-supplied values: durations, sizes, booleans, integers and read level
 
 Options, queries, commands, files and clients all use these parsers, so that ``30s``
 means the same everywhere. Addresses are parsed in :mod:`hraftd.common.addresses`.
+
+humanfriendly is not used, because it rejects ``1m30s`` and reads ``2Ki`` as 2000.
 """
 
 from __future__ import annotations

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import os
-import re
 import sys
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING
 
@@ -29,16 +28,20 @@ def check_path(path: str | Path) -> None:
 
 
 def read_as_utf8(path: Path) -> bytes:
-    """Read a text file, drop its byte order mark, and convert any UTF-16."""
-    content = read_text_file(path)
-    if content.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-        with suppress(UnicodeError):
-            return content.decode("utf-16").encode()
-    # PowerShell's >> appends lines in UTF-16, whatever the encoding of the file.
-    return re.sub(
-        rb"([^\0]\0)+\n\0",
-        lambda lines: lines[0].decode("utf-16-le").encode(),
-        content.removeprefix(BOM_UTF8),
+    """
+    Read a text file, drop its byte order mark, and convert any UTF-16.
+
+    :raises SecurityError: if it is not text in a single encoding.
+    """
+    data = read_text_file(path)
+    with suppress(UnicodeError):
+        # The callers decide whether invalid UTF-8 matters, as it may be in a comment.
+        text = data.decode(json.detect_encoding(data), "surrogateescape")
+        # PowerShell's >> appends UTF-16 to a file of any encoding.
+        if "\0" not in text:
+            return text.encode(errors="surrogateescape")
+    raise SecurityError(
+        f"{path.name} contains binary data or mixed encodings; save it as UTF-8"
     )
 
 

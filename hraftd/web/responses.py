@@ -310,3 +310,8 @@ def failed(request: Reply, failure: Failure) -> bytes:
 def named(server: Server) -> dict[str, str]:
     """Return a server's id and addresses as a JSON object for a response."""
     return {"id": server.id, "http": server.http, "raft": server.raft}
+
+
+def in_milliseconds(seconds: float | None) -> int | None:
+    """Convert a duration for a response's JSON."""
+    return None if seconds is None else round(seconds * 1000)

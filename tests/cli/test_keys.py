@@ -102,7 +102,7 @@ def test_value_from_stdin_is_read_verbatim() -> None:
     assert read_value("-", io.BytesIO(bytes(8 << 20))) == "\0" * (8 << 20)
     for data, said in (
         (b"\xff", "not valid UTF-8"),
-        ("a".encode("utf-16"), "UTF-16, which is common on Windows; save it as UTF-8"),
+        ("a".encode("utf-16"), "is not valid UTF-8"),
         (bytes((8 << 20) + 1), "exceeds"),
     ):
         with pytest.raises(CommandError, match=said) as stopped:

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 #: The names whose loss costs only speed, or detail in an error.
 SILENT = [
-    *("_poller", "_selectables", "_disconnectSelectable", "ParseError"),
+    *("_poller", "_selectables", "_disconnectSelectable"),
     *("_respondToBadRequestAndDisconnect", "_transferDecoder"),
 ]
 

@@ -34,6 +34,7 @@ from hraftd.security.directory import (
     make_directory,
     read_directory,
 )
+from hraftd.security.errors import SecurityError
 from hraftd.security.own_certificates import CertificateFiles, OwnCertificates
 from hraftd.security.users import Users, basic_authorization, user_line
 from tests.client.served import ServedNode
@@ -89,7 +90,6 @@ ENCODINGS: dict[str, Callable[[str], bytes]] = {
     "bom": lambda text: text.encode("utf-8-sig"),
     "utf-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
     "utf-16-be": lambda text: BOM_UTF16_BE + text.encode("utf-16-be"),
-    "appended": lambda text: b"# x\n" + text.replace("\n", "\r\n").encode("utf-16-le"),
 }
 
 
@@ -344,3 +344,20 @@ def test_log_does_not_show_a_secret() -> None:
 )
 def test_ordinary_message_is_not_redacted(text: str) -> None:
     assert redact(text) == text
+
+
+@pytest.mark.parametrize(
+    ("first", "appended"), [("utf-8", "utf-16-le"), ("utf-16", "utf-8")]
+)
+@pytest.mark.parametrize("name", ["b", "bb"])
+def test_users_file_with_mixed_encodings_is_refused_and_kept(
+    tmp_path: Path, first: str, appended: str, name: str
+) -> None:
+    secure = tmp_path / "mixed"
+    make_directory(secure)
+    lines = [user_line(it, GENERATED, ["read"]) + "\r\n" for it in ("a", name)]
+    data = lines[0].encode(first) + lines[1].encode(appended)
+    (secure / "users").write_bytes(data)
+    with pytest.raises(SecurityError):
+        add_user(secure, "c", ["read"])
+    assert (secure / "users").read_bytes() == data

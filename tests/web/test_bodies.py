@@ -73,7 +73,7 @@ REFUSED = {
         "not a single JSON object",
     ),
     "only a byte order mark": (b"\xef\xbb\xbf", "empty"),
-    "UTF-16": ('{"a": "1"}'.encode("utf-16"), "the body is UTF-16"),
+    "UTF-16": ('{"a": "1"}'.encode("utf-16"), "the body is not valid UTF-8"),
     "Latin-1": ('{"a": "é"}'.encode("latin-1"), "not valid UTF-8"),
     "an overlong form": (b'{"a": "\xc0\xaf"}', "not valid UTF-8"),
 }

@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 import re
 import sys
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from secrets import token_hex
@@ -124,9 +123,7 @@ def check_header(name: str, header: bytes) -> None:
             return
         case _ if header.startswith(_GZIP):
             reason = "is compressed; decompress it first"
-        case _ if header.startswith((BOM_UTF8, BOM_UTF16_LE, BOM_UTF16_BE)) or (
-            header.startswith(_BACKUP) and b"\r\n" in header
-        ):
+        case _ if header.startswith(_BACKUP) and b"\r\n" in header:
             reason = (
                 "was corrupted by a program that treated it as text, such as "
                 "PowerShell's > redirection; create backups with: hraftd backup FILE"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from math import ceil, inf
 from typing import TYPE_CHECKING
 
@@ -57,12 +56,6 @@ def read_value(text: str, stdin: BinaryIO | None = None) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError:
-        if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-            raise CommandError(
-                FAILED,
-                "the value is encoded as UTF-16, which is common on Windows; "
-                "save it as UTF-8",
-            ) from None
         # cmd.exe encodes piped text in the code page of its window.
         how = "run chcp 65001 first, or " if sys.platform == "win32" else ""
         raise CommandError(

@@ -3,6 +3,8 @@ Parses JSON, preserving the text of numbers and the line number of each key.
 
 Comments and trailing commas are replaced with spaces before :mod:`json` sees the text,
 so that its errors have the right line and column.
+
+The json5 library is not used, because it is far too slow for a large file.
 """
 
 from __future__ import annotations

@@ -87,13 +87,11 @@ def _read(file: str) -> bytes:
 def _decode(data: bytes) -> str:
     """Decode UTF-8, UTF-16 or UTF-32 (BOM optional), and normalize line endings."""
     # This is not specific to JSON: it only looks for a BOM or leading zero bytes.
-    encoding = json.detect_encoding(data).removesuffix("-sig")
     try:
-        text = data.decode(encoding)
+        text = data.decode(json.detect_encoding(data))
     except UnicodeDecodeError as error:
-        line = data[: error.start].decode(encoding, "replace").count("\n") + 1
-        reason = f"not valid {encoding.upper()}; save the file as UTF-8"
-        raise InvalidFile(reason, line) from None
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise InvalidFile("not valid UTF-8; save the file as UTF-8", line) from None
     text = text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
     if "\0" in text:
         # PowerShell's >> appends UTF-16 to a file of any encoding.

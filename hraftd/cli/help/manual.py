@@ -1,4 +1,9 @@
-"""Generates the manual page in :manpage:`man(7)` format."""
+"""
+Generates the manual page in :manpage:`man(7)` format.
+
+argparse-manpage is not used, because a node's options and the exit statuses are not in
+an ``argparse`` parser.
+"""
 
 from __future__ import annotations
 

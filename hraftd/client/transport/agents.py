@@ -14,6 +14,7 @@ from hyperlink import URL
 from treq.client import HTTPClient
 from twisted.internet.error import ConnectionDone, ConnectionLost
 from twisted.python.components import proxyForInterface
+from twisted.web._newclient import ParseError  # Twisted has no public name for it.
 from twisted.web.client import (
     Agent,
     HTTPConnectionPool,
@@ -28,15 +29,6 @@ from hraftd.client.transport.connector import CONNECT_SECONDS, HANDSHAKE_SECONDS
 from hraftd.client.transport.pool import IDLE_SECONDS, MAX_IDLE
 from hraftd.client.transport.transport_errors import NoResponse, NotHttp
 from hraftd.common.hosts import Host
-
-try:
-    from twisted.web._newclient import ParseError
-except ImportError:
-    # Twisted has no public name for this class. Without it, a response that is not HTTP
-    # counts as lost, which is safe but less informative.
-    class ParseError(Exception):  # type: ignore[no-redef]
-        pass
-
 
 if TYPE_CHECKING:
     from weakref import WeakKeyDictionary

@@ -12,7 +12,7 @@ The work is split into short steps, with other requests served in between.
 from __future__ import annotations
 
 import json
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
+from codecs import BOM_UTF8
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -161,10 +161,7 @@ def text_of(body: bytes, what: str = "the body") -> str:
     try:
         return body.decode("utf-8")
     except UnicodeDecodeError as error:
-        reason = f"{what} is not valid UTF-8 (at byte {error.start})"
-        if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-            reason = f"{what} is UTF-16; save it as UTF-8"
-        raise invalid(reason) from None
+        raise invalid(f"{what} is not valid UTF-8 (at byte {error.start})") from None
 
 
 def _invalid_json(body: bytes, reason: str) -> Refusal:

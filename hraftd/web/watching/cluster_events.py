@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import asdict
 
+from hraftd.web.responses import in_milliseconds
 from hraftd.web.watching.leader_report import LeaderReport
 from hraftd.web.watching.watcher import Watcher
 
@@ -224,7 +225,7 @@ class ClusterEvents:
         is_me = server.id == status.server_id
         reported = self._leader.members.get(server.id)
         last = status.last_log_index if is_me else member.match_index
-        silent = _milliseconds(status.last_contact if is_me else member.last_contact)
+        silent = in_milliseconds(status.last_contact if is_me else member.last_contact)
         if reported is not None and not is_me:
             last = reported.match_index
             silent = reported.last_contact_ms
@@ -244,7 +245,3 @@ class ClusterEvents:
             "last": last or None,
             "silent": silent,
         }
-
-
-def _milliseconds(seconds: float | None) -> int | None:
-    return None if seconds is None else round(seconds * 1000)
