@@ -6,6 +6,8 @@ Input is acknowledged on arrival, so a client cannot overrun its windows. The ca
 must limit the data that it keeps, the open streams, and the rate of
 :attr:`Received.control_frames`, which covers the floods of section 10.5.
 
+h2 is not used, because it took a third to a half of a leader's time.
+
 It departs from the RFC on purpose in these ways:
 
 - Priorities are ignored, even if a stream depends on itself.

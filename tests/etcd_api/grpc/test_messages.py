@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hraftd.etcd_api.grpc import messages
+from hraftd.etcd_api.protobuf import CLASSES
 from hraftd.server.requests.refusals import Refusal
 from tests.etcd_api.grpc import message
 
@@ -45,3 +46,10 @@ def test_long_request_pauses_by_its_parts_and_not_by_the_size_of_its_values() ->
     assert pauses(puts(5000, 0)) >= len(puts(5000, 0)) // messages.SLICE_BYTES - 1
     unknown_fields = message((15, 1)) * 10 * messages.SLICE_BYTES
     assert pauses(unknown_fields) >= len(unknown_fields) // messages.SLICE_BYTES - 1
+
+
+@pytest.mark.parametrize("number", [0, 1, 127, 128, 2**14, 2**63 - 1])
+def test_header_is_what_the_protobuf_library_reads(number: int) -> None:
+    header = 2**64 - 1, number, number, number // 2
+    it = CLASSES["HeaderResponse"].FromString(messages.encode_header(header)).header
+    assert (it.cluster_id, it.member_id, it.revision, it.raft_term) == header
