@@ -215,7 +215,7 @@ class QuotaTests(BatchingTestCase):
                 assert self.accepts(Delete(f"large{number}"))
             self.group.settled(self.a.propose(encode_command(retry)))
             refused = self.end_restore_before(backup, write, Delete("small0"))
-            assert refused == [(write, ErrorCode.NOT_READY)]
+            assert refused == [(write, ErrorCode.QUOTA_EXCEEDED)]
             assert 0.99 * QUOTA < self.size <= QUOTA
             assert self.outcome(insert).code == ErrorCode.QUOTA_EXCEEDED
 
@@ -231,7 +231,7 @@ class QuotaTests(BatchingTestCase):
         write = put("new", VALUE)
         call = JournalEntry("class", 0, VALUE.encode())
         refused = self.end_restore_before(full, write, call)
-        assert refused == [(write, ErrorCode.NOT_READY)]
+        assert refused == [(write, ErrorCode.QUOTA_EXCEEDED)]
 
     @pytest.mark.medium
     def test_delete_that_a_restore_undoes_makes_no_room_behind_it(self) -> None:
@@ -239,7 +239,7 @@ class QuotaTests(BatchingTestCase):
         backup, write = [*self.group.stores["a"].snapshot()], put("new")
         deletes = [Delete(f"large{number}") for number in range(5)]
         refused = self.end_restore_before(backup, write, ahead=deletes)
-        assert refused == [(write, ErrorCode.NOT_READY)]
+        assert refused == [(write, ErrorCode.QUOTA_EXCEEDED)]
 
     def error_at_the_election_after_a_restart(self, entries: int, deletes: int = 0):
         value, proposals = "v" * (QUOTA // entries - 200), []

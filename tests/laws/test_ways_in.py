@@ -263,9 +263,9 @@ class Contender:
 
     async def _work(self, lock):
         self.lock = lock
-        if lock:
+        if lock is not None:
             self.tokens.append(lock.token)
-        longest = 1.5 * TTL if lock else 0.5
+        longest = 0.5 if lock is None else 1.5 * TTL
         await deferLater(self.reactor, self.cluster.rng.uniform(0.1, longest))
         self.lock = None
 
@@ -291,7 +291,8 @@ class Contest:
                 return
 
     def held(self):
-        return [it.lock for it in self.contenders if it.lock and it.lock.is_held]
+        locks = [it.lock for it in self.contenders if it.lock is not None]
+        return [lock for lock in locks if lock.is_held]
 
     def links(self, direction):
         return [(it.host, host_of("a"))[::direction] for it in self.contenders]

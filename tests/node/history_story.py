@@ -146,7 +146,7 @@ class HistoryStory:
 
     def restore(self) -> None:
         saved, _ = self.choose()
-        self.nodes.succeed("POST /restore?forward", saved.backup)
+        self.nodes.succeed("POST /restore?forward&allow_other_cluster", saved.backup)
         self.nodes.wait(1)
 
     def replace(self) -> None:
@@ -198,7 +198,10 @@ class HistoryStory:
                 line = f"POST {attempt.path}?age={age:.3f}"
                 self.nodes.request(line, attempt.body, {"Idempotency-Key": attempt.key})
             assert self.read_data() == before, f"{attempt} has run again"
-            if reply.status != 200:
+            if reply.status == 504:
+                # A backup has the keys of calls, but not their results.
+                assert "the call has run" in reply.content["error"]
+            elif reply.status != 200:
                 assert reply.content["code"] == "attempt_too_old"
                 # Otherwise the client would conclude that the attempt has never run.
                 remembered = reply.content["remembered_seconds"]

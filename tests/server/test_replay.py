@@ -77,6 +77,7 @@ def recovered(
     tuning = Tuning(
         loaded_bytes=loaded_bytes,
         history_bytes=16 * KIB,
+        undo_bytes=16 * KIB,
         unmeasured_bytes=KIB,
         least_shrinkage_bytes=KIB,
     )

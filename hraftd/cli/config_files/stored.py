@@ -55,7 +55,8 @@ async def read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
 
 def _just_before(key: str) -> str:
     """Return a text that sorts before a key, with hardly any key between them."""
-    stem, last = key[:-1], key[-1]
+    stem = key[:-1]
+    last = key[-1]
     if last == "\0":
         return stem
     is_gap = last == _FIRST_AFTER_SURROGATES
