@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.usefixtures("both_transports")
 
+MISSING = {"error": "no such key", "code": "key_not_found"}
+
 
 def write(client: Client) -> Any:
     return client.set("k", "v")
@@ -96,7 +98,12 @@ CONDITION_FAILED = FakeResponse(412, {"error": "not met", "value": "w", "index":
         (remove, {A: [led_by(C)], B: [done(12)]}, 12, [A, B]),
         (remove, {A: [LOST], B: [done(12)]}, OutcomeUnknown, [A]),
         # A response that is not from hraftd is not trusted. A 200 could mean anything.
-        (read, {A: [FakeResponse(404, {"error": "there is no such key"})]}, None, [A]),
+        (
+            read,
+            {A: [FakeResponse(404, MISSING)]},
+            None,
+            [A],
+        ),
         (read, {A: [FakeResponse(404, b"<html>")]}, Unavailable, None),
         (read, {A: [FakeResponse(302, b"elsewhere")]}, Unavailable, None),
         (read, {A: [FakeResponse(200, b"<html>")]}, Unavailable, None),
