@@ -71,7 +71,7 @@ _LONGEST = (
     *("integration/test_systemd.py", "client/test_processes.py", "cli/test_dev.py"),
     *("integration/test_moving.py", "integration/test_following_advice.py"),
     *("integration/test_bootstrap.py", "integration/test_security_migration.py"),
-    "integration/test_memory.py",
+    *("integration/test_memory.py", "integration/test_proxy_faults.py"),
     "integration/test_grpc_upgrade.py",
     # These keep a processor busy.
     *("simulator/test_whole.py", "replicated/test_processes.py", "page/test_stage.py"),
