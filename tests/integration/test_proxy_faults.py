@@ -45,6 +45,8 @@ PUBLIC = Authority("public")
 
 #: The outcomes of a request. Any other answer, or none in time, fails the test.
 DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
+#: Like ``REFUSED``, but the 503 is the proxy's own.
+NO_NODE = "no node"
 
 #: Too large for nginx to keep in memory, so it has to repeat this body from a file.
 LARGE = "x" * 20_000
@@ -91,6 +93,8 @@ class Clients:
         if response.status != 200:
             print(method, path, response.status, content)
         assert response.status in (200, 502, 503, 504), content
+        if response.status == 503 and b'"code"' not in content:
+            return NO_NODE
         return {200: DONE, 503: REFUSED}.get(response.status, UNKNOWN)
 
     def read(self) -> str:
@@ -248,8 +252,8 @@ def test_proxy_gives_true_answers_while_nodes_restart_die_and_hang(
             outcomes = restart_all(nodes, clients)
             # An HTTP proxy may reuse a connection just as the node closes it.
             assert outcomes.count(UNKNOWN) <= (0 if "tcp" in name else len(nodes))
-            # Without health checks, requests reach a node that is not ready yet.
-            assert REFUSED not in outcomes or name == "nginx"
+            # A node that restarts between two health checks may itself refuse a few.
+            assert NO_NODE not in outcomes
             for fault in kill_follower, kill_leader:
                 fault(nodes, clients)
                 until(clients.all_succeed, "the cluster has recovered")
@@ -258,4 +262,5 @@ def test_proxy_gives_true_answers_while_nodes_restart_die_and_hang(
             hang_follower(nodes, clients)
             mirror.wait_for(client.set("app/last", "", timeout=DEADLINE))
             assert keys_with(DONE, clients.claims) <= set(mirror)
-            assert not keys_with(REFUSED, clients.claims) & set(mirror)
+            for refusal in REFUSED, NO_NODE:
+                assert not keys_with(refusal, clients.claims) & set(mirror)
