@@ -90,7 +90,7 @@ WHOLE_MUTANTS = (
     _bug(
         "a follower adds its own outdated offset to a forwarded write's index",
         "gateway.forwarding",
-        "Written(applied.index + applied.index_offset, applied.result)",
+        "Written(applied.index + (applied.index_offset or 0), applied.result)",
         "self._with_own_offset(applied)",
     ),
     _bug(
@@ -235,8 +235,9 @@ WHOLE_MUTANTS = (
     _bug(
         "a forwarded write's index gets the follower's earlier offset",
         "gateway.forwarding",
-        "applied.index + applied.index_offset",
-        "applied.index + offset_before",
+        "response.addCallback(self._until_applied_locally)",
+        "response.addCallback(lambda it, offset: self._until_applied_locally("
+        "type(it)(it.index, it.result, offset)), self._store.index_offset)",
         only="disasters",
     ),
     _bug(

@@ -28,7 +28,7 @@ from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.messages import Entry, HardState, NoOp
 from hraftd.storage.database import Database
 from hraftd.storage.wal_pairing import MixedFiles, verify_pair
-from tests.integration.releases import BEFORE_0_7
+from tests.integration.releases import before
 from tests.released.stored import is_ready, listing
 from tests.tools.disks import reload
 from tests.tools.nodes import NodeProcess
@@ -101,7 +101,7 @@ def test_released_data_directory_can_be_read_and_appended_to(
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "data",
-    [archive for archive in ARCHIVES if archive.parent.name not in BEFORE_0_7],
+    [archive for archive in ARCHIVES if archive.parent.name not in before("0.7.0")],
     ids=lambda archive: archive.parent.name,
     indirect=True,
 )
