@@ -11,6 +11,7 @@ import re
 import sys
 from itertools import count
 from pathlib import Path
+from random import Random
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
@@ -81,7 +82,7 @@ PUZZLES = (
         {name: _forgetful(name) for name in ("handle", "why_no_vote")},
         r"(s\d) went from (term \d+) with a vote for (s\d) to .* vote for (s\d)",
         r"In \2, \1 had voted for \3, and now it has voted for \4, too.",
-        seed=47,
+        seed=48,
         servers=5,
     ),
     Puzzle(
@@ -104,7 +105,7 @@ PUZZLES = (
         },
         r"(s\d) and (s\d) were both elected in (term \d+)",
         r"\1 and \2 were both elected in \3: two votes out of four were enough.",
-        seed=58,
+        seed=103,
         servers=4,
     ),
     Puzzle(
@@ -112,11 +113,25 @@ PUZZLES = (
         Leader,
         {"advance_commit_index": _commit_old_terms},
         r"(s\d), the leader of (term \d+), committed (entry \d+) of (term \d+)",
-        r"\1 leads \2. It committed \3, which is from \4, because two servers have it. "
-        "The next leader might still replace it, as in figure 8 of the paper.",
+        r"\1 leads \2. It committed \3, which is from \4, as soon as a majority had "
+        "it, although no majority had an entry from its own term yet. Figure 8 of the "
+        "paper shows how a later leader can replace such an entry.",
         seed=8,
     ),
 )
+
+
+def _is_clear(puzzle: Puzzle, recording: Recording) -> bool:
+    """
+    Return whether a failed history shows a puzzle's bug as its explanation says.
+
+    All servers must count all servers as voters. While a cluster is still forming, a
+    majority is smaller than the page suggests.
+    """
+    return re.search(puzzle.shown, str(recording.violation)) is not None and all(
+        len(core.configuration.voters) == puzzle.servers
+        for core in recording.cores.values()
+    )
 
 
 def make_puzzle(number: int) -> str:
@@ -130,15 +145,17 @@ def make_puzzle(number: int) -> str:
             try:
                 recording.schedule.run()
             except ScheduleFailed:
-                if re.search(puzzle.shown, str(recording.violation)):
+                if _is_clear(puzzle, recording):
                     break
     recording.finish()
     assert recording.violated is not None
+    choices = [one.rule for one in PUZZLES]
+    Random(f"buttons {number}").shuffle(choices)
     return write_page(
         recording,
         f"Puzzle {number} of {len(PUZZLES)}. These servers have a bug. Replay what "
         "they did, or drag the diagram back and forth. Which rule did they break?",
-        choices=[one.rule for one in PUZZLES],
+        choices=choices,
         answer=puzzle.rule,
         why=re.sub(
             f".*?{puzzle.shown}.*", puzzle.explanation, str(recording.violation)
