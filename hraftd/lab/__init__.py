@@ -9,8 +9,8 @@ directories, :mod:`~hraftd.lab.children` runs the nodes, and :mod:`~hraftd.lab.c
 supervises them until Ctrl-C. :mod:`~hraftd.lab.page_server` serves the page from a
 thread, :mod:`~hraftd.lab.routes` is its HTTP interface, and :mod:`~hraftd.lab.browser`
 opens it. :mod:`~hraftd.lab.laboratory` tracks the cluster's state and injects faults,
-:mod:`~hraftd.lab.states` lists those faults, and :mod:`~hraftd.lab.event_merger` puts
-the nodes' reports in order.
+:mod:`~hraftd.lab.states` lists those faults, :mod:`~hraftd.lab.event_merger` puts the
+nodes' reports in order, and :mod:`~hraftd.lab.session` keeps them for all pages.
 
 **The nodes** are child processes, each with its own ports and directory. They run
 :mod:`hraftd.lab.node`: an ordinary node, instrumented to report what it does and to

@@ -21,15 +21,8 @@ from hraftd.lab.states import ProcessState, WireState
 #: How long a report is buffered, so that earlier ones can arrive, in milliseconds.
 REORDER_DELAY = 80.0
 
-#: How many events are kept in each of two groups: lasting changes of state, and details
-#: such as messages, disk writes and commits.
-_MAX_KEPT = 1_000
-
 #: How many in-flight messages are tracked from one node to another.
 _MAX_IN_FLIGHT = 200
-
-#: The kinds of event that change the state of the cluster.
-_STATE_CHANGES = ("role", "process", "wires", "disk")
 
 _timestamp = itemgetter("at")
 
@@ -39,11 +32,9 @@ type Event = dict[str, Any]
 
 @define
 class EventMerger:
-    """Sorts the nodes' reports by time, and keeps the most recent events."""
+    """Sorts the nodes' reports by time."""
 
     _buffer: list[Event] = field(factory=list)
-    _state_changes: deque[Event] = field(factory=lambda: deque(maxlen=_MAX_KEPT))
-    _details: deque[Event] = field(factory=lambda: deque(maxlen=_MAX_KEPT))
     #: Messages that have not arrived yet, by sender and receiver.
     _in_flight: dict[tuple[str, str], deque[Event]] = field(
         factory=lambda: defaultdict(lambda: deque(maxlen=_MAX_IN_FLIGHT))
@@ -63,17 +54,7 @@ class EventMerger:
         count = bisect_right(self._buffer, now - REORDER_DELAY, key=_timestamp)
         reports = self._buffer[:count]
         self._buffer = self._buffer[count:]
-        events = [event for event in map(self._to_event, reports) if event is not None]
-        for event in events:
-            if event["kind"] in _STATE_CHANGES:
-                self._state_changes.append(event)
-            else:
-                self._details.append(event)
-        return events
-
-    def history(self) -> list[Event]:
-        """Return all the events that are still kept, oldest first."""
-        return sorted([*self._state_changes, *self._details], key=_timestamp)
+        return [event for event in map(self._to_event, reports) if event is not None]
 
     def _to_event(self, report: Event) -> Event | None:
         """

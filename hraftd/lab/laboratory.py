@@ -7,6 +7,7 @@ disks and the simulated connections ("wires") between nodes.
 
 from __future__ import annotations
 
+import json
 import sys
 import time
 from typing import TYPE_CHECKING, Any
@@ -25,6 +26,9 @@ if TYPE_CHECKING:
 #: Milliseconds without a state report after which a node counts as paused, even if it
 #: was paused from outside. A node reports ten times a second.
 _SILENCE_TIMEOUT = 2_000.0
+
+#: The maximum size of the tour's progress, in characters of JSON.
+_MAX_PROGRESS = 2_000
 
 #: The placeholder state of a node that has not reported yet.
 _UNKNOWN_STATE: dict[str, Any] = {
@@ -59,8 +63,9 @@ class Laboratory:
     nodes: Nodes
     #: Slow motion: how many times slower than usual everything is.
     slowdown: int
-    #: The cluster's recent events.
-    events: EventMerger = field(factory=EventMerger)
+    _events: EventMerger = field(factory=EventMerger)
+    #: How often the tour's progress has changed.
+    _tour_revision: int = 0
     #: The state of each wire that was ever changed, stored for both directions.
     _wires: dict[tuple[str, str], WireState] = field(factory=dict)
     #: The state of each disk that was ever changed. It outlasts the node's process.
@@ -75,7 +80,7 @@ class Laboratory:
     def poll(self) -> list[Event]:
         """Return the events since the last call. Call this frequently."""
         while self.nodes.reports:
-            self.events.add(self.nodes.reports.popleft())
+            self._events.add(self.nodes.reports.popleft())
         for plan in self.nodes.plans:
             self._report_outside_role(plan.id)
             state = self._process_state(plan.id)
@@ -84,7 +89,7 @@ class Laboratory:
             if state != before and not has_never_run:
                 self._announced[plan.id] = state
                 self._add_event("process", node=plan.id, state=state, before=before)
-        return self.events.pop_ready(now())
+        return self._events.pop_ready(now())
 
     def _report_outside_role(self, name: str) -> None:
         """Add the event that a node would send itself, if it were our child."""
@@ -97,7 +102,7 @@ class Laboratory:
                 self._add_event("role", node=name, **current, before=before.get("role"))
 
     def _add_event(self, kind: str, **content: object) -> None:
-        self.events.add({"kind": kind, "at": now(), **content})
+        self._events.add({"kind": kind, "at": now(), **content})
 
     def _process_state(self, name: str) -> ProcessState:
         if name in self.nodes.outside:
@@ -162,6 +167,22 @@ class Laboratory:
         self.slowdown = times
         for plan in self.nodes.plans:
             self._send_change(plan.id, slowdown=times)
+
+    def change_tour(self, progress: object) -> None:
+        """
+        Record how far the tour has come; ``tour.js`` describes the fields.
+
+        Several pages may report the same revision, and only the first one counts.
+        """
+        match progress:
+            case {"revision": int(revision), "step": int(step)} if (
+                step >= 0 and len(json.dumps(progress)) <= _MAX_PROGRESS
+            ):
+                if revision > self._tour_revision:
+                    self._tour_revision = revision
+                    self._add_event("tour", progress=progress)
+            case _:
+                raise LabError("invalid progress of the tour")
 
     def find_node(self, name: object) -> NodePlan:
         """Return a node by its name."""

@@ -4,11 +4,12 @@ The HTTP API behind the ``hraftd dev`` page.
 ===========================  ===========================================================
 ``GET /`` and ``/page/...``  the page and its files
 ``GET /save``                the page as one file, for saving a recording
-``GET /events``              past and new events, as server-sent events
+``GET /events``              the session so far and new events, as server-sent events
 ``POST /process``            kills, pauses and starts a process
 ``POST /wires``              cuts, slows down and restores connections between nodes
 ``POST /disk``               makes a node's disk slow, hung or healthy
 ``POST /speed``              sets the slow-motion factor
+``POST /tour``               records the tour's progress
 ``POST /nodes/ID/txn``       sends a write to one particular node
 ``POST /txn``                sends a write to the leader, or to any node
 ===========================  ===========================================================
@@ -20,6 +21,7 @@ web pages therefore cannot reach any route unless they know the full URL.
 from __future__ import annotations
 
 import json
+import time
 from hmac import compare_digest
 from inspect import signature
 from typing import TYPE_CHECKING, Any
@@ -34,6 +36,7 @@ from hraftd.client.messages.request import RequestKind
 from hraftd.client.transport.connections import Connections, NotSent, ResponseLost
 from hraftd.lab.laboratory import LabError
 from hraftd.lab.outside_nodes import OutsideNodes
+from hraftd.lab.session import Session
 from hraftd.lab.stage_files import FILES, as_one_file
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import invalid
@@ -68,13 +71,6 @@ _IDLE_INTERVAL = 0.2
 
 #: A twisted.web request. Much of the API used here has no type annotations.
 type Request = Any
-
-_encode_json = json.JSONEncoder(separators=(",", ":")).encode
-
-
-def _encode_event(event: Event) -> bytes:
-    """Encode an event as a server-sent event."""
-    return f"data: {_encode_json(event)}\n\n".encode("ascii")
 
 
 class Guard(Resource):
@@ -137,7 +133,7 @@ class _EventStream:
         if not self._is_paused:
             self.resumeProducing()
         elif len(self._buffer) > _MAX_BUFFER_BYTES:
-            # The browser will reconnect and receive the events that are still kept.
+            # The browser will reconnect and receive the whole session.
             self._request.transport.abortConnection()
 
     def pauseProducing(self) -> None:
@@ -169,6 +165,7 @@ class Routes:
         self._reactor = reactor
         self._connections = Connections(reactor, access=access)
         self._outside_nodes = OutsideNodes(laboratory.nodes, self._connections)
+        self._session = Session(1000 * (time.time() - time.monotonic()))
         self._streams: dict[_EventStream, None] = {}
         #: Whether the cluster has become ready. Until then there is nothing to show.
         self.is_ready = False
@@ -202,20 +199,16 @@ class Routes:
         begin_events(request)
         stream = _EventStream(request)
         if self.is_ready:
-            stream.send(self._encoded_history())
+            stream.send(self._session.replay())
         self._streams[stream] = None
         request.notifyFinish().addBoth(lambda _: self._streams.pop(stream))
         return Deferred()
 
-    def _encoded_history(self) -> bytes:
-        """Return the events that are still kept, followed by the current status."""
-        events = [*self._laboratory.events.history(), self._laboratory.status()]
-        return b"".join(map(_encode_event, events))
-
     def mark_ready(self) -> None:
         """Mark the cluster as ready, and send the events so far to all open pages."""
         self.is_ready = True
-        self._broadcast(self._encoded_history())
+        self._session.add(self._laboratory.status())
+        self._broadcast(self._session.replay())
 
     def _broadcast(self, events: bytes) -> None:
         for stream in list(self._streams):
@@ -238,17 +231,16 @@ class Routes:
         if is_status_due:
             self._status_sent_at = now
             self._is_busy = False
-            events.append(self._laboratory.status())
+            if self.is_ready:
+                events.append(self._laboratory.status())
             self._outside_nodes.poll()
-        if self.is_ready:
-            self._broadcast(b"".join(map(_encode_event, events)))
-        else:
-            # An SSE comment keeps the connection open.
-            self._broadcast(b": not yet\n\n")
+        encoded = b"".join(map(self._session.add, events))
+        # Until the cluster is ready, an SSE comment keeps the connection open.
+        self._broadcast(encoded if self.is_ready else b": not yet\n\n")
 
     # Changes to the cluster.
 
-    @app.route("/<any(process, wires, disk, speed):what>", methods=["POST"])
+    @app.route("/<any(process, wires, disk, speed, tour):what>", methods=["POST"])
     def change(self, request: Request, what: str) -> bytes:
         """Apply the cluster change described by the JSON request body."""
         if not self.is_ready:

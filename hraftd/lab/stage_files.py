@@ -27,7 +27,9 @@ FILES = {
 }
 
 _IMPORT = re.compile(r'^import \{(.+?)\} from "\./(.+?)\.js";$', re.MULTILINE)
-_EXPORT = re.compile(r"^export (?=(?:function|class|const) (\w+))", re.MULTILINE)
+_EXPORT = re.compile(
+    r"^export (?=(?:(?:async )?function\*?|class|const) (\w+))", re.MULTILINE
+)
 _HEAD = re.compile(r"<link .*<script .*?</script>", re.DOTALL)
 
 

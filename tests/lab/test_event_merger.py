@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from hraftd.lab.event_merger import REORDER_DELAY, EventMerger
 
 VOTE = {"from": "a", "to": "b", "what": "vote", "term": 2, "words": "vote?"}
@@ -20,7 +18,6 @@ def test_send_and_receive_reports_merge_into_one_event() -> None:
     role, message = merger.pop_ready(12.0 + REORDER_DELAY)
     assert role["kind"] == "role"
     assert message == {"kind": "message", "at": 12.0, "sent": 10.0, **VOTE}
-    assert merger.history() == [role, message]
 
 
 def test_lost_message_is_flagged_and_not_paired_with_a_later_delivery() -> None:
@@ -35,16 +32,3 @@ def test_lost_message_is_flagged_and_not_paired_with_a_later_delivery() -> None:
     found = merger.pop_ready(1000.0)
     assert [one["sent"] for one in found] == [2.0, 4.0, 6.0]
     assert [one.get("lost", False) for one in found] == [False, False, True]
-
-
-@pytest.mark.medium
-def test_history_is_bounded_and_heartbeats_do_not_evict_process_events() -> None:
-    merger = EventMerger()
-    merger.add({"kind": "process", "at": 0.0, "node": "a", "state": "down"})
-    for at in range(5_000):
-        merger.add({"kind": "arrived", "at": float(at), **VOTE, "words": ""})
-        merger.add({"kind": "sent", "at": float(at), **VOTE})
-        merger.pop_ready(float(at))
-    past = merger.history()
-    assert past[0]["kind"] == "process"
-    assert len(past) < 2_000

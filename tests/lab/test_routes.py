@@ -50,7 +50,7 @@ class Laboratory:
             return answer.status, json.loads(answer.read() or "null")
 
     def events(self) -> list[dict[str, Any]]:
-        """Return what a new page receives, up to the first status of the cluster."""
+        """Return what a new page receives, before any new event."""
         events = []
         assert self.url.port is not None
         http = HTTPConnection("127.0.0.1", self.url.port, timeout=DEADLINE)
@@ -59,12 +59,12 @@ class Laboratory:
             for line in http.getresponse():
                 if line.startswith(b"data: "):
                     events.append(json.loads(line[6:]))
-                    if events[-1]["kind"] == "status":
+                    if events[-1]["kind"] == "ready":
                         return events
-        raise AssertionError("no status")
+        raise AssertionError("the stream has ended")
 
     def status(self) -> dict[str, Any]:
-        return self.events()[-1]
+        return [each for each in self.events() if each["kind"] == "status"][-1]
 
     def last_role(self, name: str) -> dict[str, Any]:
         roles = [each for each in self.events() if each["kind"] == "role"]
@@ -98,7 +98,7 @@ def laboratory() -> Iterator[Laboratory]:
     ("method", "path"),
     [
         *(("GET", path) for path in ("", "page/ring.js", "events")),
-        *(("POST", path) for path in ("process", "wires", "disk")),
+        *(("POST", path) for path in ("process", "wires", "disk", "tour")),
         *(("POST", path) for path in ("txn", "nodes/node0/txn")),
     ],
 )
@@ -125,10 +125,28 @@ def test_invalid_requests_get_an_error_message(laboratory: Laboratory) -> None:
         ("disk", {"node": "node0"}, 400),
         ("disk", {"node": "node9", "state": "hung"}, 409),
         ("disk", {"node": "node0", "state": ["hung"]}, 409),
+        ("tour", {"progress": {"revision": 1}}, 409),
+        ("tour", {"progress": {"revision": 1, "step": 0, "guess": "x" * 9_999}}, 409),
         ("nodes/node9/txn", {"then": []}, 404),
     ):
         found, answer = laboratory.ask("POST", path, content)
         assert (found, len(answer["error"]) > 5) == (status, True), (path, content)
+
+
+def test_only_the_first_report_of_each_step_of_the_tour_counts(
+    laboratory: Laboratory,
+) -> None:
+    for revision, step in ((1, 1), (1, 7), (2, 2)):
+        progress = {"revision": revision, "step": step}
+        assert laboratory.ask("POST", "tour", {"progress": progress}) == (200, {})
+
+    def steps() -> list[int]:
+        return [
+            it["progress"]["step"] for it in laboratory.events() if "progress" in it
+        ]
+
+    until(lambda: 2 in steps(), "the last report is in the session")
+    assert steps() == [1, 2]
 
 
 def test_nodes_do_not_serve_the_fault_injection_routes(laboratory: Laboratory) -> None:

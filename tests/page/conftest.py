@@ -16,8 +16,11 @@ if TYPE_CHECKING:
 #: Where to save screenshots for inspection.
 PICTURES = os.environ.get("PICTURES")
 
-#: A projector, a small window, the same at 200 %, and a phone.
-SIZES = ((1920, 1080), (1280, 720), (640, 360), (390, 844))
+#: The path of a Firefox to use instead of Chromium.
+FIREFOX = os.environ.get("FIREFOX")
+
+#: Two projectors, a small window, the same at 200 %, and two phones.
+SIZES = ((1920, 1080), (1024, 768), (1280, 720), (640, 360), (390, 844), (320, 568))
 
 #: Waits until the page has been drawn again.
 DRAWN = """() => new Promise((drawn) =>
@@ -96,13 +99,19 @@ def browser() -> Iterator[Any]:
         from playwright.sync_api import sync_playwright
     except ImportError:
         pytest.skip("to test the page in a browser: pip install hraftd[dev]")
-    path = os.environ.get("CHROMIUM") or shutil.which("chromium")
+    path = FIREFOX or os.environ.get("CHROMIUM") or shutil.which("chromium")
     if path is None:
         pytest.skip("to test the page in a browser: apt-get install chromium")
     with sync_playwright() as playwright:
-        chromium = playwright.chromium.launch(executable_path=path)
-        yield chromium
-        chromium.close()
+        if FIREFOX:
+            # This channel drives an unmodified Firefox, through WebDriver BiDi.
+            launched = playwright.firefox.launch(
+                channel="moz-firefox", executable_path=path
+            )
+        else:
+            launched = playwright.chromium.launch(executable_path=path)
+        yield launched
+        launched.close()
 
 
 @pytest.fixture

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from typing import TYPE_CHECKING, Any
 
@@ -187,16 +188,19 @@ def test_page_warns_when_the_node_is_open_to_everyone(
 def test_instructions_for_adding_a_second_node_work(
     new_page: Callable[..., Any], processes: ProcessCluster
 ) -> None:
-    first = processes.start("lonely")
+    first = processes.start("node1")
     page = new_page(f"http://{first.http}/")
     page.locator("#second").wait_for()
-    second = processes.prepare("node1", folder="second")
+    second = processes.prepare("node2", folder="second")
     typed = page.locator("#second pre").inner_text()
-    for default, free in (("11001", second.http_port), ("12001", second.raft_port)):
-        typed = typed.replace(default, str(free))
+    # The suggested ports follow the first node's, and another test may be using them.
+    ports = [int(port) for port in re.findall(r"addr localhost:(\d+)", typed)]
+    assert len({*ports, first.http_port, first.raft_port}) == 4
+    for option, free in (("--haddr", second.http), ("--raddr", second.raft)):
+        typed = re.sub(rf"{option} \S+", f"{option} {free}", typed)
     second.line = [command("hraftd"), *typed.split()[1:]]
     second.start()
-    page.locator("#members tr[data-node=node1]", has_text="follower").wait_for()
+    page.locator("#members tr[data-node=node2]", has_text="follower").wait_for()
     page.locator("#second").wait_for(state="hidden")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.request import urlopen
@@ -58,6 +59,7 @@ class ReportedState:
     """The state that the nodes themselves report over HTTP."""
 
     def __init__(self, text: str) -> None:
+        self.text = text
         self.http = dict(re.findall(r"^    (node\d)  http://(\S+) ", text, re.M))
 
     def status(self, name: str) -> dict[str, Any]:
@@ -307,7 +309,7 @@ def test_ui_can_control_links_nodes_and_speed_and_can_save_a_recording(
     # Dragging the diagram goes back in time.
     film = page.locator("canvas").bounding_box()
     stroke(page, film["x"] + 150, film["x"] + 300, film["y"] + 20)
-    page.locator("#time", has_text="s ago").wait_for()
+    page.locator("#time", has_text=" ago").wait_for()
     page.get_by_role("button", name="Now").click()
     # A line across two wires cuts both.
     ring = page.locator("#ring").bounding_box()
@@ -377,3 +379,112 @@ def test_tutorial_explains_a_commit_that_did_not_wait_for_the_leaders_disk(
     row = page.locator("#logs tr", has_text=leader)
     row.locator(".done.unsaved", has_text="x=1").wait_for()
     page.close()
+
+
+def skip_to(page: Any, number: int) -> None:
+    text = page.locator("#caption p")
+    while not (question := text.inner_text()).startswith(f"{number} of"):
+        if " of 11. " in question:
+            page.get_by_role("button", name="Skip").click()
+        text.filter(has_not_text=question or "?").wait_for()
+
+
+def guess(page: Any) -> None:
+    """Choose the first answer. The question is repeated if the leader has changed."""
+    while " of 11. " in page.inner_text("#caption p"):
+        page.locator("#caption button").first.click()
+
+
+def test_tour_and_history_are_the_same_in_every_tab_and_after_a_reload(
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, ReportedState]]
+) -> None:
+    address, nodes = start()
+    page, hidden = new_page(address), new_page(address)
+    set_hidden = """(value) => {
+        Object.defineProperty(document, "hidden", { value, configurable: true });
+        document.dispatchEvent(new Event("visibilitychange"));
+    }"""
+    hidden.locator("#caption", has_text="1 of 11.").wait_for()
+    hidden.evaluate(set_hidden, True)
+    first_headline = hidden.inner_text("#headline").partition(".")[0]
+    skip_to(page, 4)
+    guess(page)
+    page.locator("#caption", has_text="pre-vote").wait_for()
+    page.reload()
+    page.get_by_role("button", name="Next question").click()
+    page.locator("#caption", has_text="5 of 11.").wait_for()
+    killed = nodes.leader()["name"]
+    guess(page)
+    answer = page.locator("#caption p", has_text="Its log ended at").inner_text()
+    behind, ahead = map(int, re.findall(r"entry (\d+)", answer))
+    assert behind < ahead
+    assert "there may be a leader" not in answer
+    hidden.evaluate(set_hidden, False)
+    for tab in (page, hidden):
+        tab.locator("#caption p", has_text=answer).wait_for()
+        assert tab.evaluate(SEEN)[killed][0] == "not running"
+        tab.locator("#logs", has_text="x=new").wait_for()
+        tab.locator("canvas").press("Home")
+        assert tab.inner_text("#headline").startswith(first_headline)
+        tab.close()
+
+
+def test_experiment_on_a_broken_cluster_ends_with_a_verdict_or_a_reason(
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, ReportedState]]
+) -> None:
+    address, nodes = start()
+    page = new_page(address, viewport={"width": 1280, "height": 720})
+    page.locator("#caption p", has_text="1 of 11.").wait_for()
+    followers = [name for name in nodes.http if name != nodes.leader()["name"]]
+    # No majority can save the write of the first question.
+    for name in followers:
+        choose(page, name, "hang the disk")
+    page.route("**/txn?forward", lambda route: route.abort(), times=1)
+    guess(page)
+    reason = page.locator("#caption p", has_text="had no result after").inner_text()
+    assert all(f"{name} has a hung disk" in reason for name in followers)
+    check_appearance(page, "stage-no-result")
+    page.get_by_role("button", name="Repair, and ask again").click()
+    skip_to(page, 2)
+    follower = next(name for name in nodes.http if name != nodes.leader()["name"])
+    choose(page, follower, "cut all links")
+    guess(page)
+    page.locator("#caption p", has_text="nobody. No node can reach a").wait_for()
+    page.get_by_role("button", name="Next question").click()
+    page.get_by_role("button", name="Repair everything").click()
+    page.locator("#caption p", has_text=" of 11.").wait_for()
+    page.close()
+    page.complaints.clear()
+
+
+def test_tour_says_why_it_waits_while_a_node_runs_in_another_terminal(
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, ReportedState]]
+) -> None:
+    address, nodes = start()
+    page = new_page(address)
+    [(line, name)] = re.findall(r"hraftd\S* (--id (\w+) .*)", nodes.text)
+    choose(page, name, "kill -9")
+    until(lambda: nodes.status(name)["role"] == "not running", "it is down")
+    outside = Process(*shlex.split(line.replace("\\", "\\\\")))
+    try:
+        page.locator("#caption", has_text=f"{name} runs in another terminal").wait_for()
+    finally:
+        outside.end()
+    page.locator("#caption p", has_text="1 of 11.").wait_for()
+    page.close()
+
+
+def test_leader_with_a_hung_disk_announces_its_handover(
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, ReportedState]]
+) -> None:
+    address, nodes = start("--slow", "2")
+    page = new_page(address)
+    page.locator("#headline", has_text="leads term").wait_for()
+    leader = nodes.leader()["name"]
+    choose(page, leader, "hang the disk")
+    page.locator("#headline", has_text="Its disk hangs").wait_for()
+    page.get_by_role("button", name="Write").click()
+    page.locator("#headline", has_text=re.compile(r"hand over within \d+ s")).wait_for()
+    page.locator("#headline", has_text="It reports", has_not_text=leader).wait_for()
+    page.close()
+    page.complaints[:] = [said for said in page.complaints if "status of" not in said]

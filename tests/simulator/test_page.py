@@ -39,7 +39,7 @@ def test_text_cannot_inject_a_script_into_the_page(recording: Recording) -> None
     scripts = re.findall(r'<script type="module">(.*?)</script>', page, re.DOTALL)
     [digest] = (b64encode(sha256(one.encode()).digest()).decode() for one in scripts)
     assert f"script-src 'sha256-{digest}'" in policy
-    assert "import " not in re.sub(r"/\*.*?\*/|//.*", "", scripts[0], flags=re.DOTALL)
+    assert not re.search(r"^(import|export) ", scripts[0], re.MULTILINE)
 
 
 def test_page_has_start_and_end_events_for_partitions_and_pauses(

@@ -214,6 +214,7 @@ class Instrumentation:
         core = self._consensus
         ticks_left = core.ticks_to_election
         tick_ms = 1000 * TICK * self.wires.slowdown
+        ticks_to_stall = max(0, core.timing.stall_timeout - core.ticks_saving)
         self._state_reported_at = self._clock.seconds()
         self.reports.send(
             "state",
@@ -222,6 +223,7 @@ class Instrumentation:
             voters=[voter.id for voter in status.configuration.voters],
             timer=None if ticks_left is None else ticks_left * tick_ms,
             patience=2 * core.timing.election_timeout * tick_ms,
+            handover=ticks_to_stall * tick_ms if core.ticks_saving else None,
             stable=core.stable_index,
             **server_state(core),
         )

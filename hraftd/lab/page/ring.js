@@ -1,6 +1,6 @@
 /** The nodes in a ring: their roles, the messages between them, and a menu of actions. */
 import { get, h, mark, s, say } from "./dom.js";
-import { isLost } from "./history.js";
+import { isLost, wireKey } from "./history.js";
 import { PROCESS, WIRE } from "./states.js";
 import { role } from "./words.js";
 
@@ -12,6 +12,8 @@ const VOTE_LABEL_TIME = 5000;
 const LOST_MARK_TIME = 700;
 /** How long the pulse of a heartbeat takes to fade, in milliseconds. */
 const PULSE_TIME = 600;
+/** For how many milliseconds a reported timer runs on. After that, the reports that reset it were left out. */
+const MAX_STATUS_AGE = 250;
 
 /** For each state of a wire: the state that a click leads to, and the menu's verb for that change. */
 const WIRE_CLICKS = {
@@ -28,7 +30,6 @@ const DISKS = {
 const CYLINDER = "M-11,-8v17a11,4 0 0 0 22,0v-17a11,4 0 0 0 -22,0a11,4 0 0 0 22,0";
 const CROSS = "M-7,-7L7,7M7,-7L-7,7";
 
-const wireKey = (a, b) => [a, b].sort().join(" ");
 const overlap = (a, b) => a.left < b.right && a.right > b.left && a.top < b.bottom && a.bottom > b.top;
 
 /** Scale values linearly, so that they range from `from` to `to`. */
@@ -129,7 +130,7 @@ export class Ring {
   draw(history, at, isLive) {
     this.status = history.status(at);
     this.layOut(this.status.members);
-    const recent = history.flights.filter((message) => message.start <= at && message.end >= at - VOTE_LABEL_TIME);
+    const recent = history.flightsBetween(at - VOTE_LABEL_TIME, at);
     for (const member of this.status.members) {
       const sent = recent.filter((message) => message.from === member.id);
       this.drawDisc(member, at, sent);
@@ -170,8 +171,9 @@ export class Ring {
     mark(diskIcon.lastChild, "d", DISKS[disk].symbol);
     const hasTimer = isRunning && member.votes && member.role !== "leader";
     // A recording has the timer's deadline, while a live node reports the time left.
-    const deadline = member.due ?? this.status.at + timer;
-    const timeLeft = hasTimer ? Math.max(0, deadline - at) : 0;
+    const elapsed = Math.min(at - this.status.at, MAX_STATUS_AGE);
+    const remaining = member.due === undefined ? timer - elapsed : member.due - at;
+    const timeLeft = hasTimer ? Math.max(0, remaining) : 0;
     mark(arc, "stroke-dasharray", `${(timeLeft / (maxTimeout || 1)).toFixed(3)} 2`);
     const heartbeat = sent.findLast((message) => message.what === "append");
     const age = heartbeat ? (at - heartbeat.start) / PULSE_TIME : 1;

@@ -2,11 +2,12 @@
 import { get, h, say } from "./dom.js";
 import { Film } from "./film.js";
 import { History } from "./history.js";
+import { request } from "./http.js";
 import { Logs } from "./logs.js";
-import { Node } from "./node.js";
-import { Tour, verdict } from "./questions.js";
 import { Ring } from "./ring.js";
-import { failure, time, tolerance } from "./words.js";
+import { Session } from "./session.js";
+import { Tour, verdict } from "./tour.js";
+import { duration, failure, time, tolerance } from "./words.js";
 
 /** Milliseconds between frames. */
 const FRAME_TIME = 50;
@@ -14,57 +15,86 @@ const FRAME_TIME = 50;
 const DISPLAY_LAG = 200;
 /** How many pixels of the time diagram a replay advances per frame. */
 const REPLAY_SPEED = 1.6;
-/** How many events can be saved: enough for a lesson. */
-const MAX_SAVED_EVENTS = 30_000;
 
 /** A saved page contains its events. */
 const recording = JSON.parse(get("content")?.textContent ?? "null");
-const history = new History(recording ? Infinity : undefined);
-const source = new Node();
-const events = [];
+const history = new History(Infinity);
+const session = new Session({ add, clear });
+/** The page as one file. It is fetched now, so that Save still works after `hraftd dev` has stopped. */
+const template = recording ? null : fetch("save").then((response) => response.text()).catch(() => null);
+/** Why the user's last action failed. */
+let error = "";
 
 /** The actions on the cluster, as requests to `hraftd dev`. */
-const actions = {
+const requests = {
   process: (node, state) => post("process", { node, state }),
   wires: (node, others, state) => post("wires", { node, others, state }),
   disk: (node, state) => post("disk", { node, state }),
   speed: (times) => post("speed", { times }),
   /** Write x, optionally at a given node, even one that only believes that it leads. */
   write: (value, node) => post(node ? `nodes/${node}/txn` : "txn?forward", { then: [{ set: "x", value }] }),
+  tour: (progress) => request("tour", { progress }),
 };
+/** The same for the user's own clicks, whose failures appear at the top of the page. */
+const actions = Object.fromEntries(Object.entries(requests).map(([name, send]) =>
+  [name, (...values) => send(...values).catch((reason) => (error = failure(reason, "done")))]));
 
-/** Send an action, return to the present, and show the error if the action fails. */
-async function post(path, content) {
-  say(get("error"), "");
+/** Send an action, and return to the present. */
+function post(path, content) {
+  error = "";
   film.held = null;
-  await source.post(path, content).catch((error) => say(get("error"), failure(error, "done")));
+  return request(path, content);
 }
 
 const film = new Film(document.querySelector("#film canvas"), history, () => draw());
 const ring = new Ring(get("ring"), recording ? null : actions);
 const logs = new Logs(document.querySelector("#logs table"));
-const tour = new Tour(get("caption"), history, actions);
+const tour = new Tour(get("caption"), { history, session, actions: requests });
+const slider = document.querySelector("#film input");
 const [playButton, nowButton] = document.querySelectorAll("#film button");
 const [speedInput, saveButton] = document.querySelectorAll("header :is(input, button)");
 let isPlaying = false;
 
+/** Return the first and the last time that can be shown. */
+function period() {
+  const { begin = 0 } = (recording ?? session).thinned ?? {};
+  return [Math.max(begin, history.statuses[0].at), recording?.end ?? session.now - DISPLAY_LAG];
+}
+
+function headline({ leader, term, tolerates, members }) {
+  if (!leader) return "There is no leader, so writes are not possible.";
+  const { disk, handover } = members.find((member) => member.id === leader);
+  if (disk !== "hung") return `${leader} leads term ${term}. ${tolerance(tolerates)}`;
+  if (handover == null) return `${leader} leads term ${term}. Its disk hangs, which it will notice at the next write.`;
+  const when = handover ? `within ${Math.ceil(handover / 1000)} s` : "as soon as another node can take over";
+  return `${leader} leads term ${term}. Its disk hangs, so it will hand over ${when}.`;
+}
+
+/** Say what is missing from the session. */
+function omissions({ begin, until } = {}) {
+  const start = begin ? `The session before ${time(begin)} is no longer kept. ` : "";
+  return until ? `${start}Before ${time(until)}, some messages are left out and the logs are sampled.` : "";
+}
+
 /** Draw the whole page, for the present or for the time that is selected in the diagram. */
 function draw() {
+  say(get("error"), session.isLost ? `hraftd dev is not responding. ${error}` : error);
   if (!history.statuses.length) return;
-  const present = recording?.end ?? Date.now() - DISPLAY_LAG;
+  const [first, present] = period();
+  if (film.held != null) film.held = Math.max(first, film.held);
   const at = film.held ?? present;
   const isPast = film.held != null;
   const status = history.status(at);
-  const { leader, term, tolerates, times = 1 } = status;
+  const { times = 1 } = status;
   film.draw(present);
   logs.draw(status);
-  if (!recording) tour.draw(history.status(present), present);
+  if (session.isCurrent) tour.draw(present);
+  else if (recording && !recording.choices) tour.replay(at, recording.text);
+  say(get("omissions"), omissions((recording ?? session).thinned));
+  slider.value = (at - first) / (present - first);
   document.body.classList.toggle("past", isPast);
-  const headline = leader
-    ? `${leader} leads term ${term}. ${tolerance(tolerates)}`
-    : "There is no leader, so writes are not possible.";
-  say(get("headline"), headline);
-  const age = isPast ? `${((present - at) / 1000).toFixed(1)} s ago` : "";
+  say(get("headline"), headline(status));
+  const age = isPast ? `${duration(present - at)} ago, at ${time(at)}` : "";
   say(get("time"), recording ? time(at) : age);
   if (speedInput !== document.activeElement) speedInput.value = times;
   isPlaying &&= isPast;
@@ -75,26 +105,25 @@ function draw() {
 }
 
 /** Add a live or recorded event to the history. */
-function handleEvent(event) {
-  if (event.kind === "connection") {
-    const isLost = event.state === "lost";
-    film.held = isLost ? event.at - DISPLAY_LAG : null;
-    say(get("error"), isLost ? "hraftd dev is not responding." : "");
-    return;
-  }
-  // Skip a status from before any node has reported.
-  if (event.members?.every((member) => member.role === "unknown")) return;
-  history.keep(events, event, MAX_SAVED_EVENTS);
+function add(event) {
   history.take(event);
   film.take(event);
+  tour.take(event);
 }
 
-/** Download the events so far as a self-contained page. */
+function clear() {
+  history.clear();
+  film.reset();
+}
+
+/** Download the session as a self-contained page. */
 async function download() {
-  const text = `Saved on ${new Date().toLocaleString("en-GB")}.`;
-  const content = { text, begin: events[0].at, end: Date.now() - DISPLAY_LAG, events };
-  const data = JSON.stringify(content).replaceAll("<", "\\u003c");
-  const page = await (await fetch("save")).text();
+  const page = await template;
+  if (!page) return void (error = "Not saved: the page was not loaded completely. Reload it, and save again.");
+  const [begin, end] = period();
+  const { events, thinned } = session;
+  const text = `A session that ended on ${new Date(end).toLocaleString("en-GB")}.`;
+  const data = JSON.stringify({ text, begin, end, thinned, events }).replaceAll("<", "\\u003c");
   const file = new Blob([page.replace(">null<", () => `>${data}<`)], { type: "text/html" });
   h("a", { href: URL.createObjectURL(file), download: "raft.html" }).click();
 }
@@ -102,14 +131,18 @@ async function download() {
 /** Show a recording's description, and its question if it has one. */
 function showPuzzle({ text, choices = [], answer, why, at }) {
   const judge = (guess) => {
-    tour.show(verdict(`“${guess}”`, `“${answer}”`, why), []);
+    tour.show(verdict(`“${guess}”`, `“${answer}”`, why));
     film.held = at;
   };
-  tour.show(text, choices.map((choice) => [choice, () => judge(choice)]));
+  tour.show(text, Object.fromEntries(choices.map((choice) => [choice, () => judge(choice)])));
 }
 
 playButton.addEventListener("click", () => (isPlaying = !isPlaying));
 nowButton.addEventListener("click", () => film.hold(Infinity));
+slider.addEventListener("input", () => {
+  const [first, present] = period();
+  film.hold(slider.value < 1 ? film.x(first + slider.value * (present - first)) : Infinity);
+});
 speedInput.addEventListener("change", () => actions.speed(Number(speedInput.value)));
 saveButton.addEventListener("click", download);
 get("logs").querySelector("form").addEventListener("submit", (event) => {
@@ -117,13 +150,13 @@ get("logs").querySelector("form").addEventListener("submit", (event) => {
   actions.write(event.target.value.value);
 });
 if (recording) {
-  recording.events.forEach(handleEvent);
+  recording.events.forEach(add);
   film.held = recording.begin;
   isPlaying = !matchMedia("(prefers-reduced-motion: reduce)").matches;
   say(nowButton, "End");
   showPuzzle(recording);
 } else {
-  source.start(handleEvent);
+  session.follow();
 }
 setInterval(() => {
   if (isPlaying) film.hold(film.x(film.held) + REPLAY_SPEED);

@@ -3,7 +3,7 @@
  * Time is stretched around messages, so that an election of a few milliseconds can be followed.
  */
 import { mark } from "./dom.js";
-import { isLost } from "./history.js";
+import { countUpTo, isLost } from "./history.js";
 import { sentence, time, tone } from "./words.js";
 
 /** The minimum width of a message, in pixels. */
@@ -53,6 +53,11 @@ export class Film {
     this.changed();
   }
 
+  /** Forget all events, before the history is read again. */
+  reset() {
+    this.points = [];
+  }
+
   take(event) {
     const { points } = this;
     if (!points.length) points.push({ at: event.sent ?? event.at, x: 0 });
@@ -61,7 +66,6 @@ export class Film {
     if (event.at <= from) return;
     const x = this.x(from);
     points.push({ at: from, x }, { at: event.at, x: x + Math.max(STEP, (event.at - from) * this.rate) });
-    if (points.length > 2 * this.history.most) points.splice(0, this.history.most);
   }
 
   /** Convert between a time and a position. */
@@ -69,7 +73,7 @@ export class Film {
   time = (x) => this.convert(x, "x", "at");
 
   convert(value, from, to) {
-    const place = Math.max(0, this.points.findLastIndex((one) => one[from] <= value));
+    const place = Math.max(0, countUpTo(this.points, from, value) - 1);
     const a = this.points[place];
     const b = this.points[place + 1] ?? { at: a.at + 1, x: a.x + this.rate };
     return a[to] + ((value - a[from]) / (b[from] - a[from])) * (b[to] - a[to]);
@@ -147,9 +151,9 @@ export class Film {
 
   messages(lanes, { place, shown, first }) {
     const { paint } = this;
-    for (const flight of this.history.flights) {
+    for (const flight of this.history.flightsBetween(first, shown)) {
       const { from, to, start, end, arrived, lost, words, term, what } = flight;
-      if (end < first || start > shown || !words || !lanes.has(from) || !lanes.has(to)) continue;
+      if (!words || !lanes.has(from) || !lanes.has(to)) continue;
       const [y1, y2] = [lanes.get(from), lanes.get(to)];
       const isGone = isLost(flight, shown);
       let part = Math.min(1, (shown - start) / Math.max(end - start, 1e-6));

@@ -1,4 +1,4 @@
-"""
+r"""
 The status page, which shows this node's view of the cluster in a browser.
 
 Its files are in ``hraftd/web/page``. They load nothing from other sites and use no
@@ -12,10 +12,12 @@ HTTP. The follower's page shows *not known* if the leader does not respond.
 member's Raft term. A lane is wide while the member is the leader, and dotted while it
 is not responding. Drag the diagram to see earlier events; a node keeps the last 1,000.
 
-**Keys** shown on the page are at most two seconds out of date. The page asks you to
-confirm each change. If someone else has changed the key in the meantime, the change is
-refused, and you see both values. The page shows a key's remaining TTL, and editing the
-key preserves that TTL.
+**Keys** are listed a hundred at a time, and are at most two seconds out of date. In a
+name, an invisible character appears as an escape such as ``\n``, and a leading,
+trailing or repeated space as ``␣``. The page asks you to confirm each change. If
+someone else has changed the key in the meantime, the change is refused, and you see
+both values. Editing a key preserves its TTL and its line endings. After "Perhaps
+saved", it is safe to save again.
 
 The status page gets its data from ``GET /events``, an internal stream whose fields may
 change in later versions; programs should use ``GET /status`` and ``GET /nodes``.

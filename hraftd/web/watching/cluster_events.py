@@ -44,6 +44,20 @@ def _event(content: Mapping[str, object]) -> bytes:
     return f"data: {_encode(content)}\n\n".encode()
 
 
+def _announce_rights(request: Request) -> bytes:
+    """
+    Return the event that tells a page which keys its user may read and write.
+
+    The stream ends when those rights change, so that the page reconnects and gets the
+    new ones.
+    """
+    if request.as_user is None:
+        return b""
+    rights = request.as_user.rights.own_api
+    request.may_continue = lambda user: user.rights.own_api == rights
+    return _event({"kind": "rights", "read": rights.read, "write": rights.write})
+
+
 class EventStream(Watcher):
     """The event stream of one open status page. It counts as a watcher."""
 
@@ -105,7 +119,7 @@ class ClusterEvents:
             self._timer = self._clock.callLater(_EVERY_SECONDS, self._report)
         stream = EventStream(self.watchers, request)
         past = [_event(asdict(moment)) for moment in self._timeline.moments]
-        stream.send(b"".join([*past, _event(self._state())]))
+        stream.send(b"".join([_announce_rights(request), *past, _event(self._state())]))
         self._streams[stream] = None
 
         def ended(result: Any) -> Any:
@@ -238,6 +252,7 @@ class ClusterEvents:
         return {
             "id": server.id,
             "http": server.http,
+            "raft": server.raft,
             "votes": server.is_voter,
             "state": state,
             "role": status.role if is_me else member.role,

@@ -1,0 +1,98 @@
+"""What the laboratory remembers of a session, and what it drops."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import pytest
+
+from hraftd.lab import session as limits
+from hraftd.lab.session import Session
+from tests.lab.lessons import Event, decode, lesson
+
+STATUS_BYTES = 200_000
+TRAFFIC_BYTES = 40_000
+
+
+@pytest.fixture
+def session(monkeypatch: pytest.MonkeyPatch) -> Session:
+    """Return a session that is full within seconds."""
+    monkeypatch.setattr(limits, "MAX_STATUS_BYTES", STATUS_BYTES)
+    monkeypatch.setattr(limits, "MAX_TRAFFIC_BYTES", TRAFFIC_BYTES)
+    monkeypatch.setattr(limits, "MAX_CHANGES", 100)
+    return Session(0)
+
+
+def kept(session: Session, kind: str) -> list[Event]:
+    return [event for event in decode(session.replay()) if event["kind"] == kind]
+
+
+def test_short_session_is_complete_and_has_the_time_of_day() -> None:
+    session = Session(5_000)
+    events = list(lesson(1, 10))[:200]
+    for event in events:
+        session.add(event)
+    *replayed, thinned, ready = decode(session.replay())
+    assert [one["at"] for one in replayed] == [one["at"] + 5_000 for one in events]
+    assert all(one["sent"] == one["at"] - 1 for one in replayed if "sent" in one)
+    assert (thinned["begin"], thinned["until"], ready["kind"]) == (0, 0, "ready")
+
+
+def test_traffic_displaces_neither_changes_nor_elections(session: Session) -> None:
+    for event in lesson(1, 300):
+        session.add(event)
+    assert len(session.replay()) < STATUS_BYTES + TRAFFIC_BYTES + 1_000
+    assert [one["state"] for one in kept(session, "wires")] == ["cut"]
+    assert len(kept(session, "role")) == 4
+    assert sum(one["what"] == "voted" for one in kept(session, "message")) == 3
+    [thinned] = kept(session, "thinned")
+    assert thinned["begin"] == 0 < thinned["until"]
+
+
+def test_statuses_are_sampled_evenly_from_the_start(session: Session) -> None:
+    for event in lesson(1, 300):
+        session.add(event)
+    times = [status["at"] for status in kept(session, "status")]
+    even_gap = times[-1] / len(times)
+    assert times[0] == 9
+    assert max(later - earlier for earlier, later in pairwise(times)) < 4 * even_gap
+
+
+def test_state_in_which_a_burst_ended_outlasts_a_long_pause(session: Session) -> None:
+    def add(at: int, last: int) -> None:
+        member = {"last": last, "timer": at, "texts": ["x" * 1_000]}
+        session.add({"kind": "status", "at": at, "times": 1, "members": [member]})
+
+    for number in range(2_000):
+        is_pause = 300 <= number < 1_000
+        add(100 * number, 300 if is_pause else number)
+    in_pause = [status for status in kept(session, "status") if status["at"] < 90_000]
+    assert in_pause[-1]["members"][0]["last"] == 300
+
+
+def test_page_that_follows_the_session_has_the_same_events_as_a_new_one(
+    session: Session,
+) -> None:
+    copy: dict[int, Event] = {}
+    for event in lesson(1, 100):
+        for update in decode(session.add(event)):
+            if update["kind"] != "thinned":
+                copy[update["id"]] = update
+            for dropped in update.get("ids", ()):
+                del copy[dropped]
+    assert list(copy.values()) == decode(session.replay())[:-2]
+
+
+def test_endless_changes_move_the_beginning_but_keep_what_is_in_force(
+    session: Session,
+) -> None:
+    wires = {"kind": "wires", "node": "a"}
+    session.add({**wires, "at": 1, "others": ["b", "c"], "state": "cut"})
+    session.add({**wires, "at": 2, "node": "b", "others": ["a"], "state": "slow"})
+    for at in range(3, 1_000):
+        session.add({"kind": "role", "at": at, "node": "a", "term": at})
+    assert [one["state"] for one in kept(session, "wires")] == ["cut", "slow"]
+    [thinned] = kept(session, "thinned")
+    times = [one["at"] for one in kept(session, "role")]
+    assert len(times) <= limits.MAX_CHANGES
+    assert times[1:] == list(range(thinned["begin"], 1_000))
