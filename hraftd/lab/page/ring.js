@@ -78,7 +78,9 @@ export class Ring {
     if (size === "crowded") this.radius = 32;
     this.container.style.setProperty("--radius", `${this.radius}px`);
 
-    const sideMargin = isNarrow ? 62 : 150 + this.radius;
+    let sideMargin = isNarrow ? 62 : 150 + this.radius;
+    // A narrow, crowded ring has no labels.
+    if (isNarrow && size === "crowded") sideMargin = this.radius + 8;
     let bottomMargin = height > 380 ? 40 : 20;
     if (isNarrow && size !== "crowded") bottomMargin = 112;
     const angles = members.map((_, index) => ((index + 0.5) / members.length) * 2 * Math.PI);
