@@ -3,6 +3,9 @@ import { get, mark, say } from "./dom.js";
 import { Edit } from "./edit.js";
 import { failure, timeLeft, visible } from "./words.js";
 
+/** For how many milliseconds after a click the buttons ignore another. Not every device counts double clicks. */
+const DOUBLE_CLICK_TIME = 400;
+
 const ACTIONS = {
   save: { label: "Save …", confirm: "Yes, save it", doing: "Saving", done: "saved" },
   erase: { label: "Delete …", confirm: "Yes, delete it", doing: "Deleting", done: "deleted" },
@@ -34,7 +37,10 @@ export class Editor {
     form.addEventListener("click", (event) => {
       if (!ACTIONS[event.target.name]) return;
       event.preventDefault();
-      if (event.detail < 2) this.choose(event.target.name);
+      if (event.detail > 1 || this.wasJustClicked) return;
+      // A key press has no click count.
+      if (event.detail) this.ignoreClicks();
+      this.choose(event.target.name);
     });
     form.addEventListener("keydown", (event) => {
       if (event.repeat && event.key === "Enter" && event.target !== form.value) event.preventDefault();
@@ -47,6 +53,14 @@ export class Editor {
       });
     }
     form.addEventListener("input", (event) => this.type(event));
+  }
+
+  ignoreClicks() {
+    this.wasJustClicked = true;
+    setTimeout(() => {
+      this.wasJustClicked = false;
+      this.draw();
+    }, DOUBLE_CLICK_TIME);
   }
 
   open(pair) {
@@ -118,7 +132,7 @@ export class Editor {
     for (const [action, { label, confirm }] of Object.entries(ACTIONS)) {
       say(form[action], edit.asked === action ? confirm : label);
       // A button that is really disabled would lose the focus.
-      mark(form[action], "aria-disabled", Boolean(edit.sending));
+      mark(form[action], "aria-disabled", Boolean(edit.sending || this.wasJustClicked));
     }
     say(form.close, edit.sending || isReadOnly ? "Close" : "Cancel");
     say(dialog.querySelector(".note"), `${isReadOnly ? "You may only read this key. " : ""}${lifetime(edit)}`);
