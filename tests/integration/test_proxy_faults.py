@@ -221,6 +221,18 @@ def keys_with(outcome: str, claims: dict[str, str]) -> set[str]:
     return {key for key in claims if claims[key] == outcome}
 
 
+def until_watched(watch: Program, keys: set[str]) -> None:
+    """Wait until etcdctl has shown these keys. Only a long election may end it."""
+
+    def has_all() -> bool:
+        if not watch.is_running:
+            assert "no leader" in "".join(watch.log.splitlines()[-2:])
+            watch.launch()
+        return keys <= set(watch.log.split())
+
+    until(has_all, "etcdctl sees all")
+
+
 @pytest.mark.parametrize("name", PROXIES)
 def test_proxy_gives_true_answers_while_nodes_restart_die_and_hang(
     name: str, processes: ProcessCluster, secure_directory: Path, tmp_path: Path
@@ -257,8 +269,7 @@ def test_proxy_gives_true_answers_while_nodes_restart_die_and_hang(
             for fault in kill_follower, kill_leader:
                 fault(nodes, clients)
                 until(clients.all_succeed, "the cluster has recovered")
-            written = keys_with(DONE, clients.etcd_claims)
-            until(lambda: written <= set(etcd_watch.log.split()), "etcdctl sees all")
+            until_watched(etcd_watch, keys_with(DONE, clients.etcd_claims))
             hang_follower(nodes, clients)
             mirror.wait_for(client.set("app/last", "", timeout=DEADLINE))
             assert keys_with(DONE, clients.claims) <= set(mirror)
