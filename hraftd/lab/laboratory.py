@@ -52,6 +52,11 @@ def now() -> float:
     return round(time.monotonic() * 1000, 2)
 
 
+def clock_offset() -> float:
+    """Return the milliseconds to add to :func:`now`, to get the time of day."""
+    return 1000 * time.time() - now()
+
+
 @define(eq=False)
 class Laboratory:
     """

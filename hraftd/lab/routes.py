@@ -21,7 +21,6 @@ web pages therefore cannot reach any route unless they know the full URL.
 from __future__ import annotations
 
 import json
-import time
 from hmac import compare_digest
 from inspect import signature
 from typing import TYPE_CHECKING, Any
@@ -34,7 +33,7 @@ from zope.interface import implementer
 from hraftd.client.messages.request import Request as NodeRequest
 from hraftd.client.messages.request import RequestKind
 from hraftd.client.transport.connections import Connections, NotSent, ResponseLost
-from hraftd.lab.laboratory import LabError
+from hraftd.lab.laboratory import LabError, clock_offset
 from hraftd.lab.outside_nodes import OutsideNodes
 from hraftd.lab.session import Session
 from hraftd.lab.stage_files import FILES, as_one_file
@@ -165,7 +164,7 @@ class Routes:
         self._reactor = reactor
         self._connections = Connections(reactor, access=access)
         self._outside_nodes = OutsideNodes(laboratory.nodes, self._connections)
-        self._session = Session(1000 * (time.time() - time.monotonic()))
+        self._session = Session(clock_offset())
         self._streams: dict[_EventStream, None] = {}
         #: Whether the cluster has become ready. Until then there is nothing to show.
         self.is_ready = False

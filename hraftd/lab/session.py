@@ -158,7 +158,8 @@ class Session:
         if len(self._changes) <= MAX_CHANGES:
             return []
         count = MAX_CHANGES // 4
-        older, newer = self._changes[:count], self._changes[count:]
+        older = self._changes[:count]
+        newer = self._changes[count:]
         needed = _in_force(older)
         self._changes = [one for one in older if one in needed] + newer
         self._begin = newer[0].at

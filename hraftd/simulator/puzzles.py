@@ -11,7 +11,6 @@ import re
 import sys
 from itertools import count
 from pathlib import Path
-from random import Random
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
@@ -120,6 +119,9 @@ PUZZLES = (
     ),
 )
 
+#: The order of the answers, by puzzle, in which no puzzle's number gives its answer.
+_CHOICES = (3, 1, 4, 2)
+
 
 def _is_clear(puzzle: Puzzle, recording: Recording) -> bool:
     """
@@ -149,13 +151,11 @@ def make_puzzle(number: int) -> str:
                     break
     recording.finish()
     assert recording.violated is not None
-    choices = [one.rule for one in PUZZLES]
-    Random(f"buttons {number}").shuffle(choices)
     return write_page(
         recording,
         f"Puzzle {number} of {len(PUZZLES)}. These servers have a bug. Replay what "
         "they did, or drag the diagram back and forth. Which rule did they break?",
-        choices=choices,
+        choices=[PUZZLES[choice - 1].rule for choice in _CHOICES],
         answer=puzzle.rule,
         why=re.sub(
             f".*?{puzzle.shown}.*", puzzle.explanation, str(recording.violation)
