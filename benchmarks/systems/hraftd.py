@@ -95,6 +95,8 @@ class HraftdCluster(Cluster):
             if self.features.large_key:
                 context.load_verify_locations(cadata=PUBLIC_AUTHORITY.pem.decode())
                 context.check_hostname = False
+                # The tests' authority leaves out the identifiers of its keys.
+                context.verify_flags &= ~ssl.VERIFY_X509_STRICT
             http = TlsPort(http, context, _AUTHORIZATION)
         module = "benchmarks.member_node" if self.features.remote_calls else "hraftd"
         return self.add(
