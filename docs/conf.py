@@ -42,10 +42,13 @@ nitpick_ignore += [
         "Operation",
         "Read",
         "Write",
+        "WriteResult",
     )
 ]
 # The types of decorators and callbacks, which the methods' docstrings describe.
-nitpick_ignore += [("py:class", name) for name in ("AsyncDecorator", "OnChange", "_P")]
+nitpick_ignore += [("py:class", name) for name in ("AsyncDecorator", "OnChange")]
+# Type parameters.
+nitpick_ignore += [("py:class", name) for name in ("P", "T")]
 # Imported only for type checking, so autodoc does not know their modules.
 nitpick_ignore += [("py:class", "PathLike"), ("py:class", "ClientOptions")]
 # Most examples are typed into a shell.

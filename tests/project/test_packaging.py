@@ -133,7 +133,7 @@ def test_wheel_has_the_right_version_and_dependencies(built: Path) -> None:
     [distribution] = metadata.distributions(path=[str(file)])
     assert distribution.version == hraftd.__version__
     required = {
-        re.split("[.<>]", line)[0].replace("-", "_")
+        re.split("[.<>=]", line)[0].replace("-", "_")
         for line in distribution.requires
         if "extra ==" not in line
     }

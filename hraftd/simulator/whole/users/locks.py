@@ -65,14 +65,23 @@ class Locks:
                 self._cluster.verdict.fail(Promise.LOCKS, details)
 
     def _check_kept_by_restore(self) -> None:
-        """Check that the entry after a restore has the locks from before it."""
+        """
+        Check that the entry after a restore has the locks from before it.
+
+        Besides those, it may have only the backup's locks whose holders have a name.
+        """
         steps = self._cluster.history.timeline.steps[-3:]
         if len(steps) < 3 or steps[1].cause is not Cause.RESTORE:
             return
         before, restored, after = (
             it.state.values((LOCKS, f"{_POOL}/")) for it in steps
         )
-        if (before or restored) and after != before:
+        named = {
+            key: value
+            for key, value in restored.items()
+            if "/waiting" not in key and value.partition(" ")[2]
+        }
+        if (before or restored) and after != named | before:
             details = f"a restore has turned the locks {before} into {after}"
             self._cluster.verdict.fail(Promise.LOCKS, details)
 
