@@ -37,6 +37,8 @@ nitpick_ignore += [
     for name in (
         "Condition",
         "Duration",
+        "Fetch",
+        "hraftd.raft.ready.Fetch",
         "KeyIterators",
         "Level",
         "Operation",
@@ -48,7 +50,7 @@ nitpick_ignore += [
 # The types of decorators and callbacks, which the methods' docstrings describe.
 nitpick_ignore += [("py:class", name) for name in ("AsyncDecorator", "OnChange")]
 # Type parameters.
-nitpick_ignore += [("py:class", name) for name in ("P", "T")]
+nitpick_ignore += [("py:class", name) for name in ("Method", "P", "State", "T")]
 # Imported only for type checking, so autodoc does not know their modules.
 nitpick_ignore += [("py:class", "PathLike"), ("py:class", "ClientOptions")]
 # Most examples are typed into a shell.

@@ -184,7 +184,9 @@ class DatabaseFile:
                 if is_writable:
                     self._finish(connection)
                 else:
-                    connection.setconfig(sqlite3.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE)
+                    # This stops SQLite from checkpointing as it closes the file. The
+                    # setting for that would leave an empty write-ahead log behind.
+                    connection.interrupt()
             with suppress(sqlite3.Error):
                 connection.close()
             self._stamper.close()

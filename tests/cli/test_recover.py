@@ -106,7 +106,7 @@ def test_recover_prints_its_plan_and_proceeds_when_confirmed(
         "  node0: voter, Raft at new:12000, HTTP at new:11000\n"
         "  node1: nonvoter, Raft at new:12001\n"
     )
-    assert rest.startswith("\n- Every machine needs hraftd 0.5.0 or later")
+    assert rest.startswith("\n- Recover each of the listed nodes once")
     assert rest.endswith(
         "\nnode0 has been recovered; also recover node1, then start all nodes.\n"
     )

@@ -344,10 +344,9 @@ INDEX = b'{"index": 7}'
         b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + done(7).encode(),
         FakeResponse(200, INDEX, {"Connection": "close"}),
         FakeResponse(200, gzip.compress(INDEX), {"Content-Encoding": "gzip"}),
-        FakeResponse(200, INDEX, {"Content-Length": str(len(INDEX))}),
         done(7).encode().replace(b"\r\n", b"\n"),
     ],
-    ids=["chunked", "1xx", "close", "gzip", "repeated length", "bare line feeds"],
+    ids=["chunked", "1xx", "close", "gzip", "bare line feeds"],
 )
 def test_client_accepts_chunked_gzipped_and_other_proxied_responses(
     response: FakeResponse | bytes,

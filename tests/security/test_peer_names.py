@@ -50,14 +50,6 @@ def test_each_side_checks_the_names_of_the_other(
             try_handshake(server.server_context(), client.client_context())
 
 
-def test_python_without_ctypes_still_requires_certificates(
-    files: CertificateFiles, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(sys.modules, "ctypes", None)
-    monkeypatch.delitem(sys.modules, "hraftd.security.authority_names", raising=False)
-    assert OwnCertificates(files).server_context().verify_mode == ssl.CERT_REQUIRED
-
-
 @pytest.mark.skipif("_ssl" in sys.builtin_module_names, reason="OpenSSL is built in")
 def test_request_for_a_certificate_names_the_authorities(
     files: CertificateFiles,

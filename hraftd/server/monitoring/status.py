@@ -123,7 +123,7 @@ class Status:
     #: How many more voters may fail without losing the majority; ``None`` unless this
     #: server leads and already knows which voters respond.
     failures_tolerated: int | None = None
-    #: See :attr:`hraftd.server.raft_server.RaftServer.founder`.
+    #: See :attr:`hraftd.server.health.Health.founder`.
     founder: str | None = None
     #: Why this server has no leader, if the reason is known.
     leaderless: str | None = None
