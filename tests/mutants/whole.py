@@ -429,8 +429,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a put resets an etcd key's create revision",
         "kv.etcd.keys",
-        "old.create_revision or view.index,",
-        "view.index,",
+        "old.create_revision or index,",
+        "index,",
     ),
     _bug(
         "a renewal gives a lease twice its TTL",
@@ -724,7 +724,7 @@ WHOLE_MUTANTS = (
     _bug(
         "a backup's index omits the batch offset",
         "gateway.backups.streaming",
-        "self.header.index + batch_offset",
+        "self.header.index + read_header(first)[0].batch_offset",
         "self.header.index",
         only="shared entries",
     ),
