@@ -124,7 +124,7 @@ class TestBounds:
 
     @pytest.mark.parametrize("needed_after", [0, 5, inf])
     @pytest.mark.parametrize("limit", ["changes", "bytes"])
-    @pytest.mark.parametrize("way", ["record", "record_etcd_put", "draft"])
+    @pytest.mark.parametrize("way", ["record", "record_etcd_puts", "draft"])
     def test_backlog_has_the_latest_changes_that_a_watcher_needs(
         self, needed_after: float, limit: str, way: str
     ) -> None:
