@@ -15,7 +15,8 @@ from hraftd.cli.prefixes import complete_prefix
 from hraftd.cli.programs.debounce import Debouncer
 from hraftd.client import Unavailable
 from hraftd.common.timeouts import with_timeout
-from hraftd.kv.locks import LIMIT_VALUE, looks_like_lock
+from hraftd.kv.locks import LIMIT_VALUE, is_certainly_lock, looks_like_lock
+from hraftd.kv.records import INDEX_BYTES
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -123,13 +124,10 @@ class Settings:
         for prefix, keys in zip(self._prefixes, await self._one_state(), strict=True):
             settings = {}
             for key, value in keys.items():
-                if looks_like_lock(key, value):
-                    is_lock = known.get((key, value))
-                    if is_lock is None:
-                        is_lock = await self._expires(key)
-                    self._is_lock[key, value] = is_lock
-                    if is_lock:
-                        continue
+                if looks_like_lock(key, value) and await self._is_really_lock(
+                    key, value, known
+                ):
+                    continue
                 if not value.startswith(LIMIT_VALUE):
                     settings[key] = value
             if not (settings or self._options.allow_empty):
@@ -140,13 +138,20 @@ class Settings:
             layers.append((prefix, settings))
         return layers
 
-    async def _expires(self, key: str) -> bool:
+    async def _is_really_lock(
+        self, key: str, value: str, known: Mapping[tuple[str, str], bool]
+    ) -> bool:
         """Tell a lock from a permanent setting that resembles one, such as a digest."""
         if all(mirror._index is None for mirror in self._mirrors):
-            # The keys come from the cache, which has no TTLs.
-            return True
-        found = await self._client.get(key)
-        return found is None or found.ttl is not None
+            # The keys come from the cache, which has no TTLs. An extra key does less
+            # harm than a missing setting, and this guess is not remembered.
+            return is_certainly_lock(key, bytes(INDEX_BYTES) + value.encode())
+        is_lock = known.get((key, value))
+        if is_lock is None:
+            found = await self._client.get(key)
+            is_lock = found is None or found.ttl is not None
+        self._is_lock[key, value] = is_lock
+        return is_lock
 
     async def _one_state(self) -> list[Mapping[str, str]]:
         """Return the mirrors' keys at one index, since a transaction may span them."""

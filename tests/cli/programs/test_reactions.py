@@ -139,6 +139,23 @@ def test_program_starts_from_the_cache_while_the_cluster_is_down(
     assert late.is_stopping
 
 
+def test_cache_gives_a_setting_that_resembles_a_lock_but_no_lock(
+    world: World, tmp_path
+) -> None:
+    digest = "d41d8cd98f00b204e9800998ecf8427e  empty.txt"
+    world.type(f"set app/sum '{digest}'", "set app/x 1")
+    world.shell.begin("lock app/migration --ttl 1h -- program")
+    world.settle()
+    line = f"run --env app --restart --cache '{tmp_path / 'cache'}'"
+    world.begin(line)
+    world.shell.network.sites.clear()
+    world.begin(line)
+    world.settle(5)
+    _, early, late = world.programs
+    assert late.environment == early.environment
+    assert late.environment["SUM"] == digest
+
+
 def test_watch_ignores_the_neighbours_of_its_prefix_and_says_so(world: World) -> None:
     world.begin("watch app")
     world.type("set apple 1")
