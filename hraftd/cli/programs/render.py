@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 async def render(client: Client, options: Namespace, screen: Screen) -> int:
     """Render the file once or, with ``--watch``, until a signal arrives."""
+    if str(options.output) == "-":
+        raise CommandError(USAGE, "the output must be a file, not standard output")
     for command in filter(None, (options.validate, options.command)):
         check_executable(command[0])
     try:

@@ -10,7 +10,13 @@ import json
 import traceback
 from typing import TYPE_CHECKING
 
-from jinja2 import Environment, FunctionLoader, StrictUndefined, TemplateSyntaxError
+from jinja2 import (
+    Environment,
+    FunctionLoader,
+    StrictUndefined,
+    TemplateSyntaxError,
+    Undefined,
+)
 
 from hraftd.cli.programs.settings import UnusableKeys
 from hraftd.common.paths import read_text_file
@@ -27,16 +33,43 @@ class InvalidTemplate(Exception):
     """A template cannot be read or compiled."""
 
 
+class _Missing(StrictUndefined):
+    """A missing value, which does not appear as ``Undefined`` in a list either."""
+
+    __repr__ = StrictUndefined._fail_with_undefined_error
+
+
+class _Optional(Undefined):
+    """What ``keys.get`` finds for a missing key: a ``None`` that cannot become text."""
+
+    __str__ = __repr__ = __iter__ = __len__ = Undefined._fail_with_undefined_error
+
+    def __eq__(self, other: object) -> bool:
+        return _is_none(other)
+
+    def __hash__(self) -> int:
+        return hash(None)
+
+
+def _is_none(value: object) -> bool:
+    return value is None or isinstance(value, _Optional)
+
+
 class _Keys(dict[str, object]):
     """The variable ``keys``. Otherwise, ``keys["items"]`` could give a method."""
 
     def __missing__(self, name: str) -> object:
-        return StrictUndefined(f"there is no key {name!r}")
+        return _Missing(f"there is no key {name!r}")
+
+    def get(self, name: str, default: object = None) -> object:
+        if default is None:
+            default = _Optional(f"there is no key {name!r}")
+        return super().get(name, default)
 
 
 def _not_none(value: object) -> object:
-    """Keep ``keys.get("missing")`` and ``keys.values`` out of the output."""
-    if value is None or (callable(value) and not isinstance(value, StrictUndefined)):
+    """Keep ``None`` and methods such as ``keys.values`` out of the output."""
+    if value is None or (callable(value) and not isinstance(value, Undefined)):
         raise ValueError("an expression has no value; is a key missing?")
     return value
 
@@ -50,10 +83,11 @@ class Template:
         self._files: set[str] = set()
         environment = Environment(
             loader=FunctionLoader(self._read),
-            undefined=StrictUndefined,
+            undefined=_Missing,
             finalize=_not_none,
             keep_trailing_newline=True,
         )
+        environment.tests["none"] = _is_none
         try:
             self._template = environment.get_template(path.name)
         except TemplateSyntaxError as error:

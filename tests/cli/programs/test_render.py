@@ -58,6 +58,11 @@ def test_values_are_never_evaluated():
         "{{ keys.gone }}",
         "{{ keys.values }}",
         '{{ keys.get("gone") }}',
+        '{{ keys.get("gone") ~ ":80" }}',
+        '{{ keys.get("gone") | upper }}',
+        '{{ keys.get("gone") | int }}',
+        '{{ [keys.get("gone"), "b"] | join(",") }}',
+        '{{ [keys["gone"]] }}',
         '{{ keys["gone"] | int }}',
         '{{ "a" ~ keys["gone"] }}',
         '{% if keys["gone"] %}{% endif %}',
@@ -72,6 +77,23 @@ def test_missing_key_is_an_error_that_names_its_line(text):
 def test_template_can_provide_for_a_missing_key():
     text = '{{ keys["b"] | default(1) }} {{ keys.get("b", 2) }} {{ "b" in keys }}'
     assert rendered(text, a="") == "1 2 False"
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        'keys.get("b") or 1',
+        'keys.get("b") | default(1)',
+        '0 if keys.get("b") == "on" else 1',
+        '1 if keys.get("b") is none else 0',
+        '1 if keys.get("b") == none else 0',
+        '0 if keys.get("b") != none else 1',
+        '1 if keys.get("b", none) is none else 0',
+        '0 if keys.get("a") is none else 1',
+    ],
+)
+def test_template_can_test_the_result_of_get(expression):
+    assert rendered(f"{{{{ {expression} }}}}", a="") == "1"
 
 
 def test_template_can_loop_in_order_and_include_a_file_beside_it():
@@ -124,6 +146,7 @@ def test_new_file_is_private_and_an_old_one_keeps_its_access_and_links(world):
 def test_mistaken_arguments_change_nothing(world):
     world.type("set nginx/upstream/host a")
     assert world.shell.run("render site.j2 site.j2 --prefix nginx").status == USAGE
+    assert world.shell.run("render site.j2 - --prefix nginx").status == USAGE
     assert world.shell.run(f"{RENDER} --validate 'nginx -t'").status == USAGE
     for files in ("site.j2 .", "site.j2 gone/site.conf", "gone site.conf"):
         assert world.shell.run(f"render {files} --prefix nginx").status == NOT_RUN
