@@ -238,6 +238,9 @@ def test_keys_that_expire_are_neither_exported_nor_pruned(shell: Shell) -> None:
     assert (json.loads(exported.out), "3 keys" in exported.err) == ({"a": "1"}, True)
     assert "in use as a lock" in load(shell, {"lock": 1}, "--prefix p").err
     assert stored(shell).items() > transient.items()
+    both_streams = io.StringIO()
+    shell.output = lambda: both_streams
+    assert "}\nhraftd export: left out" in shell.run("export p").out
 
 
 def test_etcd_keys_with_a_lease_are_not_imported(shell: Shell) -> None:
@@ -262,7 +265,9 @@ def test_later_files_win_and_all_are_one_transaction(shell: Shell) -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("excluded", ["secret", "secret/", "app/secret", "*et/*"])
+@pytest.mark.parametrize(
+    "excluded", ["secret", "secret/", "app/secret", "*et/*", "*/secret", "*/secret/"]
+)
 def test_excluded_keys_are_neither_imported_nor_pruned(
     shell: Shell, excluded: str
 ) -> None:

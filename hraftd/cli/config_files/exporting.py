@@ -47,6 +47,9 @@ async def export_keys(client: Client, options: Namespace, screen: Screen) -> int
             left_out += len(page.items) - len(members)
     except Compacted as error:
         raise CommandError(UNAVAILABLE, str(error)) from None
+    if exported or options.allow_empty:
+        # On a terminal, the note below would otherwise land inside the object.
+        screen.exact(f"{end}\n" if exported else "{}\n")
     if left_out:
         screen.error(
             f"hraftd export: left out {count_keys(left_out)} with a TTL or of a lock"
@@ -57,5 +60,4 @@ async def export_keys(client: Client, options: Namespace, screen: Screen) -> int
             f"there are no keys with the prefix {prefix!r} (--allow-empty accepts "
             "that)",
         )
-    screen.exact(f"{end}\n" if exported else "{}\n")
     return DONE

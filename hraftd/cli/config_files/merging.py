@@ -40,12 +40,17 @@ def is_excluded(key: str, options: Namespace) -> bool:
     the other would silently protect nothing.
     """
     return any(
-        fnmatchcase(name, typed)
-        or name == typed
-        or name.startswith(complete_prefix(typed, is_literal=options.literal))
+        _covers(typed, name, is_literal=options.literal)
         for typed in options.exclude
         for name in (key, key.removeprefix(options.prefix))
     )
+
+
+def _covers(typed: str, name: str, *, is_literal: bool) -> bool:
+    """Return whether a text or a pattern matches a name, or a prefix of the name."""
+    prefix = complete_prefix(typed, is_literal=is_literal)
+    matches_text = name == typed or name.startswith(prefix)
+    return matches_text or fnmatchcase(name, typed) or fnmatchcase(name, f"{prefix}*")
 
 
 def merge_files(options: Namespace, screen: Screen) -> dict[str, Source]:
