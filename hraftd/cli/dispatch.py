@@ -25,6 +25,7 @@ from hraftd.cli.exit_codes import (
     USAGE,
     CommandError,
 )
+from hraftd.cli.prefixes import complete_prefix
 from hraftd.client import (
     Client,
     HraftdError,
@@ -227,12 +228,21 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
         case Refused(status=401):
             return FAILED, _unknown_user(options)
         case Refused(status=403):
-            advice = (
-                "use --secure DIR to act as the administrator (or etcd's root user)"
-            )
-            return FAILED, f"{error}; {advice}"
+            return FAILED, f"{error}; {_advice_on_rights(options)}"
         case _:
             return FAILED, str(error)
+
+
+def _advice_on_rights(options: Namespace) -> str:
+    """Suggest a slash if one is missing, since rights to ``app/`` exclude ``app``."""
+    advice = "use --secure DIR to act as the administrator (or etcd's root user)"
+    prefix = getattr(options, "prefix", None)
+    # For "delete", --prefix is a flag.
+    typed = options.key if prefix is True else prefix
+    if not isinstance(typed, str):
+        return advice
+    meant = complete_prefix(typed, is_literal=getattr(options, "literal", False))
+    return advice if meant == typed else f"write {meant!r}, or {advice}"
 
 
 _OUTAGE_ADVICE = (

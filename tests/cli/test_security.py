@@ -276,6 +276,9 @@ def test_ca_and_user_environment_variables_grant_only_that_users_access_rights(
         assert "app is not allowed to" in ran.err
         assert "use --secure DIR to act as the administrator" in ran.err
     assert ask("list", "--secure", str(secure), **told).status == DONE
+    for words in (["history"], ["list"], ["delete", "--prefix"]):
+        assert "write 'app/'" in ask(*words, "app", **told).err
+        assert ask(*words, "app/", **told).status == DONE
 
 
 @pytest.mark.medium
