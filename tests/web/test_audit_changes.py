@@ -143,6 +143,15 @@ def test_redirect_to_the_leader_is_omitted(query: str, status: int) -> None:
     assert (answer.code, lines) == (status, [])
 
 
+@PATHS
+def test_request_to_retry_with_a_current_index_is_omitted(header: str) -> None:
+    node = Audited()
+    attempt = "Idempotency-Key: once", header
+    assert post(node, "/key", {"a": "1"}, "Hraftd-Since: 99", *attempt) == []
+    assert not stored(node)
+    assert named(post(node, "/key", {"a": "1"}, "Hraftd-Since: 0", *attempt)) == ["a"]
+
+
 HELD = [{"key": "lock", "value": "me"}]
 RENEW = {"set": "lock", "value": "me", "ttl": 60}
 WAITER = "lock/waiting/0123456789abcdef-1"

@@ -166,6 +166,9 @@ class AuditLog:
         only_reads = request.only_reads or request.method in _READS
         if code in _REDIRECTS or (only_reads and code not in (401, 403, 429)):
             return
+        if request.error_code is ErrorCode.ATTEMPT_TOO_OLD:
+            # Like a redirect: after a restore, each new client is first told this.
+            return
         is_refused = _outcome(code, ran_else=False) == "refused"
         path = request.path
         target = (
