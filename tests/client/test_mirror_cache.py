@@ -5,6 +5,7 @@ import json
 import os
 from contextlib import contextmanager, nullcontext
 from itertools import pairwise, product
+from logging import getLogger
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from unittest.mock import Mock
@@ -608,6 +609,20 @@ def test_running_mirror_deletes_its_cache_when_it_loses_its_right(path):
         world.result_of(mirror.follow(None))
     world.result_of(mirror.close())
     assert not path.exists()
+
+
+def test_refused_password_is_reported_even_if_logging_is_not_configured(
+    monkeypatch, capsys
+):
+    logger = getLogger("hraftd.client")
+    monkeypatch.setattr(logger, "propagate", False)
+    monkeypatch.setattr(logger, "handlers", [])
+    world = RealWorld()
+    world.result_of(world.client.mirror("k").start())
+    world.close_gate()
+    world.network.sites[A], world[A].otherwise = world[A], WRONG_PASSWORD
+    world.pass_time(10, step=1)
+    assert capsys.readouterr().err.count("cannot log in") == 1
 
 
 @pytest.mark.medium
