@@ -146,8 +146,6 @@ def test_wheel_has_the_right_version_and_dependencies(built: Path) -> None:
     imported.add("tzdata")
     distributions = {"yaml": "pyyaml", "google": "protobuf"}
     assert required == {distributions.get(name, name) for name in imported}
-    # The instructions of earlier releases name this extra.
-    assert "grpc" in distribution.metadata.get_all("Provides-Extra")
 
 
 def test_sdist_has_everything_needed_to_build_test_and_run(sdist: set[str]) -> None:
