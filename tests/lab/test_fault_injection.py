@@ -15,6 +15,8 @@ from hraftd.lab.node.fault_injection import SLOW_SECONDS, Wires
 from hraftd.lab.node.instrumentation import Instrumentation, _RoundTripTimes
 from hraftd.lab.node.reports import Reports
 from hraftd.lab.states import WireState
+from hraftd.raft.ready import Timing
+from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -113,3 +115,15 @@ def test_round_trip_times_are_corrected_for_slow_motion() -> None:
     clock.advance(2.0)
     response.callback(None)
     assert round_trips.round_trip("b") == 0.1
+
+
+def test_leader_hears_over_slow_links_in_time_to_remain_the_leader() -> None:
+    timing = Timing()
+    # One heartbeat interval passes before the request, and one is to spare.
+    limit = TICK * (timing.election_timeout - 2 * timing.heartbeat_interval)
+    for slowdown in (1, 2, 50):
+        wires = Wires(Clock(), slowdown)
+        for number in range(9):
+            peer = f"node{number}"
+            wires.change(peer, WireState.SLOW)
+            assert round(2 * wires.delay(peer) / slowdown, 6) <= round(limit, 6)

@@ -23,8 +23,9 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-#: How much longer a message takes on a slow wire, each way.
-SLOW_SECONDS = 0.2
+#: How much longer a message takes on a slow wire, each way. A round trip and the wait
+#: for a heartbeat must fit into an election timeout, or else a leader steps down.
+SLOW_SECONDS = 0.1
 
 #: The one-way delay of a healthy wire, before it is multiplied for slow motion.
 _LATENCY_SECONDS = 0.04
