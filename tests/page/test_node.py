@@ -314,6 +314,16 @@ def test_secure_page_asks_for_a_login_and_keeps_the_password_private(
     assert page.evaluate("[localStorage.length, document.cookie]") == [0, ""]
     page.get_by_role("button", name="Sign out").click()
     say(page, "Sign in to localhost")
+
+    def is_throttled() -> bool:
+        page.get_by_label("Name").fill("admin")
+        page.get_by_label("Password").fill(f"wrong {len(page.complaints)}")
+        with page.expect_response("**/events") as response:
+            page.keyboard.press("Enter")
+        return bool(response.value.status == 429)
+
+    until(is_throttled, "the node refuses further attempts")
+    page.locator("#sign-in", has_text="too many wrong passwords").wait_for()
     # The browser logs refused requests by itself.
-    assert all("401" in said for said in page.complaints)
+    assert all("401" in said or "429" in said for said in page.complaints)
     page.complaints.clear()
