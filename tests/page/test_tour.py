@@ -54,6 +54,12 @@ SEEN = """() => {
     }));
 }"""
 
+#: Hides or shows a tab, which a headless browser never does by itself.
+SET_HIDDEN = """(value) => {
+    Object.defineProperty(document, "hidden", { value, configurable: true });
+    document.dispatchEvent(new Event("visibilitychange"));
+}"""
+
 
 class ReportedState:
     """The state that the nodes themselves report over HTTP."""
@@ -345,9 +351,15 @@ def test_slow_and_hung_disks_are_displayed_and_can_be_repaired(
             state
         ).wait_for()
         page.locator(f"#ring svg .{state}-disk").wait_for()
+    page.get_by_label("Write x =").fill("new")
     page.get_by_role("button", name="Write").click()
     page.locator("#logs tr", has_text=follower).locator(".unsaved").first.wait_for()
     check_appearance(page, "stage-disks")
+    # Even narrow cells show the whole entry that the tour asks about.
+    page.wait_for_function(
+        """() => [...document.querySelectorAll("#logs td span")].some((text) =>
+            text.innerText === "x=new" && text.scrollWidth <= text.clientWidth)"""
+    )
     choose(page, follower, "heal the disk")
     page.locator("#logs .unsaved").first.wait_for(state="detached")
     # The sixth question first heals everything.
@@ -400,12 +412,8 @@ def test_tour_and_history_are_the_same_in_every_tab_and_after_a_reload(
 ) -> None:
     address, nodes = start()
     page, hidden = new_page(address), new_page(address)
-    set_hidden = """(value) => {
-        Object.defineProperty(document, "hidden", { value, configurable: true });
-        document.dispatchEvent(new Event("visibilitychange"));
-    }"""
     hidden.locator("#caption", has_text="1 of 11.").wait_for()
-    hidden.evaluate(set_hidden, True)
+    hidden.evaluate(SET_HIDDEN, True)
     first_headline = hidden.inner_text("#headline").partition(".")[0]
     skip_to(page, 4)
     guess(page)
@@ -419,7 +427,7 @@ def test_tour_and_history_are_the_same_in_every_tab_and_after_a_reload(
     behind, ahead = map(int, re.findall(r"entry (\d+)", answer))
     assert behind < ahead
     assert "there may be a leader" not in answer
-    hidden.evaluate(set_hidden, False)
+    hidden.evaluate(SET_HIDDEN, False)
     for tab in (page, hidden):
         tab.locator("#caption p", has_text=answer).wait_for()
         assert tab.evaluate(SEEN)[killed][0] == "not running"
@@ -453,6 +461,60 @@ def test_experiment_on_a_broken_cluster_ends_with_a_verdict_or_a_reason(
     page.get_by_role("button", name="Next question").click()
     page.get_by_role("button", name="Repair everything").click()
     page.locator("#caption p", has_text=" of 11.").wait_for()
+    page.close()
+    page.complaints.clear()
+
+
+def test_tour_survives_a_double_click_a_failed_step_and_a_hidden_tab(
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, ReportedState]]
+) -> None:
+    address, nodes = start()
+    page = new_page(address, viewport={"width": 1024, "height": 768})
+    text = page.locator("#caption p")
+    updates = []
+    page.on("request", lambda it: it.url.endswith("/tour") and updates.append(it))
+    text.filter(has_text="1 of 11.").wait_for()
+    # The second click of a double click lands on a button of the next question.
+    page.get_by_role("button", name="Skip").click()
+    text.filter(has_text="2 of 11.").wait_for()
+    page.get_by_role("button", name="Skip").dispatch_event("click", {"detail": 2})
+    page.locator("#caption button").first.focus()
+    page.keyboard.press("Enter")
+    text.filter(has_text="timeouts are random").wait_for()
+
+    # The repair starts the node that question 3 is about, so question 2 comes first.
+    page.get_by_role("button", name="Next question").click()
+    text.filter(has_text="3 of 11.").wait_for()
+    page.route("**/process", lambda route: route.abort(), times=1)
+    guess(page)
+    page.get_by_role("button", name="Repair, and ask again").click()
+    assert text.filter(has_text=" of 11.").inner_text().startswith("2 of")
+
+    # Nothing resumes the paused leader while the tab is hidden.
+    skip_to(page, 8)
+    page.evaluate(
+        f"""() => {{
+            document.querySelector("#caption button").click();
+            ({SET_HIDDEN})(true);
+        }}"""
+    )
+
+    def progress() -> dict[str, Any]:
+        page.title()
+        found: dict[str, Any] = updates[-1].post_data_json["progress"]
+        return found
+
+    until(lambda: "ranAt" in progress(), "the leader is paused")
+    until(lambda: nodes.leader()["name"], "there is a new leader")
+    # The user returns after the deadline.
+    late = progress()
+    late["startedAt"] -= 60_000
+    late["revision"] += 1
+    assert page.request.post(f"{address}tour", data={"progress": late}).ok
+    with page.expect_request("**/events"):
+        page.evaluate(SET_HIDDEN, False)
+    page.get_by_role("button", name="Next question").wait_for()
+    assert REASONS[8] in text.inner_text()
     page.close()
     page.complaints.clear()
 

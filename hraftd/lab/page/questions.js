@@ -9,6 +9,8 @@
  * - `run` carries out the experiment's actions, and throws if one fails.
  * - `judge` returns the answer and its explanation, or nothing while they are unknown.
  * - `cleanUp` undoes the experiment when the user moves on, unless a later question builds on it.
+ *
+ * A question with `needsPrevious` is about a fault that the question before it has left behind.
  */
 import { wireKey } from "./history.js";
 import { PROCESS, WIRE } from "./states.js";
@@ -137,6 +139,7 @@ export const questions = [
     judge: judgeElection(explainTimers),
   },
   {
+    needsPrevious: true,
     pickTarget: ({ members }) => members.find((member) => member.state === PROCESS.stopped)?.id,
     ask: ({ target }) => `Start ${target} again. Who will be the leader?`,
     choices: memberIds,
@@ -154,6 +157,7 @@ export const questions = [
       && [leader ?? "nobody", `${tour.target} gets no responses to its pre-vote, so it does not start a new term.`],
   },
   {
+    needsPrevious: true,
     pickTarget: (status) => isolatedNode(status) && isolatedNode(status) !== status.leader && replaceableLeader(status),
     details: (status) => ({ laggingNode: isolatedNode(status) }),
     ask: ({ target, laggingNode }) => `Write x=new, kill ${target}, the leader, and reconnect ${laggingNode}.
@@ -180,6 +184,7 @@ export const questions = [
     },
   },
   {
+    needsPrevious: true,
     pickTarget: ({ members, leader }) => members.find((member) =>
       member.id !== leader && member.texts.includes("x=lost") && lostEntry(member).index > member.commit)?.id,
     details: (status, target) => ({ lost: lostEntry(findMember(status, target)) }),
@@ -206,12 +211,12 @@ export const questions = [
     judge(tour, status) {
       const { leader, term } = status;
       const isPaused = findMember(status, tour.target).state === PROCESS.paused;
-      if (leader && isPaused && !tour.progress.hasResumed) {
-        tour.record(tour.progress, { hasResumed: true });
+      if (leader && isPaused && !tour.progress.resumedAt) {
+        tour.record(tour.progress, { resumedAt: tour.now });
         // If this fails, the deadline names the paused node.
         tour.actions.process(tour.target, PROCESS.running).catch(() => null);
       }
-      if (!tour.progress.hasResumed || !hasConverged(status)) return null;
+      if (!tour.progress.resumedAt || !hasConverged(status)) return null;
       const answer = leader === tour.target ? leader : "the new leader";
       return [answer, `A pause looks just like a crash. ${tour.target} has learned that ${leader} leads term ${term}.`];
     },

@@ -165,7 +165,8 @@ export class Tour {
     if (result) return this.record(progress, { outcome: verdict(guess, ...result) });
     if (times < status.times) return this.record(progress, { times: status.times });
     const limit = START_TIME + ELECTION_TIME * times;
-    if (this.now < startedAt + limit) return null;
+    // Only a visible tab resumes a paused node, so the time counts again from then.
+    if (this.now < (this.progress.resumedAt ?? startedAt) + limit) return null;
     const reason = ranAt ? obstacles(status) : "It was interrupted before all its steps were done.";
     const outcome = `The experiment had no result after ${duration(limit)}. ${reason}`;
     return this.record(progress, { outcome, hasFailed: true });
@@ -175,7 +176,7 @@ export class Tour {
     const { step, outcome, hasFailed } = this.progress;
     const retry = async () => {
       await this.repair();
-      this.next(step);
+      this.next(questions[step].needsPrevious ? step - 1 : step);
     };
     const label = step + 1 < questions.length ? "Next question" : "Finish";
     this.show(outcome, { [label]: () => this.next(), ...(hasFailed && { "Repair, and ask again": retry }) });
@@ -206,8 +207,9 @@ export class Tour {
     if (signature === this.signature) return;
     this.signature = signature;
     const hadFocus = this.buttons.contains(document.activeElement);
+    // The second click of a double click would reach a button that the user has not seen yet.
     const buttons = labels.map((label) =>
-      h("button", { type: "button", onclick: () => this.handlers[label]() }, label));
+      h("button", { type: "button", onclick: ({ detail }) => detail > 1 || this.handlers[label]() }, label));
     say(this.text, text);
     this.buttons.replaceChildren(...buttons);
     if (hadFocus) buttons[0]?.focus();
