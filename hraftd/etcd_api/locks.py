@@ -22,7 +22,6 @@ from hraftd.kv.etcd.requests import (
     Put,
     Txn,
 )
-from hraftd.kv.records import INDEX_BYTES
 from hraftd.server.requests.refusals import Refusal
 from hraftd.web.responses import etcd_error_content, json_answer, unbuffered
 
@@ -202,7 +201,7 @@ class LockService:
                 await deferLater(self._clock, _POLL_SECONDS)
             match await queue.next_change(leader, revision):
                 case (index, name, bytes(record), _):
-                    pair = KeyValue.read(name, (index, record[INDEX_BYTES:]))
+                    pair = KeyValue.of(name, record)
                     leader = msgspec.to_builtins(pair.shown())
                     revision = index
                 case _:
