@@ -332,7 +332,10 @@ def test_everything_of_a_user_goes_with_their_rights_or_their_session(
     hraftd("user", secure, "--set-rights", "bob", "read:other/")
     says(page, "Your access to the key that was open has ended.", "#keys")
     says(page, "begin with other/", "#keys")
+    # The refusal quotes the search text until the next listing has been refused too.
+    says(page, "with the prefix 'hr/salary'", "#keys")
     prefix.fill("")
+    says(page, "not allowed to read all keys.", "#keys")
     assert has_no_trace()
 
     hraftd("user", secure, "--set-rights", "bob", "write:hr/")
