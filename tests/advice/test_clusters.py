@@ -329,7 +329,7 @@ def test_start_a_node_that_never_became_a_member_with_join(hosts: Hosts) -> None
     hosts.until_healthy(a, b.start())
 
 
-def test_start_a_member_whose_version_is_unknown(hosts: Hosts) -> None:
+def test_absent_member_does_not_hold_back_a_newer_write(hosts: Hosts) -> None:
     a, b, c = hosts.cluster()
     c.kill()
     # A node forgets the versions of its peers when it restarts.
@@ -337,6 +337,5 @@ def test_start_a_member_whose_version_is_unknown(hosts: Hosts) -> None:
         node.start()
     hosts.write(a, doomed="1")
     request = "DELETE", "/key?prefix=doomed&forward"
-    assert "upgrade or start c" in a.ask(*request)["error"]
-    hosts.until_healthy(a, b, c.start())
     assert a.ask(*request)["deleted"] == 1
+    hosts.until_healthy(a, b, c.start())

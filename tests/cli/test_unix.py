@@ -80,7 +80,8 @@ def start() -> Iterator[Start]:
 
 
 @pytest.mark.parametrize(
-    ("command", "has_proc"), [("lock", True), ("run --env", True), ("lock", False)]
+    ("command", "has_proc"),
+    [("lock", True), ("run --allow-empty --env", True), ("lock", False)],
 )
 def test_ctrl_c_stops_the_calling_script(
     start: Start, address: str, tmp_path: Path, command: str, has_proc: bool

@@ -24,12 +24,12 @@ PROGRAM = """
 from typing import assert_type
 
 import hraftd
-from hraftd.client import Client, Elected, Event, Found, Item, aio, blocking
+from hraftd.client import Client, Elected, Event, Item, VersionedValue, aio, blocking
 from hraftd.replicated import Member
 
 
 def wait(client: blocking.Client) -> None:
-    assert_type(client.get("a"), Found | None)
+    assert_type(client.get("a"), VersionedValue | None)
     assert_type(client.value("a"), str | None)
     assert_type(client.value("a", "b"), str)
     assert_type(client.set("a", "1", ttl=5), int)
@@ -39,7 +39,7 @@ def wait(client: blocking.Client) -> None:
         assert_type(lock.guard(lambda: "x"), str)
         assert_type(lock.token, int)
     assert_type(client.exclusive("a", 10)(len)("text"), int | None)
-    assert_type(client.update("a", lambda old: old or "", ttl="30m"), Found)
+    assert_type(client.update("a", lambda old: old or "", ttl="30m"), VersionedValue)
     with client.mirror("a/") as keys:
         assert_type(keys["a/b"], str)
     assert_type(client.mirror("a/").start(), blocking.Mirror)
@@ -55,7 +55,7 @@ def wait(client: blocking.Client) -> None:
 
 
 async def loop(client: aio.Client) -> None:
-    assert_type(await client.get("a"), Found | None)
+    assert_type(await client.get("a"), VersionedValue | None)
     assert_type(await client.value("a", default="b", level="weak"), str)
     async for event in client.watch(after=0):
         assert_type(event, Event)

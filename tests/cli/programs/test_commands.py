@@ -217,7 +217,7 @@ def test_exit_status_is_125_if_the_cluster_is_unreachable(
 
 
 @slow
-@pytest.mark.parametrize("command", ["lock", "run --env", "watch"])
+@pytest.mark.parametrize("command", ["lock", "run --allow-empty --env", "watch"])
 def test_exit_status_is_127_if_the_program_is_not_found(
     hraftd: Hraftd, key: str, command: str
 ) -> None:
