@@ -8,7 +8,7 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.errors import SnapshotImpossible
-from hraftd.interfaces import ReadConfirmation
+from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.raft.ready import Timing
 from hraftd.server.monitoring.slowness import RECOVERED_SECONDS
 from hraftd.server.timers import TICK
@@ -209,6 +209,25 @@ def test_leadership_transfer_succeeds_while_the_leaders_disk_is_hung() -> None:
     transferred = group.leader().transfer_leadership("b")
     group.ticks(2)
     assert transferred.result == 3
+
+
+@pytest.mark.parametrize("disk_recovers", [True, False])
+def test_committed_write_waits_for_a_sync_after_a_transfer(disk_recovers) -> None:
+    group = cluster()
+    old = group.leader()
+    old.consensus.max_unsynced_bytes = 100
+    group.disk("a").hold()
+    write(group, "x" * 100)
+    outcomes = []
+    group.settled(old.propose(set_command("k", "v")).addBoth(outcomes.append))
+    old.transfer_leadership("b")
+    group.ticks(2)
+    assert not old.leads
+    assert not outcomes
+    if disk_recovers:
+        group.disk("a").release()
+    group.until(lambda: bool(outcomes), ticks=2 * Timing().stall_timeout)
+    assert isinstance(outcomes[0], Applied) == disk_recovers
 
 
 def test_snapshot_waits_until_its_entries_are_on_disk() -> None:
