@@ -45,7 +45,8 @@ def _results_mistake(backup: State, live: State) -> str | None:
     """Check that a backup has every result, but only with values that keys have."""
     if [*backup.idempotency_keys] != [*live.idempotency_keys]:
         return "other idempotency keys"
-    values = {found.value for found in live.keys.values()}
+    # A result has an etcd key's value with its metadata, so the bare value is no match.
+    values = {it.value for key, it in live.keys.items() if key not in live.metadata}
     for name, record in backup.idempotency_keys.items():
         original = live.idempotency_keys[name]
         # The index and the digest come first.
