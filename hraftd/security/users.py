@@ -126,7 +126,8 @@ def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
         if right not in prefixes or (colon and not prefix):
             # Other programs take a new user's password in this position.
             is_misspelled = get_close_matches(right.lower(), prefixes)
-            has_prefix = _WORD_AND_PATH.fullmatch(word) and not may_be_secret(word)
+            typed = unquote(word)
+            has_prefix = _WORD_AND_PATH.fullmatch(typed) and not may_be_secret(typed)
             shown = repr(word) if is_misspelled or has_prefix else _NOT_SHOWN
             raise SecurityError(
                 f"invalid access right {shown}; expected read, read:PREFIX, write or "
