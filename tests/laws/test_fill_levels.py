@@ -370,6 +370,8 @@ class Story:
         for each in steps, steps + disruptions:
             for step in self.rng.sample(each, len(each)):
                 self.take(step)
+        # Only the earliest revisions are sure to be forgotten by a roomy node.
+        self.check_hash(min(self.hashes))
 
 
 @pytest.mark.parametrize("tuning", [ROOMY, SMALL], ids=["roomy", "small"])

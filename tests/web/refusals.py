@@ -27,25 +27,8 @@ from tests.web import LEADER, ME
 NO_LEADER = "there is no leader at the moment; try again"
 NOT_REACHED = "this node cannot reach a leader at the moment; try again"
 
-#: What the leaders of earlier releases send as ``Overloaded``, and the code for each.
-OVERLOADS = {
-    # 0.1.0 and 0.2.0
-    "too many writes wait to be committed; try again later": "overloaded",
-    "too many reads wait already; try again later": "overloaded",
-    # 0.3.0
-    "too many requests wait already; try again": "overloaded",
-    "the disk of a, which leads, is full; until it has room, keys can only be "
-    "deleted": "disk_full",
-    # 0.4.0
-    "too many requests are already waiting; try again": "overloaded",
-    "the disk of the leader, a, is full; until space is freed, keys can only be "
-    "deleted": "disk_full",
-    "the disk of the leader, a, is full, and there is not enough space to log this "
-    "many deletes; enlarge the disk, or delete keys with large values one at a "
-    "time, and then take a snapshot": "disk_full",
-    "this request requires every member to support wire protocol version 4; upgrade "
-    "or start b": "member_outdated",
-}
+#: The causes that a leader sends with ``Overloaded``. Each is also the client's code.
+OVERLOADS = "overloaded", "disk_full", "member_outdated"
 
 #: Each error that a server can raise, with the client's status, code and message.
 REFUSED = [
@@ -63,8 +46,8 @@ REFUSED = [
     (Overloaded("x"), 503, "not_ready", "x"),
     (Overloaded("x", Cause.DISK_FULL), 503, "disk_full", "x"),
     *(
-        (decode_refusal(Overloaded(text)), 503, code, text)
-        for text, code in OVERLOADS.items()
+        (decode_refusal(Overloaded("x"), code.encode()), 503, code, "x")
+        for code in OVERLOADS
     ),
     (Stopped("x"), 503, "stopping", "this node or the leader is stopping; try again"),
     (LeaderUnreachable("x"), 503, "no_leader", NOT_REACHED),

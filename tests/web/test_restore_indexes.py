@@ -8,7 +8,6 @@ from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
-from attrs import evolve
 from twisted.internet.defer import fail
 from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs, formatEvent
@@ -20,7 +19,6 @@ from hraftd.gateway.backups.backup_file import BackupReader
 from hraftd.gateway.backups.streaming import RestoreUpload
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.messages import AppendEntries
-from hraftd.server.raft_server import RaftServer
 from tests.tools.seeds import SEED
 from tests.tools.servers import ServerGroup
 from tests.tools.site_cluster import POLICY, SiteCluster
@@ -258,30 +256,17 @@ def test_follower_does_not_add_the_offset_of_a_later_restore(backup: bytes) -> N
     assert cluster.wait(write).json["index"] == index
 
 
-def omit_offsets(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make leaders answer forwarded writes as older releases do."""
-    for_follower = RaftServer._for_follower
-    monkeypatch.setattr(
-        RaftServer,
-        "_for_follower",
-        lambda *arguments: evolve(for_follower(*arguments), index_offset=None),
-    )
-
-
 @pytest.mark.medium
 @pytest.mark.parametrize("error", [DiskStalled, Overloaded, Stopped])
-@pytest.mark.parametrize("is_leader_older", [False, True])
 def test_committed_write_has_not_failed_even_if_the_follower_cannot_apply_it(
-    monkeypatch: pytest.MonkeyPatch, is_leader_older: bool, error: type[Exception]
+    monkeypatch: pytest.MonkeyPatch, error: type[Exception]
 ) -> None:
-    if is_leader_older:
-        omit_offsets(monkeypatch)
     cluster = SiteCluster()
     follower = cluster.group.servers["b"]
     monkeypatch.setattr(follower, "until_applied", lambda _: fail(error("cannot wait")))
     answer = cluster.ask("b", "PUT", "/key/key?forward", b"value")
     assert index_of(cluster)
-    assert answer.code == (504 if is_leader_older else 200)
+    assert answer.code == 200
 
 
 def test_backup_that_overlaps_a_restore_has_the_index_of_its_contents(
