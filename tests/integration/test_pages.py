@@ -46,6 +46,7 @@ ELSEWHERE = {
     "etcdctl (user|auth) |TOKEN=.*root-token|curl .*/v3/auth/user/": (
         "tests/integration/test_etcd_users.py"
     ),
+    r"hraftd (backup|restore) chosen\.backup ": "tests/replicated/test_disputes.py",
     "python -m benchmarks grpc large-stores ": "tests/benchmarks, with fewer keys",
 }
 

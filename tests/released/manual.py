@@ -64,7 +64,15 @@ class Correction:
         print(f"corrected {self.file}: {self.reason}", flush=True)
 
 
-CORRECTIONS: tuple[Correction, ...] = ()
+CORRECTIONS = (
+    Correction(
+        "1.4.0",
+        "docs/reference/http-api.rst",
+        '"more": true}',
+        '"more": true, "cluster": "edfd8f6b-fbbc-43dc-af09-1c09bd123b89"}',
+        "a release may add a field to a response",
+    ),
+)
 
 
 def assemble(tree: Path) -> None:
