@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from tests.tools.nodes import ProcessCluster
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
@@ -144,3 +146,15 @@ def new_page(browser: Any) -> Iterator[Callable[..., Any]]:
     for context in contexts:
         context.close()
     assert complaints == []
+
+
+@pytest.fixture(scope="module")
+def processes(
+    browser: Any, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[ProcessCluster]:
+    """End all nodes after the last test."""
+    processes = ProcessCluster(tmp_path_factory.mktemp("page"))
+    try:
+        yield processes
+    finally:
+        processes.end()

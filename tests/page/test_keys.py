@@ -15,7 +15,7 @@ from tests.tools.processes import command, until
 from .conftest import check_appearance
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
     from pathlib import Path
 
     from tests.tools.nodes import NodeProcess
@@ -23,17 +23,6 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.release
 
 WRITES = "**/txn?forward"
-
-
-@pytest.fixture(scope="module")
-def processes(
-    browser: Any, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[ProcessCluster]:
-    processes = ProcessCluster(tmp_path_factory.mktemp("keys"))
-    try:
-        yield processes
-    finally:
-        processes.end()
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from tests.tools.processes import command, until
 from .conftest import check_appearance
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
     from pathlib import Path
 
     from tests.tools.nodes import NodeProcess
@@ -24,18 +24,6 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.release
 
 MARKUP = "<img src=x onerror=alert(1)>"
-
-
-@pytest.fixture(scope="module")
-def processes(
-    browser: Any, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[ProcessCluster]:
-    """End all nodes after the last test."""
-    processes = ProcessCluster(tmp_path_factory.mktemp("page"))
-    try:
-        yield processes
-    finally:
-        processes.end()
 
 
 @pytest.fixture(scope="module")
