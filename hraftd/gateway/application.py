@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
+from attrs import define, field
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -88,3 +90,24 @@ class HostedApplication(Protocol):
 
         :return: fires once that is done or has stalled, and never fails.
         """
+
+
+@define
+class ApplicationSlot:
+    """
+    Holds the replicated class that a node hosts, if any.
+
+    The class's services are built on a running node, so the node's parts are given
+    this slot, which is filled right after the start.
+    """
+
+    #: The name of the class, which peers must share; ``None`` on a plain node.
+    name: str | None
+    hosted: HostedApplication | None = field(default=None, init=False)
+    #: ``None`` unless the class accepts remote calls.
+    callee: Callee | None = field(default=None, init=False)
+
+    def attach(self, hosted: HostedApplication, callee: Callee | None) -> None:
+        """Fill the slot with the services of the replicated class."""
+        self.hosted = hosted
+        self.callee = callee
