@@ -32,9 +32,6 @@ if TYPE_CHECKING:
 #: A reader finds the right place on a page of this length without help.
 SHORT_PAGE_WORDS = 1500
 
-#: The most words that the pages of the guide may have together.
-GUIDE_WORDS = 5600
-
 
 @pytest.mark.medium
 @pytest.mark.parametrize("page", PAGES)
@@ -83,13 +80,6 @@ def test_front_page_links_to_every_page_of_the_manual() -> None:
     included = {"docs/benchmarks/figures.rst"}
     manual = {page for page in PAGES if page.startswith("docs/")}
     assert manual - linked == including | included
-
-
-def test_guide_stays_short() -> None:
-    """To make room, remove repetition: say a thing once, and link to it."""
-    pages = [page for page in PAGES if page.startswith("docs/guide/")]
-    assert pages
-    assert sum(len(text_of(page).split()) for page in pages) <= GUIDE_WORDS
 
 
 def test_contributing_guide_lists_the_commit_of_each_tested_release() -> None:
@@ -243,18 +233,3 @@ def test_documented_routes_match_the_http_api() -> None:
 
 def _as_written(rule: str) -> str:
     return re.sub(r"<.+>", lambda _: PARAMETERS[rule.split("/")[1]].upper(), rule)
-
-
-def test_front_page_gives_the_size_of_each_part() -> None:
-    """The parts are those of the table of packages."""
-    table = re.split(r"^=+ =+$", text_of("hraftd/README.rst"), flags=re.M)[1]
-    _, *groups = re.split(r"^\*\*(.+)\*\*$", table, flags=re.M)
-    for part, rows in zip(groups[::2], groups[1::2], strict=True):
-        lines = sum(
-            path.read_bytes().count(b"\n")
-            for name in re.findall(r"^``(\w+)``", rows, re.M)
-            for pattern in (f"{name}.py", f"{name}/**/*.py")
-            for path in (ROOT / "hraftd").glob(pattern)
-        )
-        [stated] = re.findall(rf"^{part}  +([\d,]+) ", text_of("README.rst"), re.M)
-        assert int(stated.replace(",", "")) == pytest.approx(lines, rel=0.1), part

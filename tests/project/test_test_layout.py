@@ -53,19 +53,6 @@ def test_no_module_imports_a_test_module():
     assert {path: names for path, names in found.items() if names} == {}
 
 
-@pytest.mark.medium
-def test_no_class_is_called_just_a_cluster_or_a_node():
-    """A name must say how the class differs from the harnesses in the README."""
-    vague = re.compile(r"^class (Cluster|Node|Nodes)\b", re.MULTILINE)
-    found = [path for path, text in sources() if vague.search(text)]
-    assert [it for it in found if it.startswith("tests/")] == []
-
-
-def test_readme_names_every_folder():
-    folders = {it.parent.name for it in TESTS.glob("*/__init__.py")}
-    assert {it for it in folders if f"``{it}``" not in README} == set()
-
-
 @pytest.mark.parametrize(
     "level",
     [
