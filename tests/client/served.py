@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.task import Clock, LoopingCall
 
 from hraftd.client.threaded.background import Background
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.expiry import Expiry
 from hraftd.security.credentials import NodeSecurity
 from hraftd.security.tls import TlsFactory
-from hraftd.web.site import HttpSite
+from tests.tools.sites import build_site
 from tests.web import OneNode
 
 if TYPE_CHECKING:
@@ -57,9 +56,7 @@ class ServedNode:
         self.factory = node.site
         if directory is not None:
             security = NodeSecurity(directory, [], reactor)
-            site = HttpSite(
-                node.gateway, node.server, clock, load_etcd_api, security=security
-            )
+            site = build_site(node.gateway, node.server, clock, security=security)
             self.factory = Counted(
                 site,
                 lambda: security.current.certificates.http,

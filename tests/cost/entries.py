@@ -12,9 +12,9 @@ from hraftd.kv.etcd.batches import EtcdBatch
 from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.requests import Put
 from hraftd.kv.store import KeyValueStore
-from hraftd.peers.links import PeerLinks
 from hraftd.server.raft_server import RaftServer
 from hraftd.storage.memory_storage import MemoryStorage
+from tests.tools.peers import build_links
 from tests.tools.servers import member
 
 _ENTRIES = 190
@@ -23,7 +23,7 @@ _ENTRIES = 190
 def start(storage):
     clock, store = Clock(), KeyValueStore()
     server = RaftServer(
-        "a", storage, store, PeerLinks("a", clock), clock, rng=Random(0)
+        "a", storage, store, build_links("a", clock), clock, rng=Random(0)
     )
     return server, store, clock
 

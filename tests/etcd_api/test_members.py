@@ -13,16 +13,13 @@ from attrs import define, evolve
 from twisted.internet.task import Clock
 
 from hraftd.common.releases import CURRENT, UNKNOWN, PeerVersion
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.etcd_api.members import MAX_UNSTARTED
 from hraftd.gateway import forwarding
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.etcd.roster import MAX_REMOVED
 from hraftd.gateway.etcd.roster_keeper import REMOVAL_SECONDS, RosterKeeper
 from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.raft.messages import AppendEntries
 from hraftd.security.users import basic_authorization
-from hraftd.web.site import HttpSite
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.grpc import Client, message, parse
 from tests.etcd_api.members import (
@@ -38,6 +35,7 @@ from tests.etcd_api.members import (
 from tests.tools.grpc_codes import Code
 from tests.tools.seeds import SEED
 from tests.tools.servers import member
+from tests.tools.sites import build_gateway, build_site
 from tests.web import OneNode
 from tests.web.monitoring import Audited
 from tests.web.secure import SECRET, SecureNodes
@@ -435,11 +433,10 @@ def with_versions(down: str = "", **versions: PeerVersion) -> Members:
     server, store = cluster.group.servers["a"], cluster.group.stores["a"]
     clock = cluster.group.clock
     gate = VersionGate(server, store, lambda peer: versions.get(peer, CURRENT))
-    cluster.network.sites[member("a").http] = HttpSite(
-        Gateway(server, store, clock, gate=gate),
+    cluster.network.sites[member("a").http] = build_site(
+        build_gateway(server, store, clock, gate=gate),
         server,
         clock,
-        load_etcd_api,
         connected_version=lambda it: UNKNOWN if it in down else gate.member_version(it),
     )
     return cluster

@@ -6,8 +6,6 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.server.monitoring.stats import PeerTraffic
 from hraftd.web.context import Urls
 from hraftd.web.site import HttpSite
@@ -15,6 +13,7 @@ from tests.etcd_api.auth import EtcdNode
 from tests.etcd_api.grpc import Client, framed, message
 from tests.tools.servers import member
 from tests.tools.site_cluster import SiteCluster
+from tests.tools.sites import build_gateway, build_site
 from tests.web import OneNode
 
 pytestmark = pytest.mark.medium
@@ -38,9 +37,9 @@ def total(site: HttpSite, name: str, **labels: str) -> float:
 
 def serve_as_etcd(cluster: SiteCluster, name: str, **options: object) -> HttpSite:
     server, clock = cluster.group.servers[name], cluster.group.clock
-    gateway = Gateway(server, cluster.group.stores[name], clock)
+    gateway = build_gateway(server, cluster.group.stores[name], clock)
     urls = Urls("http", "http", None)
-    site = HttpSite(gateway, server, clock, load_etcd_api, urls=urls, **options)
+    site = build_site(gateway, server, clock, urls=urls, **options)
     cluster.network.sites[member(name).http] = site
     return site
 

@@ -14,14 +14,13 @@ from typing import TYPE_CHECKING
 from twisted.internet.error import ConnectionLost
 from twisted.python.failure import Failure
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.limits import Limits
 from hraftd.kv.store import KeyValueStore
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.web.routes.cluster import ClusterAPI
 from hraftd.web.routes.keys import KeyAPI
 from hraftd.web.site import HttpSite
+from tests.tools.sites import build_gateway, build_site
 from tests.web import OneNode, connect
 
 from .mutation import mutated, pieces
@@ -57,7 +56,7 @@ class Requests(Attempts):
     def __init__(self, seed: int, first: int = 0) -> None:
         super().__init__(seed, first)
         self._fickle = UnreliableServer()
-        scripted = Gateway(
+        scripted = build_gateway(
             self._fickle,
             KeyValueStore(),
             self._clock,
@@ -66,7 +65,7 @@ class Requests(Attempts):
         )
         self._sites = [
             OneNode(self._clock, limits=LIMITS).site,
-            HttpSite(scripted, self._fickle, self._clock, load_etcd_api),
+            build_site(scripted, self._fickle, self._clock),
         ]
         self._routes = routes()
         self._timers = len(self._clock.getDelayedCalls())

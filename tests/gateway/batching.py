@@ -14,6 +14,7 @@ from hraftd.kv.commands import Set
 from hraftd.kv.etcd.commands import EtcdCommand
 from hraftd.kv.etcd.requests import Compare, Operation, Put, Range, Txn
 from tests.tools.servers import ServerGroup
+from tests.tools.sites import build_gateway
 
 if TYPE_CHECKING:
     from hraftd.gateway.writes.batches import PendingWrite
@@ -37,7 +38,9 @@ class BatchingTestCase(SynchronousTestCase):
 
     def serve(self, name: str) -> Gateway:
         running = self.group.machines[name].running
-        return Gateway(running.server, running.store, running.clock, write_timeout=2.0)
+        return build_gateway(
+            running.server, running.store, running.clock, write_timeout=2.0
+        )
 
     def submit(self, write, idempotency_key=None, at="a", size=0, on_follower=None):
         if at != "a" and on_follower is None:

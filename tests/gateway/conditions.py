@@ -10,7 +10,6 @@ from attrs import evolve
 from twisted.python.failure import Failure
 
 from hraftd.etcd_api.grpc import messages
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.etcd_api.protocol import METHODS
 from hraftd.gateway.availability import (
     CUT_OFF_SECONDS,
@@ -22,11 +21,11 @@ from hraftd.replicated.remote.callee import MemberCallee
 from hraftd.replicated.remote.queries import RemoteInterface
 from hraftd.replicated.runtime.service import ReplicatedService
 from hraftd.server.monitoring.status import Leaderless
-from hraftd.web.site import HttpSite
 from tests.etcd_api.grpc import Client, framed
 from tests.replicated.tally import Tally
 from tests.tools.grpc_codes import Code
 from tests.tools.servers import ServerGroup, member
+from tests.tools.sites import build_site
 from tests.web import connect
 
 if TYPE_CHECKING:
@@ -90,11 +89,10 @@ class NodeInCondition:
             RemoteInterface(application), service, running, clock, Random(0)
         )
         service.startService()
-        self.site = HttpSite(
+        self.site = build_site(
             gateway,
             server,
             clock,
-            load_etcd_api,
             fast_path=self._has_fast_paths,
             hosted=lambda: service,
             callee=lambda: callee,

@@ -11,6 +11,7 @@ from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.commands import Set
 from hraftd.raft.ready import RESPONSE_TICKS, Timing
 from tests.tools.servers import ServerGroup
+from tests.tools.sites import build_gateway
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -32,7 +33,7 @@ def cluster(election_timeout: int = 20) -> ServerGroup:
 
 
 def gateway(group: ServerGroup, server_id: str) -> Gateway:
-    return Gateway(
+    return build_gateway(
         group.servers[server_id],
         group.stores[server_id],
         group.clock,

@@ -34,6 +34,7 @@ from hraftd.raft.configuration import Server, Suffrage
 from hraftd.raft.errors import NotLeader
 from hraftd.server.requests.refusals import Refusal
 from tests.tools.servers import ServerGroup, member
+from tests.tools.sites import build_gateway
 from tests.tools.timers import assert_quiet
 from tests.web import LEADER, OTHER, OneNode, ScriptedServer
 
@@ -53,7 +54,7 @@ class Scripted(SynchronousTestCase):
         self.gateway = self.new_gateway()
 
     def new_gateway(self, **options: object) -> Gateway:
-        return Gateway(self.server, KeyValueStore(), self.clock, **options)
+        return build_gateway(self.server, KeyValueStore(), self.clock, **options)
 
     def refusal(self, pending: Deferred) -> Refusal:
         return self.failureResultOf(pending, Refusal).value
@@ -138,7 +139,7 @@ class ForwardTests(Scripted):
     @pytest.mark.medium
     def test_data_replaced_by_a_huge_write_is_freed_incrementally(self) -> None:
         store = KeyValueStore()
-        Gateway(self.server, store, self.clock)
+        build_gateway(self.server, store, self.clock)
         pairs = tuple(
             (str(number), "") for number in range(5 * DEFAULT_TUNING.many_keys)
         )
@@ -366,7 +367,7 @@ class ClusterTests(SynchronousTestCase):
             self.group.join(server_id)
 
     def new_gateway(self, server_id: str, **options: object) -> Gateway:
-        return Gateway(
+        return build_gateway(
             self.group.servers[server_id],
             self.group.stores[server_id],
             self.group.clock,

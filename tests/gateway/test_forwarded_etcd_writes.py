@@ -7,7 +7,6 @@ from random import Random
 import pytest
 
 from hraftd.common.releases import CURRENT
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.writes.outcomes import Written
 from hraftd.interfaces import ClientRequest
@@ -16,13 +15,14 @@ from tests.gateway.batching import PUTS, indexes, outcomes, submit
 from tests.gateway.leader_changes import SOON, cluster, freeze, gateway, wake
 from tests.gateway.versions import WithoutSharing
 from tests.tools.seeds import SEED
+from tests.tools.sites import build_gateway
 
 
 def unshared(group, name):
     """Return a gateway whose writes go alone, as they may while 1.4.0 leads."""
     server, store = group.servers[name], group.stores[name]
     gate = WithoutSharing(server, store, lambda _: CURRENT)
-    return Gateway(
+    return build_gateway(
         server, store, group.clock, on_follower=OnFollower.FORWARD, gate=gate
     )
 

@@ -23,6 +23,7 @@ from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import refusal_of
 from tests.gateway.batching import BatchingTestCase, put
 from tests.tools.servers import set_command
+from tests.tools.sites import build_gateway
 
 QUOTA = 100_000
 VALUE = "v" * 3000
@@ -42,7 +43,7 @@ class QuotaTests(BatchingTestCase):
 
     def serve(self, name: str) -> Gateway:
         running = self.group.machines[name].running
-        return Gateway(
+        return build_gateway(
             running.server, running.store, running.clock, quota_bytes=lambda: self.quota
         )
 

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.readiness import READY_SECONDS, Readiness
 from hraftd.interfaces import ReadIndex, StorageError
 from hraftd.server import applying
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
 from tests.tools.servers import ServerGroup, member, set_command
+from tests.tools.sites import build_gateway
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -34,7 +34,7 @@ class ReadinessTests(SynchronousTestCase):
     def readiness(self, server: RaftServer) -> Readiness:
         store = self.group.stores[server.server_id]
         clock = self.group.clock
-        return Readiness(server, Gateway(server, store, clock), clock)
+        return Readiness(server, build_gateway(server, store, clock), clock)
 
     def begin(self, server: RaftServer) -> Deferred[None]:
         asked = self.readiness(server).until_ready()

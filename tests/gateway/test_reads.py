@@ -9,12 +9,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.timeouts import TimeoutQueue
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.reads import Consistency, ReadBatcher, ReadLevel
 from hraftd.interfaces import ReadIndex
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
 from tests.tools.servers import ServerGroup
+from tests.tools.sites import build_gateway
 
 
 @define
@@ -156,7 +156,7 @@ class FollowerTests(SynchronousTestCase):
         group.first("a")
         follower = group.join("b")
         group.ticks(5)
-        gateway = Gateway(follower, group.stores["b"], group.clock)
+        gateway = build_gateway(follower, group.stores["b"], group.clock)
         for level in (ReadLevel.LINEARIZABLE, ReadLevel.STRONG):
             group.sent.clear()
             reads = [gateway.read(str(n), Consistency(level)) for n in range(9)]

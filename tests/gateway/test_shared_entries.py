@@ -4,13 +4,13 @@ import pytest
 from attrs import evolve
 
 from hraftd.common.releases import CURRENT
-from hraftd.gateway.client_requests import Gateway
 from hraftd.kv.commands import ETCD_BATCH_VERSION
 from hraftd.kv.etcd.requests import DeleteRange, Put
 from hraftd.server.requests.error_codes import ErrorCode
 from tests.gateway.batching import PUTS, create_or_read, indexes, outcomes, submit
 from tests.gateway.leader_changes import SET, SOON, cluster, gateway, outcome
 from tests.gateway.versions import WithoutSharing
+from tests.tools.sites import build_gateway
 
 pytestmark = pytest.mark.parametrize("name", "ab", ids=["leader", "follower"])
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.parametrize("name", "ab", ids=["leader", "follower"])
 def sharing(group, name, **options):
     store = group.stores[name]
     store.tuning = evolve(store.tuning, batch_result_bytes=1000)
-    return Gateway(group.servers[name], store, group.clock, **options)
+    return build_gateway(group.servers[name], store, group.clock, **options)
 
 
 def last_log_index(group):

@@ -26,6 +26,7 @@ from hraftd.server.requests.refusals import Refusal
 from tests.gateway.batching import BatchingTestCase, put
 from tests.gateway.versions import GatedCluster
 from tests.kv.commands import batch
+from tests.tools.sites import build_gateway
 
 
 def test_each_wire_version_maps_to_a_release() -> None:
@@ -43,7 +44,7 @@ class BaselineTests(BatchingTestCase):
         gate = VersionGate(
             server, store, lambda peer: self.leader if peer == "a" else UNKNOWN
         )
-        return Gateway(server, store, running.clock, gate=gate)
+        return build_gateway(server, store, running.clock, gate=gate)
 
     def require(self, at: str) -> Deferred:
         command = RequireVersion(BASELINE_VERSION)

@@ -8,6 +8,7 @@ from hraftd.gateway.writes import version_gate
 from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.kv.commands import BATCH_VERSION, ETCD_BATCH_VERSION, FIRST_VERSION
 from tests.gateway.batching import BatchingTestCase
+from tests.tools.sites import build_gateway
 
 
 class WithoutSharing(VersionGate):
@@ -34,4 +35,4 @@ class GatedCluster(BatchingTestCase):
         gate = self.gates[name] = VersionGate(
             server, store, lambda peer: PeerVersion(self.seen[name].get(peer) or 0)
         )
-        return Gateway(server, store, running.clock, gate=gate)
+        return build_gateway(server, store, running.clock, gate=gate)

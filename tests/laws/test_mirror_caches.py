@@ -15,11 +15,10 @@ from typing import NamedTuple
 import pytest
 
 from hraftd.client import Refused, Unavailable
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.web.site import HttpSite
 from tests.client import SILENT, A, B, C, FakeResponse, World, busy
 from tests.laws.probes import probing
 from tests.tools.seeds import SEED
+from tests.tools.sites import build_site
 from tests.web import OneNode
 from tests.web.secure import SECRET, Directory
 
@@ -71,8 +70,8 @@ class Story:
         self.directory, self.sites = Directory(), {}
         for name in dict.fromkeys(CLUSTERS.values()):
             node = OneNode(self.world.clock)
-            parts = node.gateway, node.server, node.clock, load_etcd_api
-            self.sites[name] = HttpSite(*parts, security=self.directory)
+            parts = node.gateway, node.server, node.clock
+            self.sites[name] = build_site(*parts, security=self.directory)
         #: The writer and the value of each file, the newest last.
         self.files = []
         self.revoked_values, self.clients = [], []

@@ -12,16 +12,14 @@ from twisted.python.failure import Failure
 
 from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.etcd_api.fallbacks.lease_sweeper import LeaseSweeper
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.expiry import Expiry
 from hraftd.kv.store import KeyValueStore
-from hraftd.peers.links import PeerLinks
 from hraftd.raft.ready import Timing
 from hraftd.server.raft_server import RaftServer
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.storage.memory_storage import MemoryStorage
-from hraftd.web.site import HttpSite
+from tests.tools.peers import build_links
+from tests.tools.sites import build_gateway, build_site
 from tests.web import ME, connect, received
 
 #: Each table is full after this many rounds.
@@ -56,7 +54,7 @@ class SmallNode:
             ME.id,
             MemoryStorage(),
             store,
-            PeerLinks(ME.id, clock),
+            build_links(ME.id, clock),
             clock,
             rng=Random(1),
             timing=Timing(memory_entries=4),
@@ -66,8 +64,8 @@ class SmallNode:
         server.bootstrap(ME)
         server.startService()
         clock.pump([0.025] * 10)
-        gateway = Gateway(server, store, clock)
-        self.site = HttpSite(gateway, server, clock, load_etcd_api)
+        gateway = build_gateway(server, store, clock)
+        self.site = build_site(gateway, server, clock)
         Expiry(server, store, clock).startService()
         LeaseSweeper(gateway, clock).startService()
         self.connection = connect(self.site)

@@ -36,6 +36,7 @@ from hraftd.raft.messages import (
     TimeoutNowResponse,
 )
 from tests.tools.network import Connection, Network
+from tests.tools.peers import build_links, build_peer_factory
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -193,13 +194,13 @@ class PeersTestCase(SynchronousTestCase):
         self, server_id: str = "n2", port: int = 12002, **options: Any
     ) -> tuple[FakeServer, PeerFactory]:
         raft_server = FakeServer(server_id)
-        factory = PeerFactory(raft_server, self.network.reactor, **options)
+        factory = build_peer_factory(raft_server, self.network.reactor, **options)
         self.network.sites[f"127.0.0.1:{port}"] = factory
         return raft_server, factory
 
     def links(self, *members: Server, **options: Any) -> PeerLinks:
         """Start the links of ``n1``, to these members if there are any."""
-        links = PeerLinks("n1", self.network.reactor, rng=Random(1), **options)
+        links = build_links("n1", self.network.reactor, rng=Random(1), **options)
         links.startService()
         if members:
             links.configure(CLUSTER, members)

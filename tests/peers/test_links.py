@@ -38,6 +38,7 @@ from tests.peers import (
     vote,
 )
 from tests.tools.network import LOCALHOST
+from tests.tools.peers import build_links
 
 #: The link to the servers, and a host that drops all packets.
 LOOPBACK = LOCALHOST, LOCALHOST
@@ -196,7 +197,7 @@ class CallTests(LinksTestCase):
 
     def test_peer_links_implement_the_ipeers_interface(self) -> None:
         for interface in IPeers, IFloorChecks:
-            assert verifyObject(interface, PeerLinks("n1", self.network.reactor))
+            assert verifyObject(interface, build_links("n1", self.network.reactor))
 
     def test_rpcs_deliver_large_values_and_batches(self) -> None:
         """The values have 1 MiB, and the batches 8 MiB."""
@@ -581,7 +582,7 @@ class ConfigureTests(LinksTestCase):
     def test_configured_links_do_not_connect_until_the_service_starts(
         self,
     ) -> None:
-        links = PeerLinks("n1", self.network.reactor)
+        links = build_links("n1", self.network.reactor)
         links.configure(CLUSTER, servers(n2=12002))
         links.configure(CLUSTER, servers(n3=12003))
         self.network.settle()

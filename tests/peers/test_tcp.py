@@ -19,6 +19,7 @@ from hraftd.peers.links import PeerLinks
 from hraftd.raft.configuration import Server
 from hraftd.raft.messages import Call
 from tests.peers import CLUSTER, FakeServer, append, response_for, vote
+from tests.tools.peers import build_links, build_peer_factory
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -60,9 +61,9 @@ class Pair:
 async def pair() -> AsyncIterator[Pair]:
     """Create both sides, and check that both shut down."""
     raft_server = FakeServer("n2")
-    factory = PeerFactory(raft_server, reactor)
+    factory = build_peer_factory(raft_server, reactor)
     port = await TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1").listen(factory)
-    links = PeerLinks("n1", reactor)
+    links = build_links("n1", reactor)
     links.startService()
     pair = Pair(raft_server, factory, port, links)
     yield pair

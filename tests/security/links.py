@@ -13,14 +13,13 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.security import contexts
 from hraftd.security.certificates import new_authority, new_certificate
 from hraftd.security.contexts import NODE_NAME, for_clients
 from hraftd.security.credentials import NodeSecurity
 from hraftd.security.directory import add_certificate, add_user, make_directory
 from hraftd.security.tls import TlsClientEndpoint, TlsFactory, TlsLayer
-from hraftd.web.site import HttpSite
+from tests.tools.sites import build_site
 from tests.web import OneNode, received
 from tests.web.secure import request
 
@@ -177,11 +176,10 @@ class CertifiedNode:
         self.clock = Clock()
         self.security = NodeSecurity(self.directory, [], self.clock)
         node = OneNode(self.clock)
-        self.site = HttpSite(
+        self.site = build_site(
             node.gateway,
             node.server,
             self.clock,
-            load_etcd_api,
             fast_path=fast_path,
             security=self.security,
             allowed_origins=["https://trusted.example"],

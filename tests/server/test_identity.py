@@ -13,7 +13,6 @@ from twisted.internet.task import Clock
 from hraftd.errors import WrongCluster
 from hraftd.kv.store import KeyValueStore
 from hraftd.peers.link import LONGEST_PAUSE
-from hraftd.peers.links import PeerLinks
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.log import Log
 from hraftd.raft.messages import HardState, Piece, Snapshot
@@ -24,6 +23,7 @@ from hraftd.server.identity.pending_recovery import LISTEN_SECONDS
 from hraftd.server.raft_server import RaftServer
 from hraftd.server.timers import TICK
 from hraftd.storage.memory_storage import MemoryStorage
+from tests.tools.peers import build_links
 
 #: One cluster, two recoveries from the same copy, and a recovery of the first of these.
 #: A recovery appends the term and index at which the source's log ended, the index at
@@ -106,7 +106,7 @@ def test_pending_member_waits_briefly_and_prefers_the_latest_recovery() -> None:
     snapshot = Snapshot(7, 3, MEMBERS, content.size, content.digest)
     storage.load()
     storage.save(HardState(3), [], PENDING, pieces=[Piece(0, data)], snapshot=snapshot)
-    server = RaftServer("me", storage, KeyValueStore(), PeerLinks("me", clock), clock)
+    server = RaftServer("me", storage, KeyValueStore(), build_links("me", clock), clock)
     server.startService()
     first, second = HISTORIES[1:3]
     refusals = []

@@ -14,7 +14,6 @@ from zope.interface import implementer
 
 from hraftd.interfaces import IFloorStorage, Lineage, TermStart
 from hraftd.kv.store import KeyValueStore
-from hraftd.peers.links import PeerLinks
 from hraftd.raft.configuration import Configuration, Server
 from hraftd.raft.errors import ProtocolViolation
 from hraftd.raft.log import Log
@@ -35,6 +34,7 @@ from hraftd.server.identity.lineage import FORKED, MAX_TERMS, LogSummary, are_ap
 from hraftd.server.raft_server import POLL_TICKS, RaftServer
 from hraftd.server.timers import TICK
 from hraftd.storage.memory_storage import MemoryStorage
+from tests.tools.peers import build_links
 from tests.tools.servers import ServerGroup, set_command
 
 # A history has a letter for each committed entry: "a" for term 1, "b" for term 2, and
@@ -224,7 +224,7 @@ class WithdrawalTests(SynchronousTestCase):
     def restart(self) -> None:
         """Start from what is stored, as after a crash."""
         self.clock, self.store = MemoryReactorClock(), KeyValueStore()
-        peers = PeerLinks("me", self.clock)
+        peers = build_links("me", self.clock)
         self.server = RaftServer("me", self.storage, self.store, peers, self.clock)
         self.server.startService()
 

@@ -18,7 +18,6 @@ from hraftd.interfaces import StorageError
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.kv.store import KeyValueStore
-from hraftd.peers.links import PeerLinks
 from hraftd.raft.log import size_of
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece
 from hraftd.server.raft_server import RaftServer
@@ -28,6 +27,7 @@ from hraftd.server.snapshots.space import Waste
 from hraftd.storage import SqliteStorage
 from hraftd.storage.database import Database
 from tests.tools.disks import ALL, CLUSTER, MEMBERS, NODE, Turns, snapshot_of
+from tests.tools.peers import build_links
 from tests.tools.servers import ServerGroup
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ def recovered(
     )
     clock, turns, store = Clock(), Turns(), KeyValueStore(tuning)
     storage = SqliteStorage(path, NODE, turns, tuning=tuning)
-    peers = PeerLinks(NODE, clock, clock=clock)
+    peers = build_links(NODE, clock, clock=clock)
     policy = SnapshotPolicy(threshold_bytes=100 * KIB)
     try:
         server = RaftServer(

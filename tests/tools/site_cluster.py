@@ -6,12 +6,10 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
-from hraftd.web.site import HttpSite
 from tests.tools.network import Network
 from tests.tools.servers import ServerGroup, member
+from tests.tools.sites import build_gateway, build_site
 from tests.web import Answer, send
 
 if TYPE_CHECKING:
@@ -45,8 +43,8 @@ class SiteCluster:
     def serve(self, name: str) -> None:
         server = self.group.servers[name]
         store, clock = self.group.stores[name], self.group.clock
-        gateway = Gateway(server, store, clock, time_of_day=self.time_of_day)
-        site = HttpSite(gateway, server, clock, load_etcd_api, fast_path=self.fast_path)
+        gateway = build_gateway(server, store, clock, time_of_day=self.time_of_day)
+        site = build_site(gateway, server, clock, fast_path=self.fast_path)
         self.network.sites[member(name).http] = site
 
     def time_of_day(self) -> float:

@@ -9,12 +9,10 @@ from typing import Any
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.kv.store import KeyValueStore
 from hraftd.server.monitoring.slowness import Problem, SlowPart
 from hraftd.web.access.audit import AuditLog
-from hraftd.web.site import HttpSite
+from tests.tools.sites import build_gateway, build_site
 from tests.web import ME, Browser, OneNode, ScriptedServer
 from tests.web.secure import Connection, Directory, SecureNodes, request
 
@@ -26,11 +24,10 @@ class Audited:
         self.text: list[str] = []
         self.directory = Directory(app="write:app/") if is_secure else None
         self.node = OneNode(Clock())
-        self.node.site = HttpSite(
+        self.node.site = build_site(
             self.node.gateway,
             self.node.server,
             self.node.clock,
-            load_etcd_api,
             security=self.directory,
             audit=AuditLog(self.text.append, lambda: 3),
         )
@@ -55,11 +52,9 @@ def families() -> dict[str, Any]:
     clock = Clock()
     server = ScriptedServer(leader=ME, role="leader")
     server.slow = (SlowPart(Problem.SLOW_LINK, "node1", 7.0, "it is slow"),)
-    gateway = Gateway(server, KeyValueStore(), clock)
+    gateway = build_gateway(server, KeyValueStore(), clock)
     waiting = {"node1": 1024, "node2": 0}
-    site = HttpSite(
-        gateway, server, clock, load_etcd_api, unanswered_bytes=lambda: waiting
-    )
+    site = build_site(gateway, server, clock, unanswered_bytes=lambda: waiting)
     browser = Browser(site, clock)
     # The first request is only counted in the response to the second.
     browser.start("GET", "/metrics")

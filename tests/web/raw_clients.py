@@ -9,15 +9,14 @@ from functools import cache
 import h11
 from twisted.internet.task import Clock
 
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.security import contexts
 from hraftd.security.certificates import new_authority, new_certificate
 from hraftd.security.tls import TlsFactory
 from hraftd.simulator.whole.system.sockets import Endpoint
-from hraftd.web.site import HttpSite
 from tests.tools.network import LOCALHOST, Network
+from tests.tools.sites import build_site
 from tests.web import OneNode
 
 LARGE = "x" * 400_000
@@ -38,11 +37,10 @@ class Served:
         self.tls, self.node, self.network = tls, OneNode(clock), Network(clock)
         self.network.tcp.window = 50_000
         self.node.server.propose(encode_command(Set((("large", LARGE), ("small", "")))))
-        self.site = HttpSite(
+        self.site = build_site(
             self.node.gateway,
             self.node.server,
             clock,
-            load_etcd_api,
             fast_path=fast_path,
         )
         secured = TlsFactory(self.site, lambda: _contexts()[0])

@@ -12,9 +12,8 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from zope.interface import directlyProvides, providedBy
 
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.security.users import Users, basic_authorization, user_line
-from hraftd.web.site import HttpSite
+from tests.tools.sites import build_site
 from tests.web import OneNode, connect, received
 
 if TYPE_CHECKING:
@@ -93,11 +92,10 @@ class SecureNodes:
         self.nodes = []
         for fast_path in (True, False):
             node = OneNode(Clock())
-            node.site = HttpSite(
+            node.site = build_site(
                 node.gateway,
                 node.server,
                 node.clock,
-                load_etcd_api,
                 fast_path=fast_path,
                 security=self.directory,
                 allowed_origins=allowed_origins,

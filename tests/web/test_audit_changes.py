@@ -10,13 +10,11 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.kv.store import KeyValueStore
 from hraftd.node.logs.log_writer import MAX_LENGTH
 from hraftd.raft.errors import NotLeader
 from hraftd.web.access.audit import AuditLog
-from hraftd.web.site import HttpSite
+from tests.tools.sites import build_gateway, build_site
 from tests.web import LEADER, SLOW_HEADER, Browser, ScriptedServer
 from tests.web.monitoring import Audited
 from tests.web.secure import request
@@ -136,9 +134,9 @@ def test_redirect_to_the_leader_is_omitted(query: str, status: int) -> None:
     clock = Clock()
     server = ScriptedServer(leader=LEADER)
     server.outcome = NotLeader(LEADER)
-    gateway = Gateway(server, KeyValueStore(), clock)
+    gateway = build_gateway(server, KeyValueStore(), clock)
     audit = AuditLog(lines.append, int)
-    site = HttpSite(gateway, server, clock, load_etcd_api, audit=audit)
+    site = build_site(gateway, server, clock, audit=audit)
     answer = Browser(site, clock).start("DELETE", f"/key/a{query}").result
     assert (answer.code, lines) == (status, [])
 

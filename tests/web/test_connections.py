@@ -8,8 +8,7 @@ from twisted.internet.testing import StringTransport
 from twisted.logger import globalLogPublisher
 from twisted.python.failure import Failure
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.web.site import HttpSite
+from tests.tools.sites import build_site
 from tests.web import OneNode
 
 LIMIT = 20
@@ -25,8 +24,8 @@ class ClientPool:
     def __init__(self) -> None:
         self.clock = Clock()
         node = OneNode(self.clock)
-        self.site = HttpSite(
-            node.gateway, node.server, self.clock, load_etcd_api, max_connections=LIMIT
+        self.site = build_site(
+            node.gateway, node.server, self.clock, max_connections=LIMIT
         )
 
     def connect(self) -> StringTransport | None:

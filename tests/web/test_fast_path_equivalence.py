@@ -22,8 +22,6 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraftd.errors import LeadershipLost, Overloaded, Stopped
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
@@ -36,6 +34,7 @@ from hraftd.web.access.audit import AuditLog
 from hraftd.web.connections.proxies import parse_proxy
 from hraftd.web.site import HttpSite
 from tests.tools.servers import ServerGroup, set_command
+from tests.tools.sites import build_gateway, build_site
 from tests.web import LEADER, OTHER, ScriptedServer, connect, http_figures
 from tests.web.secure import Directory
 from tests.web.wires import BODIES, FROM_AFAR, HEADERS
@@ -249,9 +248,8 @@ def conversations(draw: st.DrawFn) -> list[Step]:
 
 def new_site(*arguments: object, audit: list[str], **options: object) -> HttpSite:
     """Return a site that trusts one origin and every proxy, and has an audit log."""
-    return HttpSite(
+    return build_site(
         *arguments,
-        load_etcd_api,
         allowed_origins=["http://allowed.example"],
         trusted_proxies=[parse_proxy("0.0.0.0/0")],
         audit=AuditLog(audit.append, int),
@@ -272,7 +270,7 @@ class LeaderAndFollower:
         self.store = self.group.stores[asked]
         clock = self.group.clock
         server = self.group.servers[asked]
-        requests = Gateway(server, self.store, clock, limits=LIMITS, **options)
+        requests = build_gateway(server, self.store, clock, limits=LIMITS, **options)
         self.audit: list[str] = []
         self.site = new_site(
             requests, server, clock, audit=self.audit, fast_path=fast_path
@@ -295,7 +293,7 @@ class Stage:
         store = KeyValueStore()
         for index, (key, value) in enumerate(KNOWN.items(), 1):
             store.apply(index, set_command(key, value))
-        requests = Gateway(self.server, store, self.clock, limits=LIMITS)
+        requests = build_gateway(self.server, store, self.clock, limits=LIMITS)
         self.audit: list[str] = []
         self.site = new_site(
             requests,

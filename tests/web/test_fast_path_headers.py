@@ -19,12 +19,11 @@ from twisted.internet.task import Clock
 from twisted.web.http_headers import Headers
 
 import hraftd.web
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.pending import Pending
 from hraftd.web.access.audit import AuditLog
 from hraftd.web.connections.proxies import parse_proxy
 from hraftd.web.fast_path.reading import KNOWN_HEADERS
-from hraftd.web.site import HttpSite
+from tests.tools.sites import build_site
 from tests.web import OneNode, received
 from tests.web.secure import Connection, Directory, request
 
@@ -81,11 +80,10 @@ def new_node(*, fast_path: bool, **options: object) -> OneNode:
         return Pending.of(succeed(b"1"))
 
     node = OneNode(Clock())
-    node.site = HttpSite(
+    node.site = build_site(
         node.gateway,
         node.server,
         node.clock,
-        load_etcd_api,
         fast_path=fast_path,
         allowed_origins=["http://allowed.example"],
         trusted_proxies=[parse_proxy("0.0.0.0/0")],

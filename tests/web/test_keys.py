@@ -9,8 +9,6 @@ from attrs import evolve
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import ReadConfirmation
@@ -19,7 +17,7 @@ from hraftd.kv.commands import Set
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.errors import NotLeader
-from hraftd.web.site import HttpSite
+from tests.tools.sites import build_gateway, build_site
 from tests.tools.timers import assert_quiet
 from tests.web import LEADER, ME, Answer, Browser, ScriptedServer, ask
 from tests.web.exchanges import OneNodeTestCase
@@ -121,10 +119,8 @@ class ReadLevelTests(SynchronousTestCase):
         assert len(self.assurances) == 3
 
     def test_linearizable_read_waits_for_the_read_barrier(self) -> None:
-        gateway = Gateway(self.server, self.store, self.clock)
-        browser = Browser(
-            HttpSite(gateway, self.server, self.clock, load_etcd_api), self.clock
-        )
+        gateway = build_gateway(self.server, self.store, self.clock)
+        browser = Browser(build_site(gateway, self.server, self.clock), self.clock)
         pending = browser.start("GET", "/key/foo?level=linearizable")
         self.assertNoResult(pending)
         self.store.apply(2, encode_command(Set((("foo", "new"),))))
@@ -172,10 +168,8 @@ class ReadLevelTests(SynchronousTestCase):
         assert self.assurances == []
 
     def test_read_barrier_is_cancelled_when_the_client_disconnects(self) -> None:
-        gateway = Gateway(self.server, self.store, self.clock)
-        browser = Browser(
-            HttpSite(gateway, self.server, self.clock, load_etcd_api), self.clock
-        )
+        gateway = build_gateway(self.server, self.store, self.clock)
+        browser = Browser(build_site(gateway, self.server, self.clock), self.clock)
         pending = browser.start("GET", "/key/foo?level=strong")
         pending.cancel()
         self.failureResultOf(pending)

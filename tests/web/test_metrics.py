@@ -11,11 +11,11 @@ import pytest
 import yaml
 from twisted.internet.task import Clock
 
-from hraftd.gateway.client_requests import Gateway
 from hraftd.kv.store import KeyValueStore
 from hraftd.server.monitoring.stats import Durations
 from hraftd.web.monitoring.metrics import ROLES, Metrics, histogram
 from tests.project.pages import literals, text_of
+from tests.tools.sites import build_gateway
 from tests.web import FakeReplicaChecks, ScriptedServer
 from tests.web.monitoring import families, our_families, served
 
@@ -64,7 +64,7 @@ def test_dispute_is_reported_for_the_store_or_the_application(
     store: bool, application: bool | None
 ) -> None:
     server = ScriptedServer(replica_checks=FakeReplicaChecks(is_disputed=store))
-    gateway = Gateway(server, KeyValueStore(), Clock())
+    gateway = build_gateway(server, KeyValueStore(), Clock())
     hosted = None if application is None else SimpleNamespace(is_disputed=application)
     version = SimpleNamespace(release="1.0.0")
     metrics = Metrics(server, gateway, lambda _: version, lambda: hosted)

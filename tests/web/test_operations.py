@@ -12,8 +12,6 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.expiry import Expiry
 from hraftd.interfaces import Applied
 from hraftd.kv.store import KeyValueStore
@@ -22,7 +20,7 @@ from hraftd.web.monitoring.http_metrics import OTHER, HttpMetrics, route_templat
 from hraftd.web.monitoring.metrics import traffic_metrics
 from hraftd.web.root import APIS
 from hraftd.web.routes.keys import KeyAPI
-from hraftd.web.site import HttpSite
+from tests.tools.sites import build_gateway, build_site
 from tests.web import (
     LEADER,
     ME,
@@ -241,8 +239,8 @@ class SlowTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.server = ScriptedServer()
-        requests = Gateway(self.server, KeyValueStore(), self.clock)
-        self.site = HttpSite(requests, self.server, self.clock, load_etcd_api)
+        requests = build_gateway(self.server, KeyValueStore(), self.clock)
+        self.site = build_site(requests, self.server, self.clock)
         self.browser = Browser(self.site, self.clock)
         self.pending = self.browser.start("PUT", "/key/a", b"1")
         self.browser.network.settle(0.3)

@@ -5,10 +5,9 @@ from __future__ import annotations
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.raft.configuration import Configuration, Server
 from hraftd.web.access.origin_checks import parse_origin
-from hraftd.web.site import HttpSite
+from tests.tools.sites import build_site
 from tests.web import Answer, OneNode, ScriptedServer
 from tests.web.exchanges import ask, exchange
 
@@ -18,11 +17,10 @@ OWN_PAGE = "http://localhost:3000"
 @pytest.fixture(scope="module")
 def node() -> OneNode:
     node = OneNode(Clock())
-    node.site = HttpSite(
+    node.site = build_site(
         node.gateway,
         node.server,
         node.clock,
-        load_etcd_api,
         allowed_origins=[OWN_PAGE + "/"],
     )
     return node
@@ -134,16 +132,15 @@ def test_host_names_of_members_and_allowed_origins_are_trusted() -> None:
     )
     site, node.site = (
         node.site,
-        HttpSite(node.gateway, scripted, node.clock, load_etcd_api),
+        build_site(node.gateway, scripted, node.clock),
     )
     assert request(node, "GET /key", *browser).code == 200
     node.site = site
     assert request(node, "GET /key", *browser).code == 403
-    node.site = HttpSite(
+    node.site = build_site(
         node.gateway,
         node.server,
         node.clock,
-        load_etcd_api,
         allowed_origins=["http://db1.example.com"],
     )
     assert request(node, "GET /key", *browser).code == 200

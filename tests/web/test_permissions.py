@@ -17,16 +17,14 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.common import steps
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.errors import NotLeader
 from hraftd.security.users import Users
 from hraftd.web.access.login_throttle import FIRST, LOGIN_INTERVAL_SECONDS
 from hraftd.web.root import APIS
-from hraftd.web.site import HttpSite
 from tests.tools.servers import ServerGroup
+from tests.tools.sites import build_gateway, build_site
 from tests.web import LEADER, Answer, ScriptedServer, received
 from tests.web.secure import Connection, SecureNodes, request
 
@@ -419,10 +417,10 @@ def test_follower_checks_rights_before_forwarding_a_request(nodes: SecureNodes) 
     group.join("node1")
     group.ticks(20)
     follower, clock = group.servers["node1"], group.clock
-    requests = Gateway(
+    requests = build_gateway(
         follower, group.stores["node1"], clock, on_follower=OnFollower.FORWARD
     )
-    site = HttpSite(requests, follower, clock, load_etcd_api, security=nodes.directory)
+    site = build_site(requests, follower, clock, security=nodes.directory)
     connection = Connection(SimpleNamespace(site=site, clock=clock))
     connection.send(request("POST /key", "app", '{"other/x": "1"}'))
     assert connection.transport.value().startswith(b"HTTP/1.1 403 ")
@@ -575,8 +573,10 @@ def test_redirect_keeps_the_scheme_of_the_request(
 ) -> None:
     clock = Clock()
     server = ScriptedServer(outcome=NotLeader(LEADER))
-    requests = Gateway(server, KeyValueStore(), clock, on_follower=OnFollower.REDIRECT)
-    site = HttpSite(requests, server, clock, load_etcd_api, fast_path=fast_path)
+    requests = build_gateway(
+        server, KeyValueStore(), clock, on_follower=OnFollower.REDIRECT
+    )
+    site = build_site(requests, server, clock, fast_path=fast_path)
     for line in ("POST /key", "PUT /key/x?redirect"):
         connection = Connection(SimpleNamespace(site=site, clock=clock), is_plain)
         answer = connection.send(request(line, None, '{"x": "1"}'))

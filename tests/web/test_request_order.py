@@ -14,10 +14,9 @@ from attrs import frozen
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.web.connections.channel import BUFFER_BYTES, SLICE_SECONDS
-from hraftd.web.site import HttpSite
 from tests.tools.seeds import SEED
+from tests.tools.sites import build_site
 from tests.web import SLOW_HEADER, Answer, OneNode, received
 
 pytestmark = pytest.mark.medium
@@ -136,8 +135,8 @@ class Pipeline:
         # commits.
         self.clock = Clock()
         self.node = node = OneNode(Clock())
-        self.site = HttpSite(
-            node.gateway, node.server, self.clock, load_etcd_api, fast_path=fast_path
+        self.site = build_site(
+            node.gateway, node.server, self.clock, fast_path=fast_path
         )
         self.site.seconds = self._seconds
         self._slowness = rng.choice([0, 0, SLICE_SECONDS / 3, 2 * SLICE_SECONDS])

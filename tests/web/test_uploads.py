@@ -5,12 +5,10 @@ from __future__ import annotations
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration
-from hraftd.web.site import HttpSite
+from tests.tools.sites import build_gateway, build_site
 from tests.web import LEADER, ME, OTHER, Answer, OneNode, ScriptedServer, received
 from tests.web.exchanges import ask, exchange
 
@@ -40,8 +38,8 @@ class Follower:
     def __init__(self, **options: object) -> None:
         self.clock = Clock()
         self.server = ScriptedServer(leader=LEADER, leads=False)
-        gateway = Gateway(self.server, KeyValueStore(), self.clock, **options)
-        self.site = HttpSite(gateway, self.server, self.clock, load_etcd_api)
+        gateway = build_gateway(self.server, KeyValueStore(), self.clock, **options)
+        self.site = build_site(gateway, self.server, self.clock)
 
 
 def asking(target: bytes, *headers: bytes) -> bytes:

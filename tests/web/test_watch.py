@@ -10,15 +10,14 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.availability import CUT_OFF_SECONDS
 from hraftd.gateway.limits import Limits
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set, Timestamped
 from hraftd.raft.configuration import Configuration
-from hraftd.web.site import HttpSite
 from hraftd.web.watching.watcher import ALIVE_SECONDS, STALLED_TIMES
 from tests.tools.site_cluster import SiteCluster
+from tests.tools.sites import build_site
 from tests.tools.timers import assert_quiet
 from tests.web import LEADER, OTHER, OneNode, ScriptedServer
 from tests.web.streams import Event, Stream
@@ -525,7 +524,7 @@ class NoMemberTests(SynchronousTestCase):
         clock = Clock()
         node = OneNode(clock)
         server = ScriptedServer()
-        site = HttpSite(node.gateway, server, clock, load_etcd_api)
+        site = build_site(node.gateway, server, clock)
         stream = Stream(site)
         assert stream.code == 200
         server.configuration = Configuration((LEADER, OTHER))
@@ -579,7 +578,7 @@ class CutOffTests(SynchronousTestCase):
     def test_new_site_knows_at_once_that_its_node_is_cut_off(self) -> None:
         self.lose_leader(CUT_OFF_SECONDS + 1)
         gateway, server = OneNode(Clock()).gateway, self.group.servers["c"]
-        site = HttpSite(gateway, server, self.clock, load_etcd_api)
+        site = build_site(gateway, server, self.clock)
         resumed = Stream(site, f"/watch?after={server.last_applied}")
         self.clock.advance(0)
         assert (resumed.code, resumed.is_over) == (200, True)

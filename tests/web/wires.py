@@ -8,12 +8,10 @@ from twisted.logger import globalLogPublisher
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.limits import Limits
 from hraftd.interfaces import Applied
 from hraftd.kv.store import KeyValueStore
-from hraftd.web.site import HttpSite
+from tests.tools.sites import build_gateway, build_site
 from tests.web import Answer, ScriptedServer, connect, received
 
 LIMITS = Limits(max_body_bytes=1000)
@@ -25,8 +23,10 @@ class Wire(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.server = ScriptedServer(outcome=Applied(42, None))
-        self.requests = Gateway(self.server, KeyValueStore(), self.clock, limits=LIMITS)
-        self.site = HttpSite(self.requests, self.server, self.clock, load_etcd_api)
+        self.requests = build_gateway(
+            self.server, KeyValueStore(), self.clock, limits=LIMITS
+        )
+        self.site = build_site(self.requests, self.server, self.clock)
         self.events: list[dict[str, object]] = []
         globalLogPublisher.addObserver(self.events.append)
         self.addCleanup(globalLogPublisher.removeObserver, self.events.append)

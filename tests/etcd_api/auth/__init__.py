@@ -10,10 +10,9 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.web.context import Urls
-from hraftd.web.site import HttpSite
 from tests.etcd_api import b64
+from tests.tools.sites import build_site
 from tests.web import OneNode, received
 from tests.web.secure import Connection, request
 
@@ -63,8 +62,8 @@ class EtcdNode(OneNode):
     def __init__(self, *, uses_common_names: bool = False, **options: Any) -> None:
         super().__init__(ThreadClock(), QUICK)
         urls = Urls("http", "http", None, uses_common_names)
-        self.site = HttpSite(
-            self.gateway, self.server, self.clock, load_etcd_api, urls=urls, **options
+        self.site = build_site(
+            self.gateway, self.server, self.clock, urls=urls, **options
         )
         #: The token that :meth:`manage` sends.
         self.root: str | None = None

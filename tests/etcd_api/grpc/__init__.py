@@ -18,9 +18,8 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.steps import STEP_DELAY_SECONDS
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.web.site import HttpSite
 from tests.tools.grpc_codes import Code
+from tests.tools.sites import build_site
 from tests.web import OneNode
 from tests.web.secure import Connection
 
@@ -197,8 +196,8 @@ class WithClient(SynchronousTestCase):
     def start(self, **options: object) -> None:
         """Start again with a new node, whose site has these options."""
         node = self.node = OneNode(Clock())
-        self.site = node.site = HttpSite(
-            node.gateway, node.server, node.clock, load_etcd_api, **options
+        self.site = node.site = build_site(
+            node.gateway, node.server, node.clock, **options
         )
         self.client = Client(node)
 

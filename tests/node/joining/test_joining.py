@@ -21,8 +21,6 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Site
 
 from hraftd.errors import LeadershipLost, Stopped, UnreachableServer
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
 from hraftd.node.joining import joiner as joiner_module
@@ -44,6 +42,7 @@ from tests.tools.network import Network
 from tests.tools.reactors import SynchronousReactor
 from tests.tools.servers import ServerGroup
 from tests.tools.servers import member as member_of_group
+from tests.tools.sites import build_gateway, build_site
 from tests.web import LEADER, ME, OTHER, ScriptedServer
 
 if TYPE_CHECKING:
@@ -104,8 +103,8 @@ class Joining(SynchronousTestCase):
     def member(self, me: object = ME, **options: object) -> Member:
         """Start a member, which does not answer joins yet."""
         server = ScriptedServer(server_id=me.id, configuration=BEFORE)
-        gateway = Gateway(server, KeyValueStore(), self.clock, **options)
-        site = HttpSite(gateway, server, self.clock, load_etcd_api)
+        gateway = build_gateway(server, KeyValueStore(), self.clock, **options)
+        site = build_site(gateway, server, self.clock)
         self.network.sites[me.http] = site
         return Member(server, site)
 
@@ -169,8 +168,8 @@ class BootstrapTests(SynchronousTestCase):
         group, clock, me = self.group, self.group.clock, member_of_group(server_id)
         server = group.start(server_id)
         server.mark_joining()
-        gateway = Gateway(server, group.stores[server_id], clock)
-        self.network.sites[me.http] = HttpSite(gateway, server, clock, load_etcd_api)
+        gateway = build_gateway(server, group.stores[server_id], clock)
+        self.network.sites[me.http] = build_site(gateway, server, clock)
         joiner = self.joiners[server_id] = Joiner(
             server,
             [f"{one}:11000" for one in join],
@@ -280,10 +279,8 @@ class BootstrapTests(SynchronousTestCase):
         waits_for = self.group.servers["a"].status().waits_for or ""
         assert waits_for.startswith("d:11000 to respond, for up to 10 s")
         existing, clock = self.group.first("d"), self.group.clock
-        gateway = Gateway(existing, self.group.stores["d"], clock)
-        self.network.sites["d:11000"] = HttpSite(
-            gateway, existing, clock, load_etcd_api
-        )
+        gateway = build_gateway(existing, self.group.stores["d"], clock)
+        self.network.sites["d:11000"] = build_site(gateway, existing, clock)
         self.until(lambda: existing.configuration.voter_ids == set("abcd"))
         assert self.clusters() == {existing.cluster_id}
 
@@ -419,11 +416,10 @@ class JoinedTests(Joining):
     def test_node_joins_even_if_the_join_host_name_also_resolves_to_itself(
         self,
     ) -> None:
-        itself = HttpSite(
-            Gateway(self.newcomer, KeyValueStore(), self.clock),
+        itself = build_site(
+            build_gateway(self.newcomer, KeyValueStore(), self.clock),
             self.newcomer,
             self.clock,
-            load_etcd_api,
         )
         self.network.sites.update({"all:1": itself, "10.0.0.2:1": itself})
         member = self.member()
@@ -775,8 +771,8 @@ class MovingTests(Joining):
     def test_node_with_a_new_address_warns_if_it_is_told_to_join_itself(
         self,
     ) -> None:
-        gateway = Gateway(self.newcomer, KeyValueStore(), self.clock)
-        site = HttpSite(gateway, self.newcomer, self.clock, load_etcd_api)
+        gateway = build_gateway(self.newcomer, KeyValueStore(), self.clock)
+        site = build_site(gateway, self.newcomer, self.clock)
         self.network.sites["127.0.0.1:21002"] = site
         self.joiner("127.0.0.1:21002", me=MOVED)
         [warning] = self.warnings

@@ -11,8 +11,6 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.server import Site
 
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.client_requests import Gateway
 from hraftd.node.joining import leaderless
 from hraftd.node.joining.leaderless import (
     LONG,
@@ -21,11 +19,11 @@ from hraftd.node.joining.leaderless import (
     conclude,
 )
 from hraftd.node.joining.survey import NodeStatus
-from hraftd.web.site import HttpSite
 from tests.node.joining.strangers import Fixed, SilentAgent
 from tests.tools.network import Network
 from tests.tools.servers import ServerGroup
 from tests.tools.servers import member as member_of_group
+from tests.tools.sites import build_gateway, build_site
 from tests.web import LEADER, ME, OTHER
 
 MEMBERS = (ME, LEADER, OTHER)
@@ -97,8 +95,8 @@ class DiagnosisTests(SynchronousTestCase):
         self.a, self.b, self.c = a, self.group.join("b"), self.group.join("c")
         for name, server in self.group.servers.items():
             store = self.group.stores[name]
-            gateway = Gateway(server, store, self.group.clock)
-            site = HttpSite(gateway, server, self.group.clock, load_etcd_api)
+            gateway = build_gateway(server, store, self.group.clock)
+            site = build_site(gateway, server, self.group.clock)
             self.network.sites[member_of_group(name).http] = site
         self.agent: Any = self.network.agent
         self.inquiry = LeaderlessDiagnosis(self.c, self.group.clock, lambda: self.agent)

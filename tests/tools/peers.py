@@ -1,0 +1,30 @@
+"""
+Builds both ends of the connections between peers.
+
+Tests call these functions instead of the constructors, so that a change to a
+constructor affects only this file.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hraftd.peers.inbound import PeerFactory
+from hraftd.peers.links import PeerLinks
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.server.raft_server import RaftServer
+
+
+def build_links(server_id: str, reactor: Any, **overrides: Any) -> PeerLinks:
+    """Return the outgoing links of a server, not yet started."""
+    return PeerLinks(server_id, reactor, **overrides)
+
+
+def build_peer_factory(
+    raft_server: RaftServer, clock: IReactorTime, **overrides: Any
+) -> PeerFactory:
+    """Return a factory that passes the requests of peers to ``raft_server``."""
+    return PeerFactory(raft_server, clock, **overrides)
