@@ -13,14 +13,17 @@ from benchmarks.loads import SCENARIOS
 from benchmarks.measurements import NEVER
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from pathlib import Path
 
+    from benchmarks.comparisons import Comparison
     from benchmarks.results import Results
 
 __all__ = ["headline", "update_readme"]
 
-#: The opening words that identify the paragraph.
+#: The opening words that identify the two paragraphs.
 _OPENING = "On one machine with"
+_TABLE_OPENING = "The table has"
 
 _WIDTH = 100
 
@@ -53,46 +56,70 @@ def _rate(results: Results, name: str, contender: str) -> str:
 
 def headline(results: Results) -> str:
     """
-    Return a paragraph and a table, with their figures rounded to two digits.
+    Return two paragraphs and a table, with their figures rounded to two digits.
 
-    :raises LookupError: if one of them was not measured.
+    :raises LookupError: if one of the figures was not measured.
     """
-    table = _table(results)
-    text = (
-        f"{_OPENING} {results.record['machine']['cores']} cores, writes resume about "
-        f"{_median(results, 'failover', 'hraftd', 'failover_s'):.1f} s after the "
-        f"leader is killed. {_overload(results)} The table has median rates for "
-        "three nodes, 64 clients and each system's own API, unless a row says "
-        "otherwise. The last row is hraftd's worst against etcd:"
-    )
-    return f"{fill(text, _WIDTH, break_on_hyphens=False)}\n\n{table}"
-
-
-def _overload(results: Results) -> str:
-    """Return a sentence about all the scenarios of overload that were measured."""
-    floods = [each.name for each in SCENARIOS["overload"]]
-
-    def medians(figure: str) -> list[float]:
-        summaries = (results.summary(name, "hraftd", figure) for name in floods)
-        if not (found := [each.median for each in summaries if each is not None]):
-            raise LookupError("overload was not measured")
-        return found
-
-    shares, recovery = medians("goodput"), max(medians("recovery_s"))
-    lost = sum(results.total(name, "hraftd", "lost_leases") for name in floods)
-    return (
-        "Offered two to five times its capacity, a cluster still delivered "
-        f"{min(shares):.0f}% to {max(shares):.0f}% of that capacity in time, lost "
-        f"{lost or 'none'} of its clients' leases and locks, and accepted a write "
-        f"within {math.ceil(recovery * 10) / 10} s of the load's end."
-    )
-
-
-def _table(results: Results) -> str:
-    """Return the usual rows and then the worst one, as reStructuredText."""
     worst = min(comparisons(results), key=attrgetter("share"), default=None)
     if worst is None:
         raise LookupError("etcd was not measured")
+    floods = _measured_floods(results)
+    quoted = ("failover", *floods, *_ROWS, worst.name)
+    faults = (
+        f"{_OPENING} {results.record['machine']['cores']} cores, writes resume about "
+        f"{_median(results, 'failover', 'hraftd', 'failover_s'):.1f} s after the "
+        f"leader is killed. {_overload(results, floods)}"
+    )
+    introduction = (
+        f"{_TABLE_OPENING} median rates for three nodes, 64 clients and each system's "
+        "own API, unless a row says otherwise. Its last row is hraftd's worst against "
+        "etcd. All of these figures were measured with hraftd "
+        f"{_minor_versions(results, quoted, 'hraftd')} on Python "
+        f"{_minor_versions(results, quoted, 'Python')}."
+    )
+    paragraphs = (
+        fill(text, _WIDTH, break_on_hyphens=False) for text in (faults, introduction)
+    )
+    return "\n\n".join([*paragraphs, _table(results, worst)])
+
+
+def _minor_versions(results: Results, names: Iterable[str], program: str) -> str:
+    """Return the versions with which some rows were measured, such as ``3.15``."""
+    versions = {
+        ".".join(results.facts_of(name)[program].split(".")[:2]) for name in names
+    }
+    return " and ".join(sorted(versions))
+
+
+def _measured_floods(results: Results) -> dict[str, str]:
+    """Return the titles of the overload scenarios that have figures, by name."""
+    floods = {
+        each.name: each.title
+        for each in SCENARIOS["overload"]
+        if results.summary(each.name, "hraftd", "goodput") is not None
+    }
+    if not floods:
+        raise LookupError("overload was not measured")
+    return floods
+
+
+def _overload(results: Results, floods: dict[str, str]) -> str:
+    """Say what a cluster kept in all floods, and what the worst flood cost."""
+    shares = {name: _median(results, name, "hraftd", "goodput") for name in floods}
+    worst = min(shares, key=shares.__getitem__)
+    recovery = max(_median(results, name, "hraftd", "recovery_s") for name in floods)
+    lost = sum(results.total(name, "hraftd", "lost_leases") for name in floods)
+    return (
+        "Flooded with up to five times the requests that it can serve, a cluster lost "
+        f"{lost or 'none'} of its clients' leases and locks, and accepted a write "
+        f"within {math.ceil(recovery * 10) / 10} s of the flood's end. A flood does "
+        f"cost throughput: in the worst case ({floods[worst]}), the rate of timely "
+        f"responses fell to {shares[worst]:.0f}% of the cluster's capacity."
+    )
+
+
+def _table(results: Results, worst: Comparison) -> str:
+    """Return the usual rows and then the worst row, as reStructuredText."""
     titles, last = dict(_ROWS), worst.title[0].upper() + worst.title[1:]
     if not worst.unit:
         # If the worst row is one of the usual ones, it moves to the end.
@@ -116,12 +143,13 @@ def _table(results: Results) -> str:
 
 def update_readme(results: Results, readme: Path) -> None:
     """
-    Replace the paragraph and the table in the README.
+    Replace the paragraphs and the table in the README.
 
-    :raises LookupError: if a figure or the paragraph is missing.
+    :raises LookupError: if a figure or the first paragraph is missing.
     """
+    rest = r".*(\n.+)*"
     text, count = re.subn(
-        rf"^{_OPENING}.*(\n.+)*(\n\n=.*(\n.+)*)?",
+        rf"^{_OPENING}{rest}(\n\n{_TABLE_OPENING}{rest})?(\n\n={rest})?",
         headline(results),
         readme.read_text("utf-8"),
         flags=re.MULTILINE,

@@ -33,6 +33,7 @@ def results(*turns: dict[str, Any], problems: Sequence[str] = ()) -> Results:
                 "cores": "2",
                 "memory": "8 GB",
                 "system": "Linux_6 *",
+                "Python": "3.15.1",
             },
             "versions": {
                 "hraftd": "0.4.0",

@@ -46,6 +46,15 @@ def test_complete_runs_replace_the_figures(runs: list[Results], root: Path) -> N
     assert headline(saved) in (root / "README.rst").read_text("utf-8")
 
 
+def test_publishing_again_replaces_the_whole_summary(runs, root: Path) -> None:
+    readme = root / "README.rst"
+    readme.write_text(f"Before.\n\n{OLD_README}\nAfter.\n")
+    for _ in range(2):
+        publish(runs, root)
+    summary = headline(Results.combine(runs))
+    assert readme.read_text("utf-8") == f"Before.\n\n{summary}\n\nAfter.\n"
+
+
 @pytest.mark.parametrize(
     ("spoil", "reason"),
     [

@@ -168,7 +168,7 @@ def test_readme_table_ends_with_the_worst_row(
     for each in run.record["turns"]:
         if each["contender"] == "etcd":
             each["figures"]["rate"] = 4321.0 if each["measurement"] == worst else 500.0
-    _, table = headline(run).split("\n\n")
+    *_, table = headline(run).split("\n\n")
     _, header, _, *rows, _ = (re.split("  +", line) for line in table.splitlines())
     assert header == ["Per second", "hraftd", "etcd 3.5.1"]
     assert rows[0] == ["Writes", "1,000", "500"]
@@ -244,13 +244,33 @@ def test_headline_needs_no_figures_for_a_new_scenario_of_overload() -> None:
 
 def test_readme_does_not_hide_the_worst_overload() -> None:
     run = everything()
-    assert "80% to 80% of that capacity in time, lost none" in _unwrapped(headline(run))
+    assert "lost none of its clients' leases and locks" in _unwrapped(headline(run))
     for each in run.record["turns"]:
         if each["measurement"] == "overload-posts-5":
             each["figures"] |= {"goodput": 12.0, "lost_leases": 2, "recovery_s": 3.01}
     text = _unwrapped(headline(run))
-    assert "12% to 80% of that capacity in time, lost 2 of" in text
+    assert "(POST of 1,000 keys, 5 times the capacity)" in text
+    assert "fell to 12% of the cluster's capacity" in text
+    assert "lost 2 of" in text
     assert "within 3.1 s" in text
+
+
+@pytest.mark.parametrize(
+    ("measured_later", "versions"),
+    [
+        ("post", "hraftd 0.4 and 9.9 on Python 3.15"),
+        ("failover", "hraftd 0.4 and 9.9 on Python 3.15"),
+        ("overload-puts-5", "hraftd 0.4 and 9.9 on Python 3.15"),
+        ("grpc-pages", "hraftd 0.4 on Python 3.15"),
+    ],
+)
+def test_readme_names_the_versions_of_the_rows_that_it_quotes(
+    measured_later: str, versions: str
+) -> None:
+    run = everything()
+    facts = {"hraftd": "9.9.0.dev0 (0123abcd)"}
+    run.record["updates"] = [{"measurements": [measured_later], "facts": facts}]
+    assert f"measured with {versions}." in _unwrapped(headline(run))
 
 
 def _unwrapped(text: str) -> str:
