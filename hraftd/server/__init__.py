@@ -2,8 +2,9 @@
 One server of a cluster: Raft, connected to a clock, a disk, peers and clients.
 
 :mod:`.driver` is the main loop, and the place to start reading. :mod:`.raft_server` is
-what the rest of the program sees, and :mod:`.health` says what a server can do at the
-moment. Each subpackage holds one subject that the driver delegates.
+what the rest of the program sees, :mod:`.assembly` builds its parts, and :mod:`.health`
+says what a server can do at the moment. Each subpackage holds one subject that the
+driver delegates.
 """
 
 from hraftd.interfaces import Applied

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from hraftd.interfaces import IStateMachine, PersistentState
     from hraftd.raft.messages import Entry
+    from hraftd.server.capabilities import MachineCapabilities
     from hraftd.server.snapshots.space import Waste
 
 
@@ -31,6 +32,7 @@ class Replay:
     """Brings a state machine from the stored snapshot to the first loaded entry."""
 
     _state_machine: IStateMachine
+    _capabilities: MachineCapabilities
     #: Follows the size of the data, since a snapshot is due if the entries shrink it.
     waste: Waste
     #: The size of the entries that were applied.
@@ -45,14 +47,13 @@ class Replay:
         :raises StorageError: if an entry cannot be read or applied.
         """
         covered = 0 if stored.snapshot is None else stored.snapshot.last_index
-        free_garbage = getattr(self._state_machine, "free_garbage", lambda: False)
         for batch in stored.older_entries:
             for entry in batch:
                 if entry.index > covered:
                     self._apply(entry)
                     self.size += (size := size_of(entry))
                     self.waste.applied(size)
-            while free_garbage():
+            while self._capabilities.free_garbage():
                 pass
             yield batch
 
@@ -66,6 +67,6 @@ class Replay:
                     "by a newer hraftd?"
                 ) from error
         elif isinstance(entry.payload, NoOp):
-            apply_no_op = getattr(self._state_machine, "apply_no_op", None)
-            if apply_no_op and apply_no_op(entry.index, entry.term):
+            needs_snapshot = self._capabilities.apply_no_op(entry.index, entry.term)
+            if needs_snapshot:
                 self.must_cover = entry.index

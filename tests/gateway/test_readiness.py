@@ -142,7 +142,7 @@ class ReadinessTests(SynchronousTestCase):
                 yield
 
         for server_id, server in self.group.servers.items():
-            server._driver.committed._apply_in_steps = partial(steps, server_id)
+            server._parts.committed._apply_in_steps = partial(steps, server_id)
         self.patch(applying, "STEP_DELAY_SECONDS", 0.05)
         return follower, busy
 

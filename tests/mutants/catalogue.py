@@ -242,7 +242,7 @@ MUTANTS = (
     Mutant(
         "a write is acknowledged as soon as it is appended",
         _SERVER,
-        "        self._driver.proposals.wait(proposer, entry, size)\n",
+        "        self._parts.proposals.wait(proposer, entry, size)\n",
         "        proposer.applied(entry.index, None)\n",
         "NATS 2.12.1",
     ),

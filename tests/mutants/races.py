@@ -10,7 +10,7 @@ _LOCKS = "tests.client.test_lock_races"
 _MEMBERS = "tests.etcd_api.test_member_races"
 
 _NEW_VALUE = 'self.value = f"{self._client._session.random_hex(16)} {self._holder}"'
-_SYNCED_COMMIT = "min(self.committed.last_applied, self._core.stable_index)"
+_SYNCED_COMMIT = "min(self._committed.last_applied, self._core.stable_index)"
 
 RACE_MUTANTS = (
     # Lease reads during a leadership transfer.
@@ -44,21 +44,21 @@ RACE_MUTANTS = (
         "a follower stores a commit index beyond its saved log",
         "hraftd.server.driver",
         _SYNCED_COMMIT,
-        "self.committed.last_applied",
+        "self._committed.last_applied",
         "hraftd",
     ),
     Mutant(
         "a stored commit index is limited by the log in memory",
         "hraftd.server.driver",
         _SYNCED_COMMIT,
-        "min(self.committed.last_applied, self._core.log.last_index)",
+        "min(self._committed.last_applied, self._core.log.last_index)",
         "hraftd",
         is_whole=True,
     ),
     Mutant(
         "entries are saved ahead of the floors that came before them",
         "hraftd.server.driver",
-        "            self.floor_table.save()\n            saving = ",
+        "            self._floor_table.save()\n            saving = ",
         "            saving = ",
         "hraftd",
         test=_SAVES,

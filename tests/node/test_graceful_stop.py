@@ -42,7 +42,7 @@ def test_only_a_former_leader_waits_for_a_long_command(
         while group.clock.seconds() < end:
             yield
 
-    leader._driver.committed._apply_in_steps = apply_slowly
+    leader._parts.committed._apply_in_steps = apply_slowly
     written = group.settled(leader.propose(set_command("a", "1")))
     assert seconds_to_stop(group, "a") == pytest.approx(stop_seconds, abs=2 * TICK)
     assert written.called == (command_seconds == stop_seconds)

@@ -281,7 +281,7 @@ class Script:
                 self._tell(fresh, "the read", f"{name} reads {key}={{.value}}")
             case "snapshot", how:
                 trailing = int(how[-1]) if how else 0
-                server._driver.snapshots._policy = snapshots_keeping(trailing)
+                server._parts.snapshots._policy = snapshots_keeping(trailing)
                 self._tell(server.take_snapshot(), "the snapshot", "")
             case "add", [one, *how]:
                 added = server.add_server(self._member(one, how))

@@ -94,7 +94,7 @@ def test_successor_that_has_applied_its_log_is_preferred():
     group = cluster("abc")
     assert group.leader().consensus.check_leader().successor == "c"
     # A command that never ends keeps c from applying the rest.
-    committed = group.servers["c"]._driver.committed
+    committed = group.servers["c"]._parts.committed
     committed._apply_in_steps = lambda *_: iter(lambda: None, 0)
     pairs = tuple((str(number), "") for number in range(3200))
     for _ in range(2 * MAX_COMMITTED // 100 + 1):
@@ -115,7 +115,7 @@ CHANGES = {
 
 def leaving_as_a_node_does(group):
     leader = group.leader()
-    leader._driver.changes.before_leaving = leader.handover.before_leaving
+    leader._parts.changes._before_leaving = leader.handover.before_leaving
     return leader
 
 
@@ -161,7 +161,7 @@ def test_former_leader_first_applies_the_commands_that_it_has_accepted():
         while group.clock.seconds() < end:
             yield
 
-    leader._driver.committed._apply_in_steps = apply_slowly
+    leader._parts.committed._apply_in_steps = apply_slowly
     written = group.settled(leader.propose(set_command("a", "1")))
     ticks_before_leaving(group)
     assert isinstance(written.result, Applied)

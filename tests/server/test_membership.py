@@ -198,7 +198,7 @@ class TransferTests(ChangesTestCase):
     def test_writes_awaiting_a_leadership_transfer_are_limited_in_number_and_bytes(
         self,
     ) -> None:
-        self.patch(self.a._driver.proposals, "_max_count", 3)
+        self.patch(self.a._parts.proposals, "_max_count", 3)
         self.group.holds = lambda message: isinstance(message.request, TimeoutNow)
         self.a.transfer_leadership("c").addErrback(lambda _: None)
         writes = [self.a.propose(set_command("k", "v")) for _ in range(3)]
@@ -206,8 +206,8 @@ class TransferTests(ChangesTestCase):
         writes[0].cancel()
         self.failureResultOf(writes.pop(0), CancelledError)
         writes.append(self.a.propose(set_command("k", "v")))
-        self.patch(self.a._driver.proposals, "_max_count", 4)
-        self.patch(self.a._driver.proposals, "_max_size", 100)
+        self.patch(self.a._parts.proposals, "_max_count", 4)
+        self.patch(self.a._parts.proposals, "_max_size", 100)
         self.failureResultOf(self.a.propose(bytes(101)), Overloaded)
         self.group.ticks(25)
         for write in writes:

@@ -37,14 +37,14 @@ class OneServerTests(SynchronousTestCase):
 
     def test_proposals_beyond_the_count_or_byte_limit_are_refused(self) -> None:
         self.disk.hold()
-        self.patch(self.server._driver.proposals, "_max_count", 3)
+        self.patch(self.server._parts.proposals, "_max_count", 3)
         taken = [self.server.propose(set_command("k", "v")) for _ in range(3)]
         self.failureResultOf(self.server.propose(set_command("k", "v")), Overloaded)
         self.group.turn()
         self.disk.finish()
         for answer in taken:
             self.successResultOf(answer)
-        self.patch(self.server._driver.proposals, "_max_size", 100)
+        self.patch(self.server._parts.proposals, "_max_size", 100)
         self.failureResultOf(self.server.propose(bytes(101)), Overloaded)
         self.server.propose(set_command("k", "v"))
 

@@ -20,6 +20,7 @@ from hraftd.kv.commands import Delete, Set
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.log import size_of
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece
+from hraftd.server.capabilities import MachineCapabilities
 from hraftd.server.raft_server import RaftServer
 from hraftd.server.replay import Replay
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
@@ -173,7 +174,9 @@ def test_replay_applies_each_entry_after_the_snapshot_once(covered: int) -> None
     snapshot = snapshot_of([], covered, 1) if covered else None
     stored = SimpleNamespace(snapshot=snapshot, older_entries=batches)
     for machine, known in (Recorder(), [2, 4, 6]), (NoOpRecorder(), range(2, 8)):
-        replay = Replay(machine, Waste.of(machine, Tuning()))
+        capabilities = MachineCapabilities.of(machine)
+        waste = Waste(capabilities.least_snapshot_size, Tuning())
+        replay = Replay(machine, capabilities, waste)
         assert [*replay.apply(stored)] == batches
         assert machine.applied == [index for index in known if index > covered]
         assert replay.must_cover == (5 if 5 in machine.applied else 0)
@@ -188,7 +191,7 @@ def test_replayed_no_op_can_make_a_snapshot_necessary(
     log = log_of([NoOp(), setting("key", "x")])
     write(tmp_path, log, covered=0, committed=len(log))
     with recovered(tmp_path, loaded_bytes=0) as (server, _):
-        assert server._driver.snapshots.is_needed == asks
+        assert server._parts.snapshots.is_needed == asks
 
 
 def test_commit_index_is_recorded_whenever_enough_has_been_applied() -> None:
@@ -210,7 +213,7 @@ def test_replayed_entries_count_towards_the_next_snapshot(tmp_path: Path) -> Non
     log = log_of([setting("key", "x" * 20 * KIB)] * 6)
     write(tmp_path, log, covered=0, committed=len(log))
     with recovered(tmp_path, loaded_bytes=0) as (server, _):
-        assert server._driver.snapshots.is_needed
+        assert server._parts.snapshots.is_needed
 
 
 @pytest.mark.parametrize("covered", [0, 11, 21])
@@ -223,7 +226,7 @@ def test_data_that_halved_in_the_replayed_entries_is_noticed(
     log = log_of([*sets, *(encode_command(Delete(str(it))) for it in range(deleted))])
     write(tmp_path, log, covered, committed=len(log))
     with recovered(tmp_path, loaded_bytes=0) as (server, _):
-        assert server._driver.snapshots._is_wasteful == has_halved
+        assert server._parts.snapshots._is_wasteful == has_halved
 
 
 def test_unknown_command_stops_the_start_and_leaves_the_file_unlocked(

@@ -17,8 +17,8 @@ from hraftd.interfaces import InsufficientSpace
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set, Timestamped
 from hraftd.raft.messages import InstallSnapshot, Piece
+from hraftd.server.capabilities import StorageCapabilities
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
-from hraftd.server.snapshots.space import RoomMeter
 from hraftd.server.timers import TICK
 from tests.tools.servers import ServerGroup
 
@@ -30,8 +30,9 @@ VALUE_BYTES = 10_000
 
 @pytest.mark.parametrize("name", ["room_to_take", "room_to_receive"])
 def test_storage_may_have_either_measurement_without_the_other(name: str) -> None:
-    methods = {name: succeed}
-    assert RoomMeter.of(SimpleNamespace(**methods)) == RoomMeter(**methods)
+    found = StorageCapabilities.of(SimpleNamespace(**{name: succeed}))
+    assert getattr(found, name) is succeed
+    assert {found.room_to_take, found.room_to_receive} == {succeed, None}
 
 
 class SpaceTestCase(SynchronousTestCase):
@@ -58,8 +59,8 @@ class SpaceTestCase(SynchronousTestCase):
 
     def measure_with(self, name: str, **methods) -> None:
         """Make a server behave as if its storage had these optional methods."""
-        space = self.group.servers[name]._driver.snapshots.space
-        space._meter = RoomMeter(**methods)
+        space = self.group.servers[name]._parts.snapshots.space
+        space._storage = StorageCapabilities.of(SimpleNamespace(**methods))
 
     def run_command(self, command) -> None:
         answer = self.a.propose(encode_command(command))

@@ -611,7 +611,7 @@ class PreloadTests(BehindTestCase):
         assert c.restoring == []
 
     def test_chunks_that_do_not_fit_into_the_queue_are_read_from_disk(self) -> None:
-        snapshots = self.group.servers["c"]._driver.snapshots
+        snapshots = self.group.servers["c"]._parts.snapshots
         self.patch(snapshots, "_tuning", Tuning(preload_bytes=1))
         disk = self.group.disk("c")
         disk.hold("read")

@@ -222,7 +222,7 @@ def test_disk_that_fills_during_a_snapshot_keeps_nothing_for_a_slow_member(
 
 def test_no_op_that_changes_the_state_is_covered_by_one_snapshot():
     group = three()
-    group.stores["c"].apply_no_op = lambda *_: True
+    group.servers["c"]._parts.committed._apply_no_op = lambda *_: True
     group.settled(group.leader().transfer_leadership("b"))
     group.ticks(5)
     write(group, 3, 1)

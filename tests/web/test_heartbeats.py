@@ -30,7 +30,7 @@ class HeartbeatTests(Watched):
         index = server.status().last_applied + 1
         # As if it had been applied in the same iteration of the reactor.
         self.node.store.apply(index, encode_command(Set((("a", "1"),))))
-        server._driver.committed.last_applied = index
+        server._parts.committed.last_applied = index
         [watcher] = self.watchers._all
         self.watchers.find_changes()
         watcher.send_heartbeat(0.0)

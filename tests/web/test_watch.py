@@ -155,12 +155,12 @@ class ResumeTests(Watched):
     def test_watch_started_right_after_a_restore_misses_nothing(self) -> None:
         """The watch begins between the restore and the server's next turn."""
         self.node.store.apply(100, encode_command(Set((("a", "1"),))))
-        self.node.server._driver.committed.last_applied = 100
+        self.node.server._parts.committed.last_applied = 100
         other = self.watch("/watch?prefix=b")
         self.history.forget()
-        self.node.server._driver.committed.last_applied = 110
+        self.node.server._parts.committed.last_applied = 110
         self.node.store.apply(111, encode_command(Set((("a", "2"),))))
-        self.node.server._driver.committed.last_applied = 111
+        self.node.server._parts.committed.last_applied = 111
         stream = self.watch("/watch?prefix=a&after=110")
         assert stream.changes == [("set", "a", "2")]
         assert other.events[-1].data["first"] == 111
@@ -442,7 +442,7 @@ class KeepaliveTests(Watched):
         index = server.status().last_applied + 1
         # As if it had been applied in the same iteration of the reactor.
         self.node.store.apply(index, encode_command(Set((("a", "1"),))))
-        server._driver.committed.last_applied = index
+        server._parts.committed.last_applied = index
         self.watchers._check_all()
         self.settle()
         assert [event.kind for event in stream.received] == [None, "set"]

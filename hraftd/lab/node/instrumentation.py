@@ -29,7 +29,7 @@ from hraftd.node.system import System
 from hraftd.peers.links import PROBE_SECONDS, PeerLinks, ProbeFailed
 from hraftd.peers.outbound import ANSWER_SECONDS, NotConnected
 from hraftd.raft.messages import RequestVote
-from hraftd.server import raft_server
+from hraftd.server import assembly
 from hraftd.server.monitoring.round_trips import RoundTripTimes
 from hraftd.server.raft_server import RaftServer
 from hraftd.server.timers import TICK
@@ -79,7 +79,7 @@ class Instrumentation:
         node_module.PeerLinks = partial(_Links, self)
         node_module.RaftServer = partial(_Server, self)
         node_module.System = partial(System, new_storage=partial(_Storage, self))
-        cast("Any", raft_server).RoundTripTimes = partial(_RoundTripTimes, self)
+        cast("Any", assembly).RoundTripTimes = partial(_RoundTripTimes, self)
 
     def apply_change(
         self,

@@ -12,21 +12,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
-from twisted.internet.defer import succeed
 from twisted.logger import Logger
 
-from hraftd.interfaces import IFloorStorage, Lineage
+from hraftd.interfaces import Lineage
 from hraftd.raft.messages import NO_POSITION, Position
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from twisted.internet.defer import Deferred
     from twisted.python.failure import Failure
 
-    from hraftd.interfaces import IStorage, PersistentState
+    from hraftd.interfaces import PersistentState
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.log import Log
+    from hraftd.server.capabilities import SaveFloors
     from hraftd.server.identity.cluster import ClusterIdentity
 
 #: How many floors of former members are kept. A voter that is far behind may still be
@@ -63,20 +62,21 @@ class FloorTable:
     _log = Logger()
 
     def __init__(
-        self, core: ConsensusModule, identity: ClusterIdentity, storage: IStorage
+        self,
+        core: ConsensusModule,
+        identity: ClusterIdentity,
+        stored: PersistentState,
+        save_floors: SaveFloors,
     ) -> None:
+        """Begin with the floors and the lineage that the storage has loaded."""
         self._core = core
         self._identity = identity
-        self._storage = storage
-        self.floors: Mapping[str, Position] = {}
-        self.lineage = Lineage()
+        self._save_floors = save_floors
         self._cluster_id = identity.cluster_id
-        self._is_unsaved = self._has_save_failed = False
+        self._is_unsaved = False
+        self._has_save_failed = False
         self._saves_running = 0
-
-    def load(self, stored: PersistentState) -> None:
-        """Begin with what the storage has."""
-        self.floors, self.lineage = usable_floors(stored, self._core.log)
+        self.floors, self.lineage = usable_floors(stored, core.log)
         self._publish()
         if self.lineage != stored.lineage:
             self._is_unsaved = True
@@ -94,7 +94,7 @@ class FloorTable:
         return self.floors.get(name, NO_POSITION)
 
     def merge(self, floors: Mapping[str, Position]) -> None:
-        """Raise the floors to the given ones, and drop the oldest that are unused."""
+        """Raise the floors to these positions, and drop the oldest unused floors."""
         self._forget_other_cluster()
         table = dict(self.floors)
         for name, floor in floors.items():
@@ -144,7 +144,8 @@ class FloorTable:
             self._is_unsaved = False
             self._saves_running += 1
             self.lineage = evolve(self.lineage, anchor=self._anchor())
-            self._write().addCallbacks(self._saved, self._not_saved)
+            saving = self._save_floors(self._cluster_id, self.floors, self.lineage)
+            saving.addCallbacks(self._saved, self._not_saved)
 
     def _anchor(self) -> Position:
         """Return the latest entry on disk that is known to be committed."""
@@ -155,16 +156,6 @@ class FloorTable:
             if entry.last_index <= core.stable_index and core.log.contains(entry)
         ]
         return max([self.lineage.anchor, *on_disk])
-
-    def _write(self) -> Deferred[None]:
-        storage: Any = self._storage
-        saving: Deferred[None] = succeed(None)
-        if IFloorStorage.providedBy(storage):
-            saving = storage.save_floors(self._cluster_id, self.floors, self.lineage)
-        elif hasattr(storage, "save_floors"):
-            # A storage that was written for 1.0.0 has only the method.
-            saving = storage.save_floors(self._cluster_id, self.floors)
-        return saving
 
     def _saved(self, _: None) -> None:
         self._saves_running -= 1

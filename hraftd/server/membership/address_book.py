@@ -59,9 +59,6 @@ class PeerAddressBook:
         self.call = peers.call
         self.ask = peers.ask
         self.probe = peers.probe
-        self.honours_leases: Callable[[str], bool] = getattr(
-            peers, "honours_leases", lambda _: False
-        )
         self._latest: tuple[str, Sequence[Server]] | None = None
         #: The temporary addresses, by member id.
         self.elsewhere: dict[str, _TemporaryAddress] = {}

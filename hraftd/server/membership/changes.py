@@ -102,13 +102,12 @@ class MembershipChanges:
     _applied: Callable[[], int]
     #: Schedules a turn.
     _wake: Callable[[], object]
+    #: Hands over the leadership before this server loses its vote; ``None`` for a
+    #: leader that makes such a change itself.
+    _before_leaving: Callable[[], Awaitable[None]] | None
     #: See :meth:`hraftd.server.raft_server.RaftServer.screen_joins`.
     screen: Callable[[Server, Applicant | None], Server] = field(
         default=lambda it, _: it, init=False
-    )
-    #: Hands over the leadership before this server loses its vote, if it is set.
-    before_leaving: Callable[[], Awaitable[None]] | None = field(
-        default=None, init=False
     )
     _changes: Waiters[int, Change] = field(factory=Waiters, init=False)
     _stopped: bool = field(default=False, init=False)
@@ -331,10 +330,10 @@ class MembershipChanges:
         :raises NotLeader: if one has been found.
         :raises ChangeInProgress: if the checks of the change have become outdated.
         """
-        if self.before_leaving is None:
+        if self._before_leaving is None:
             return
         before = self._core.configuration
-        await self.before_leaving()
+        await self._before_leaving()
         if self._stopped:
             raise Stopped("this server is not running")
         self._core.check_leader()

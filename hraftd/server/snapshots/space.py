@@ -23,7 +23,7 @@ from contextlib import closing
 from math import inf
 from typing import TYPE_CHECKING
 
-from attrs import define, field, frozen
+from attrs import define, field
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -32,14 +32,11 @@ from hraftd.errors import DiskStalled, SnapshotImpossible
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.common.tuning import Tuning
-    from hraftd.interfaces import IStateMachine, IStorage
-
-    #: Returns how many bytes a snapshot may have, given its likely size.
-    type _Measure = Callable[[int], Deferred[int]]
+    from hraftd.interfaces import IStateMachine
+    from hraftd.server.capabilities import StorageCapabilities
 
 _log = Logger()
 
@@ -67,11 +64,6 @@ class Waste:
 
     def __attrs_post_init__(self) -> None:
         self.reset(self.size())
-
-    @classmethod
-    def of(cls, state_machine: IStateMachine, tuning: Tuning) -> Waste:
-        """Begin to follow a state machine that holds just the stored snapshot."""
-        return cls(getattr(state_machine, "least_snapshot_size", lambda: 0), tuning)
 
     def reset(self, size: int) -> None:
         """Record a new snapshot, which began when the data had the given size."""
@@ -112,27 +104,11 @@ class Waste:
         return gain >= max(room - size, least)
 
 
-@frozen
-class RoomMeter:
-    """A storage's optional methods that measure room; ``None`` for any it lacks."""
-
-    room_to_take: _Measure | None = None
-    room_to_receive: _Measure | None = None
-
-    @classmethod
-    def of(cls, storage: IStorage) -> RoomMeter:
-        """Look up the methods, which :class:`~hraftd.interfaces.IStorage` describes."""
-        return cls(
-            room_to_take=getattr(storage, "room_to_take", None),
-            room_to_receive=getattr(storage, "room_to_receive", None),
-        )
-
-
 @define(eq=False)
 class SnapshotRoom:
     """Refuses the snapshots that do not fit on the disk, and logs each cause once."""
 
-    _meter: RoomMeter
+    _storage: StorageCapabilities
     _state_machine: IStateMachine
     _clock: IReactorTime
     #: A snapshot up to this size may use the margin that a node leaves for its log.
@@ -165,11 +141,11 @@ class SnapshotRoom:
     @property
     def can_measure(self) -> bool:
         """Whether the storage checks its free space while a snapshot is written."""
-        return self._meter.room_to_take is not None
+        return self._storage.room_to_take is not None
 
     async def room_for(self, size: int) -> float:
         """Return the room for this much new data; infinite if it need not be known."""
-        measure = self._meter.room_to_take
+        measure = self._storage.room_to_take
         if measure is None or size <= self._small_bytes:
             return inf
         return await measure(size)
@@ -183,7 +159,7 @@ class SnapshotRoom:
         :param free_bytes: the room to assume if the storage cannot measure it.
         :raises SnapshotImpossible: if it would not fit.
         """
-        measure = self._meter.room_to_take
+        measure = self._storage.room_to_take
         room = free_bytes
         if measure is not None and most > self._small_bytes:
             room = await measure(most)
@@ -221,7 +197,7 @@ class SnapshotRoom:
         :raises DiskStalled: if the snapshot does not fit. Leaders of all releases since
             0.4.0 understand this error, and send the chunk again later.
         """
-        measure = self._meter.room_to_receive
+        measure = self._storage.room_to_receive
         if measure is None or size <= self._small_bytes:
             return
         if not self._is_measuring:

@@ -494,6 +494,7 @@ class RunningNode:
     ) -> SimulatedStorage:
         self.storage = SimulatedStorage(data_dir, name, self.reactor, tuning)
         alongside(self.storage, "note_committed", self._machine.durable.noting_commit)
+        self.acknowledgements.attach_to_storage(self.storage)
         self._observe(self.storage)
         return self.storage
 

@@ -111,7 +111,7 @@ def test_member_that_was_cut_off_exits(
 
 def test_removal_that_is_never_committed(cluster: VirtualCluster) -> None:
     # A leader that finds no successor appends its own removal.
-    cluster.nodes["a"].server._driver.changes.before_leaving = None
+    cluster.nodes["a"].server._parts.changes._before_leaving = None
     begin_removal(cluster, "a")
     until_removal_is_appended(cluster, "a", at="a")
     cut_off(cluster, "a")

@@ -10,7 +10,6 @@ latter covers a crash between any two transactions of a save or a compaction.
 from __future__ import annotations
 
 import sqlite3
-from functools import partial
 from typing import TYPE_CHECKING
 
 from hraftd.raft.messages import (
@@ -32,6 +31,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
+    from hraftd.interfaces import IStorage
     from hraftd.raft.messages import Request, Response
     from hraftd.server.raft_server import RaftServer
     from hraftd.simulator.whole.checks.promises import Verdict
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 
 class Acknowledgements:
     """What one run of a node with a disk has promised."""
+
+    _server: RaftServer
 
     def __init__(
         self,
@@ -61,16 +63,20 @@ class Acknowledgements:
         #: The latest leader's term, and the index and term of the highest entry.
         self._entry = 0, 0, 0
 
+    def attach_to_storage(self, storage: IStorage) -> None:
+        """Observe a storage, before the server looks up its optional methods."""
+        before(storage, "note_committed", self._noting)
+
     def attach_to(self, server: RaftServer) -> None:
         """Observe the responses and the commits of a server that has just started."""
 
         def handling(response: Deferred[Response], request: Request) -> None:
             response.addCallback(self._responding, request)
 
+        self._server = server
         self.synced(is_wal=False)
         alongside(server, "handle", handling)
-        before(server.consensus, "commit_to", partial(self._committing, server))
-        before(server._driver._storage, "note_committed", partial(self._noting, server))
+        before(server.consensus, "commit_to", self._committing)
 
     def synced(self, *, is_wal: bool) -> None:
         """Check that a node could start from the synced data, and keep its word."""
@@ -112,8 +118,9 @@ class Acknowledgements:
         if log.term < term or (log.term == term and not log.holds(index, entry_term)):
             self._fail(f"would lose entry {index}, acknowledged in term {term}")
 
-    def _committing(self, server: RaftServer, index: int) -> None:
+    def _committing(self, index: int) -> None:
         """Check that a leader counts only acknowledgements and its own synced log."""
+        server = self._server
         term = server.consensus.led_term
         me = self._name
         if term is None or index <= server.consensus.commit_index:
@@ -126,10 +133,10 @@ class Acknowledgements:
         if 2 * len(holders) <= len(voters):
             self._fail(f"commits entry {index}, synced only by {sorted(holders)}")
 
-    def _noting(self, server: RaftServer, index: int) -> None:
+    def _noting(self, index: int) -> None:
         """Check that a commit index to be stored covers only synced entries."""
         # After a crash, the node applies whichever entries it finds up to that index.
-        log = server.consensus.log
+        log = self._server.consensus.log
         if index < log.snapshot_index:
             return
         if not self._log.holds(index, log.term_at(index) or 0):
