@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.transport.connections import NotSent, ResponseLost
+from hraftd.gateway.status import NodeStatus, is_status
 
 if TYPE_CHECKING:
     from hraftd.client.transport.connections import Connections
@@ -46,27 +47,27 @@ class OutsideNodes:
     async def _ask(self, plan: NodePlan) -> None:
         try:
             reply = await self._connections.ask(plan.http, _STATUS, _TIMEOUT)
-            report = _as_report(reply.content)
-        except NotSent, ResponseLost, LookupError, TypeError:
-            # Nothing listens there, or it is another program.
-            report = {}
+            document = reply.content
+        except NotSent, ResponseLost:
+            document = {}
         self._being_asked.remove(plan.id)
-        is_ours = report.get("node") == plan.id
-        self._nodes.record_outside(plan.id, report if is_ours else None)
+        status = NodeStatus.parse(document)
+        # Another program may be listening at the address.
+        is_ours = is_status(document) and status.me.id == plan.id
+        self._nodes.record_outside(plan.id, _as_report(status) if is_ours else None)
 
 
-def _as_report(status: Any) -> dict[str, Any]:
+def _as_report(status: NodeStatus) -> dict[str, Any]:
     """Convert a node's status into the state report that a child would send."""
-    members = status["members"]
     return {
-        "node": status["me"]["id"],
-        "role": status["role"],
-        "term": status["term"],
-        "leader": status["leader"] and status["leader"]["id"],
-        "voters": [one["id"] for one in members if one["suffrage"] == "voter"],
-        "last": status["last_log_index"],
-        "commit": status["commit_index"],
-        "tolerates": status["failures_tolerated"],
+        "node": status.me.id,
+        "role": status.role,
+        "term": status.term,
+        "leader": status.leader and status.leader.id,
+        "voters": [member.id for member in status.members if member.is_voter],
+        "last": status.last_log_index,
+        "commit": status.commit_index,
+        "tolerates": status.failures_tolerated,
         "outside": True,
         # The page shows nothing for these.
         "vote": "",

@@ -14,6 +14,7 @@ from hraftd.server.identity.lineage import LogSummary, are_apart
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from hraftd.gateway.status import NodeStatus
     from hraftd.node.recovery import StoppedNode
 
 
@@ -22,17 +23,19 @@ class RunningMember:
     """What another member shows of itself. Without a login, that is little."""
 
     has_leader: bool
+    #: Empty if the member does not show its status.
     cluster_id: str = ""
     log: LogSummary | None = None
     leads: bool = False
 
     @classmethod
-    def from_status(cls, status: Mapping[str, object]) -> RunningMember:
+    def from_status(cls, status: NodeStatus) -> RunningMember:
         return cls(
-            has_leader=status["leader"] is not None,
-            cluster_id=str(status.get("cluster")),
-            log=LogSummary.from_status(status),
-            leads=status.get("role") == "leader",
+            has_leader=status.leader is not None,
+            # A node without a cluster differs from one that does not show its cluster.
+            cluster_id=str(status.cluster),
+            log=status.log,
+            leads=status.role == "leader",
         )
 
 

@@ -10,8 +10,8 @@ import pytest
 
 from hraftd.node.joining.joiner import SHORTEST_PAUSE
 from hraftd.node.joining.other_clusters import CHECK_SECONDS
-from hraftd.node.joining.survey import NotJoined, Survey
 from hraftd.node.recovery import stopped_node
+from hraftd.node.survey import NotJoined, Survey
 from hraftd.raft.configuration import Server
 from hraftd.server.identity.bootstrap import GRACE_SECONDS
 from tests.advice.old_copies import let_pass

@@ -34,6 +34,7 @@ from hraftd.cli.dispatch import perform, prepare
 from hraftd.cli.exit_codes import CommandError
 from hraftd.cli.offline import recover
 from hraftd.cli.output import Screen
+from hraftd.gateway.status import NodeStatus
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.recovery_source import RunningMember
 from hraftd.server.identity.cluster_ids import START_OVER
@@ -82,7 +83,9 @@ class Site(VirtualCluster):
         def probe(server):
             if server.id not in self.nodes:
                 return None
-            return RunningMember.from_status(self.status_of(server.id))
+            return RunningMember.from_status(
+                NodeStatus.parse(self.status_of(server.id))
+            )
 
         clock = SimpleNamespace(time=self.time_of_day)
         globalLogPublisher.addObserver(observe)

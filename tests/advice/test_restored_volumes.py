@@ -11,6 +11,7 @@ from zope.interface.verify import verifyObject
 
 from hraftd.cli.exit_codes import DONE
 from hraftd.cli.process import run_command
+from hraftd.gateway.status import NodeStatus
 from hraftd.interfaces import IFloorStorage
 from hraftd.node.joining.joiner import LEADER_TIMEOUT
 from hraftd.node.recovery_source import RunningMember
@@ -37,7 +38,9 @@ def recover(
 
     def probe(server: Server) -> RunningMember | None:
         [host] = (it for it in hosts.all if it.http == server.http)
-        return RunningMember.from_status(host.status()) if host.is_running else None
+        if not host.is_running:
+            return None
+        return RunningMember.from_status(NodeStatus.parse(host.status()))
 
     def run(host: Host, *options: str) -> str:
         host.kill()

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.cli.client.authorities import missed_steps
-from hraftd.cli.client.members import _member_warnings
+from hraftd.cli.client.members import _Member, _member_warnings
+from hraftd.gateway.status import ListedMember, NodeStatus
 from hraftd.security import certificates
 from hraftd.security.directory import make_directory
 from tests.security.authority import Authority
@@ -95,7 +96,10 @@ def test_replace_an_authority_that_expires_soon(
 
 def status_warnings(*nodes: Host) -> list[str]:
     return _member_warnings(
-        [{"id": node.id, "status": node.status(), "error": None} for node in nodes]
+        [
+            _Member(ListedMember(node.id), NodeStatus.parse(node.status()))
+            for node in nodes
+        ]
     )
 
 
@@ -141,7 +145,7 @@ def test_copy_the_file_if_every_node_missed_a_step_in_replacing_the_authority(
     old_pem, new_pem = (each.joinpath("ca.pem").read_bytes() for each in (secure, new))
 
     def warnings() -> list[str]:
-        return [*missed_steps(str(own), [{"status": node.status()}, {"status": None}])]
+        return [*missed_steps(str(own), [NodeStatus.parse(node.status())])]
 
     for name, content in (
         ("ca.pem", old_pem + new_pem),

@@ -16,12 +16,18 @@ from twisted.web.server import Site
 from hraftd import __version__
 from hraftd.cli.arguments.parsing import read_options
 from hraftd.cli.client.authorities import missed_steps
-from hraftd.cli.client.members import _ago, _explain_no_tolerance, _member_warnings
+from hraftd.cli.client.members import (
+    _ago,
+    _explain_no_tolerance,
+    _Member,
+    _member_warnings,
+)
 from hraftd.cli.client.survey import Survey, lacks_leader
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
 from hraftd.client import OutcomeUnknown, Unavailable
 from hraftd.client.transport.transport_errors import NotSent
 from hraftd.gateway.cluster_changes import ClusterChanges
+from hraftd.gateway.status import ListedMember, NodeStatus
 from hraftd.security.certificates import digest_of_issuer, digest_of_trusted
 from hraftd.security.directory import make_directory, read_directory
 from hraftd.server.identity.other_clusters import OtherCluster
@@ -43,6 +49,11 @@ class _Stale(Resource):
 
     def render_GET(self, request: object) -> bytes:
         return json.dumps(self._status).encode()
+
+
+def reporting(name: str, **fields: Any) -> _Member:
+    """Return a member whose status has these fields."""
+    return _Member(ListedMember(name), NodeStatus(**fields))
 
 
 def rows_of(out: str) -> dict[str, list[str]]:
@@ -113,7 +124,8 @@ def test_lack_of_tolerance_is_a_fault_unless_the_cluster_is_just_small(
         {"id": str(number), "suffrage": "voter", "last_contact_ms": milliseconds}
         for number, milliseconds in enumerate(contacts)
     ]
-    text, verdict = _explain_no_tolerance({"me": {"id": "0"}, "members": members})
+    leader = NodeStatus.parse({"me": {"id": "0"}, "members": members})
+    text, verdict = _explain_no_tolerance(leader)
     assert (why in text, verdict) == (True, is_fault)
 
 
@@ -126,6 +138,15 @@ def recover_node0(shell: Shell) -> str:
     shell.network.sites["localhost:11000"] = site = Site(_Stale(status))
     site.timeOut = None
     return cluster
+
+
+def test_status_as_json_keeps_the_fields_of_a_later_release() -> None:
+    shell = Shell()
+    status = json.loads(shell.run("status --json").out)["members"][1]["status"]
+    status |= {"unknown": [1], "tokens": "another type"}
+    shell.lose(1)
+    shell.network.sites["localhost:11001"] = Site(_Stale(status), timeout=None)
+    assert json.loads(shell.run("status --json").out)["members"][1]["status"] == status
 
 
 def test_status_follows_a_former_member_to_the_recovered_cluster() -> None:
@@ -280,11 +301,7 @@ def test_status_reports_problems_that_an_administrator_should_fix() -> None:
     """Nodes whose users differ are reported too."""
     shell = Shell()
     members = [
-        {
-            "id": name,
-            "status": {"users": users, "weaknesses": weaknesses},
-            "error": None,
-        }
+        reporting(name, users=users, weaknesses=weaknesses)
         for name, users, weaknesses in (
             ("node0", "aa", []),
             ("node1", "bb", ["the port is open"]),
@@ -302,7 +319,7 @@ def test_status_reports_problems_that_an_administrator_should_fix() -> None:
 @pytest.mark.parametrize(("counts", "warnings"), [((1, 2, 1), 1), ((2, 2, None), 0)])
 def test_status_reports_a_leftover_admin_password(counts: tuple, warnings: int) -> None:
     members = [
-        {"id": name, "status": {"admin_passwords": count}, "error": None}
+        reporting(name, admin_passwords=count)
         for name, count in zip("abc", counts, strict=True)
     ]
     found = [line.partition(";")[0] for line in _member_warnings(members)]
@@ -311,10 +328,7 @@ def test_status_reports_a_leftover_admin_password(counts: tuple, warnings: int) 
 
 @pytest.mark.parametrize("field", ["trusted_cas", "issuing_ca"])
 def test_status_does_not_compare_the_authorities_of_an_older_node(field: str) -> None:
-    members = [
-        {"id": name, "status": status, "error": None}
-        for name, status in (("a", {field: "aa"}), ("old", {"version": "1.1.0"}))
-    ]
+    members = [reporting("a", **{field: "aa"}), reporting("old", version="1.1.0")]
     assert _member_warnings(members) == []
 
 
@@ -336,8 +350,8 @@ def test_status_suggests_that_an_untrusted_member_has_missed_a_new_authority(
     survey = Survey(Mock(status=lambda *_, **__: fail(error)), 1)
     Deferred.fromCoroutine(survey.query(["b:1"]))
     members = [
-        {"id": "a", "status": {"issuing_ca": issuing_ca}, "error": None},
-        {"id": "b", "http": "b:1", "status": None, "error": survey.errors["b:1"]},
+        reporting("a", issuing_ca=issuing_ca),
+        _Member(ListedMember("b", http="b:1"), error=survey.errors["b:1"]),
     ]
     [warning] = _member_warnings(members, survey.untrusted)
     assert warning.startswith("b: reworded")
@@ -351,8 +365,8 @@ def test_status_reports_a_step_that_all_nodes_have_missed(
     name: str, field: str, tmp_path: Path
 ) -> None:
     def warnings(*digests: str | None) -> list[str]:
-        members = [{"status": digest and {field: digest}} for digest in digests]
-        return list(missed_steps(str(tmp_path), members))
+        statuses = [NodeStatus(**{field: digest}) for digest in digests]
+        return list(missed_steps(str(tmp_path), statuses))
 
     make_directory(tmp_path)
     pem, key = (read_directory(tmp_path)[it] for it in ("ca.pem", "ca.key"))

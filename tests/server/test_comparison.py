@@ -10,6 +10,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from hraftd.common.spelling import NATIVE
+from hraftd.gateway.status import NodeStatus
 from hraftd.raft.messages import Position
 from hraftd.server.identity.comparison import (
     Comparison,
@@ -134,7 +135,7 @@ def test_voter_is_preferred_only_among_equals() -> None:
 
 
 def test_empty_log_is_never_at_risk_but_an_unreadable_one_is() -> None:
-    logs = {"a": FIRST.log, "empty": LogSummary(), "b": LogSummary.from_status({})}
+    logs = {"a": FIRST.log, "empty": LogSummary(), "b": NodeStatus.parse({}).log}
     assert Comparison(logs).at_risk("a") == ["b"]
 
 

@@ -12,6 +12,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
+from hraftd.gateway.status import NodeStatus
 from hraftd.interfaces import IFloorStorage, Lineage, TermStart
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration, Server
@@ -161,10 +162,10 @@ def test_withdrawn_log_is_best_unless_another_provably_continues_it() -> None:
 
 def test_summary_is_read_from_the_status_of_any_release() -> None:
     ours = summary_of(OURS, is_withdrawn=True, is_voter=True)
-    assert LogSummary.from_status({"log": msgspec.to_builtins(ours)}) == ours
-    assert LogSummary.from_status({}).is_opaque
+    assert NodeStatus.parse({"log": msgspec.to_builtins(ours)}).log == ours
+    assert NodeStatus.parse({}).log.is_opaque
     for index in (3, 4, 5):
-        theirs = LogSummary.from_status({"last_log_index": index})
+        theirs = NodeStatus.parse({"last_log_index": index}).log
         assert ours.is_behind(theirs) == (index > len(OURS))
         assert theirs.is_behind(ours) == (index < len(OURS))
 

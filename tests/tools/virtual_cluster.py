@@ -21,8 +21,8 @@ from hraftd.client import Client
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.transport.connections import new_agent
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.node.joining.survey import Survey
 from hraftd.node.node import Node
+from hraftd.node.survey import Survey
 from hraftd.node.system import System
 from hraftd.replicated.classes import Application
 from hraftd.simulator.whole.system.disk import SimulatedStorage

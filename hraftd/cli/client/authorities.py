@@ -8,13 +8,15 @@ only the directory in which the step was made can show that.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from hraftd.gateway.status import NodeStatus
 
-def missed_steps(secure: str | None, members: Sequence[Any]) -> Iterator[str]:
+
+def missed_steps(secure: str | None, statuses: Sequence[NodeStatus]) -> Iterator[str]:
     """
     Yield a warning for each file on which all nodes disagree with the directory.
 
@@ -33,10 +35,12 @@ def missed_steps(secure: str | None, members: Sequence[Any]) -> Iterator[str]:
         trusted = digest_of_trusted(contents["ca.pem"])
     except SecurityError:
         return
-    statuses = [member["status"] or {} for member in members]
-    files = ("ca.pem", "trusted_cas", trusted), ("ca.key", "issuing_ca", issuer)
-    for name, field, own in files:
-        reported = {status.get(field) for status in statuses} - {None}
+    files = (
+        ("ca.pem", trusted, {status.trusted_cas for status in statuses}),
+        ("ca.key", issuer, {status.issuing_ca for status in statuses}),
+    )
+    for name, own, digests in files:
+        reported = digests - {None}
         if reported and own not in reported:
             yield (
                 f"no node uses the {name} in {secure}; copy the latest {name} to every "

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from attrs import evolve, frozen
+
 from hraftd.cli.client.authorities import missed_steps
 from hraftd.cli.client.survey import Survey, are_unrelated, endpoint_addresses
 from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, CommandError
 from hraftd.cli.output import count_keys
 from hraftd.common.spelling import EITHER
+from hraftd.gateway.status import ListedCluster, ListedMember, NodeStatus
 from hraftd.server.identity.other_clusters import is_another
 
 if TYPE_CHECKING:
@@ -17,6 +20,7 @@ if TYPE_CHECKING:
 
     from hraftd.cli.output import Screen
     from hraftd.client import Client
+    from hraftd.server.identity.lineage import LogSummary
 
 #: Milliseconds without a response after which a voter is reported as silent.
 _SILENT_MS = 500
@@ -37,6 +41,57 @@ _DIFFERENCES = {
 }
 
 
+@frozen
+class _Member:
+    """A member with its own status, or with the reason why it has none."""
+
+    #: The member as another node lists it.
+    listed: ListedMember
+    status: NodeStatus | None = None
+    #: The status as it was sent, which ``--json`` prints.
+    document: Mapping[str, Any] | None = None
+    error: str | None = None
+    #: The number of entries in the leader's log that this member has not stored.
+    lag: int | None = None
+    #: The time since the leader last heard from this member.
+    last_contact_ms: int | None = None
+    version: str | None = None
+
+    @classmethod
+    def at(cls, address: str, listed: ListedMember, survey: Survey) -> _Member:
+        """Return a member that has responded at an address."""
+        own = survey.statuses[address]
+        return cls(listed, own, survey.documents[address], version=own.version)
+
+    @property
+    def id(self) -> str:
+        return self.listed.id
+
+    def seen_by(self, leader: NodeStatus) -> _Member:
+        """Add what only the leader knows, which has listed this member."""
+        stored = self.listed.match_index
+        return evolve(
+            self,
+            lag=None if stored is None else leader.last_log_index - stored,
+            last_contact_ms=self.listed.last_contact_ms,
+            version=self.version or self.listed.version,
+        )
+
+    def to_json(self) -> dict[str, object]:
+        return {
+            "id": self.id,
+            "http": self.listed.http,
+            "suffrage": self.listed.suffrage,
+            "reachable": self.status is not None,
+            "error": self.error,
+            "status": self.document,
+            "role": self.status and self.status.role,
+            "lag": self.lag,
+            "last_contact_ms": self.last_contact_ms,
+            "version": self.version,
+        }
+
+
 async def status(client: Client, options: Namespace, screen: Screen) -> int:
     """
     Show each member's status.
@@ -44,47 +99,42 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
     :raises CommandError: if there is no leader, or if ``--check`` finds a warning.
     """
     survey = await Survey.of_endpoints(client, options, screen)
-    endpoints = [survey.statuses[address] for address in survey.ranked()]
-    seen = endpoints[0]
+    endpoints = survey.ranked()
+    seen = survey.statuses[endpoints[0]]
     # Members of other recoveries may have data that must be compared, or a leader.
     related = [
-        it for it in endpoints if not are_unrelated(seen["cluster"], it["cluster"])
+        own
+        for own in survey.statuses.values()
+        if not are_unrelated(seen.cluster, own.cluster)
     ]
-    await survey.query(
-        one["http"] for it in related for one in it["members"] if one["http"]
-    )
-    if not seen["leader"]:
-        seen = _serving_relative(survey, seen) or seen
-    members = await _query_all(survey, seen["members"], seen["cluster"], endpoints)
+    await survey.query(one.http for own in related for one in own.members if one.http)
+    seen_at = endpoints[0]
+    if not seen.leader:
+        seen_at = _serving_relative(survey, seen) or seen_at
+        seen = survey.statuses[seen_at]
+    members = await _query_all(survey, seen.members, seen.cluster, endpoints)
     leader = _leader(members)
     if leader is not None:
         # The leader has the latest list of members.
-        members = await _query_all(
-            survey, leader["members"], seen["cluster"], endpoints
-        )
+        members = await _query_all(survey, leader.members, seen.cluster, endpoints)
+        members = [member.seen_by(leader) for member in members]
     elif not members:
         # The node itself is not a member: it was removed, or has not joined yet.
-        me = {"id": seen["me"]["id"], "http": "", "suffrage": ""}
-        members = [{**me, "reachable": True, "error": None, "status": seen}]
+        members = [_Member.at(seen_at, ListedMember(seen.me.id, http=""), survey)]
     term, named = max(
-        (
-            (own["term"], own["leader"]["id"])
-            for member in members
-            if (own := member["status"]) and own["leader"]
-        ),
-        default=(seen["term"], None),
+        ((own.term, own.leader.id) for own in _statuses(members) if own.leader),
+        default=(seen.term, None),
     )
-    rows = [_row(member, leader) for member in members]
-    others = survey.other_clusters(seen["cluster"])
-    warnings = _warnings(leader, term, named, rows, survey.untrusted)
-    warnings += missed_steps(options.secure, rows)
+    others = survey.other_clusters(seen.cluster)
+    warnings = _warnings(leader, term, named, members, survey.untrusted)
+    warnings += missed_steps(options.secure, _statuses(members))
     if named is not None:
-        warnings += _leaderless_nodes(survey, seen["cluster"])
+        warnings += _leaderless_nodes(survey, seen.cluster)
     for other in others:
-        warnings.append(f"second cluster: {other.describe(seen['cluster'], EITHER)}")
-    errors = _endpoint_errors(survey, options, rows)
+        warnings.append(f"second cluster: {other.describe(seen.cluster, EITHER)}")
+    errors = _endpoint_errors(survey, options, members)
     notes = [survey.describe_error(address) for address in errors]
-    if leader is not None and leader.get("failures_tolerated") == 0:
+    if leader is not None and leader.failures_tolerated == 0:
         explanation, is_fault = _explain_no_tolerance(leader)
         if is_fault:
             warnings.insert(0, explanation)
@@ -92,38 +142,41 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
             notes.append(explanation)
     if options.json:
         document = {
-            "cluster": seen["cluster"],
+            "cluster": seen.cluster,
             "leader": named,
             "term": term,
-            "failures_tolerated": leader and leader.get("failures_tolerated"),
-            "members": rows,
-            "other_clusters": [other.as_json() for other in others],
+            "failures_tolerated": leader and leader.failures_tolerated,
+            "members": [member.to_json() for member in members],
+            "other_clusters": [ListedCluster.of(it).to_json() for it in others],
             "endpoint_errors": errors,
         }
         screen.json(document)
     else:
         screen.line(_heading(seen, has_errors=bool(errors)))
-        _show(screen, leader, term, named, rows)
+        _show(screen, leader, term, named, members)
         if named is None or others:
-            for line in _compare_data(survey, seen["cluster"], has_leader=bool(named)):
+            for line in _compare_data(survey, seen.cluster, has_leader=bool(named)):
                 screen.line(line)
         for warning in (*notes, *warnings):
             screen.line(warning)
     if named is None:
-        raise CommandError(
-            UNAVAILABLE, seen.get("leaderless") or _leaderless_advice(members)
-        )
+        raise CommandError(UNAVAILABLE, seen.leaderless or _leaderless_advice(members))
     if options.check and warnings:
         more = f" (and {len(warnings) - 1} more)" if len(warnings) > 1 else ""
         raise CommandError(FAILED, f"the check failed: {warnings[0]}{more}")
     return DONE
 
 
+def _statuses(members: Iterable[_Member]) -> list[NodeStatus]:
+    """Return the statuses of the members that have responded."""
+    return [member.status for member in members if member.status is not None]
+
+
 def _endpoint_errors(
-    survey: Survey, options: Namespace, rows: Sequence[Mapping[str, Any]]
+    survey: Survey, options: Namespace, members: Sequence[_Member]
 ) -> dict[str, str]:
     """Return the errors of the given endpoints, unless a member's row has them."""
-    shown = {(row["http"], row["error"]) for row in rows}
+    shown = {(member.listed.http, member.error) for member in members}
     return {
         address: error
         for address in endpoint_addresses(options)
@@ -131,23 +184,21 @@ def _endpoint_errors(
     }
 
 
-def _serving_relative(
-    survey: Survey, seen: Mapping[str, Any]
-) -> Mapping[str, Any] | None:
+def _serving_relative(survey: Survey, seen: NodeStatus) -> str | None:
     """
-    Return the status of a node that has a leader, in the cluster or a recovery of it.
+    Return the address of a node that has a leader, in a recovery of the seen cluster.
 
     The endpoints may all be former members, or a node that was recovered by mistake.
     """
-    statuses = map(survey.statuses.__getitem__, survey.ranked())
-    serving = [
-        own
-        for own in statuses
-        if own["leader"] and not are_unrelated(seen["cluster"], own["cluster"])
-    ]
-    if any(own["cluster"] == seen["cluster"] for own in serving):
+    serving = {
+        address: own.cluster
+        for address in survey.ranked()
+        if (own := survey.statuses[address]).leader
+        and not are_unrelated(seen.cluster, own.cluster)
+    }
+    if not seen.cluster or seen.cluster in serving.values():
         return None
-    return serving[0] if serving and seen["cluster"] else None
+    return next(iter(serving), None)
 
 
 def _compare_data(
@@ -157,20 +208,18 @@ def _compare_data(
     # Imported here because a healthy cluster does not need it.
     from hraftd.server.identity.cluster_ids import back_up_first
     from hraftd.server.identity.comparison import Comparison
-    from hraftd.server.identity.lineage import LogSummary
 
     logs: dict[str, LogSummary] = {}
     candidates = []
     for address in survey.ranked():
         own = survey.statuses[address]
-        name = own["me"]["id"]
-        log = LogSummary.from_status(own)
-        is_member = any(one["id"] == name for one in own["members"])
-        if logs.get(name, log) != log:
+        name = own.me.id
+        is_member = own.member(name) is not None
+        if logs.get(name, own.log) != own.log:
             name = f"{name} at {address}"
-        logs[name] = log
-        is_related = own["cluster"] and not are_unrelated(cluster_id, own["cluster"])
-        is_serving = own["leader"] and own["cluster"] == cluster_id
+        logs[name] = own.log
+        is_related = own.cluster and not are_unrelated(cluster_id, own.cluster)
+        is_serving = own.leader and own.cluster == cluster_id
         if is_member and (is_serving if has_leader else is_related):
             candidates.append(name)
     if not candidates:
@@ -183,10 +232,10 @@ def _compare_data(
         yield f"Newest data: {best}, of the members that respond"
 
 
-def _leaderless_advice(members: Sequence[Mapping[str, Any]]) -> str:
+def _leaderless_advice(members: Sequence[_Member]) -> str:
     """Return generic advice for a cluster without a leader."""
-    voters = [member for member in members if member["suffrage"] == "voter"]
-    answering = sum(member["reachable"] for member in voters)
+    voters = [member for member in members if member.listed.is_voter]
+    answering = len(_statuses(voters))
     needed = len(voters) // 2 + 1
     if answering >= needed or not voters:
         return "there is no leader; if this persists, check the members' logs"
@@ -199,125 +248,101 @@ def _leaderless_advice(members: Sequence[Mapping[str, Any]]) -> str:
 
 async def _query_all(
     survey: Survey,
-    named: Sequence[Mapping[str, Any]],
+    named: Sequence[ListedMember],
     cluster_id: str | None,
-    endpoints: Sequence[Mapping[str, Any]],
-) -> list[dict[str, Any]]:
+    endpoints: Sequence[str],
+) -> list[_Member]:
     """
     Request the status of the given members concurrently.
 
-    :param endpoints: the statuses of the endpoints, the most authoritative first. They
-        stand in for a member that does not respond at its advertised address, because
-        it may be reachable only at the address that the user gave.
+    :param endpoints: the endpoints that have responded, the most authoritative first.
+        They stand in for a member that does not respond at its advertised address,
+        because it may be reachable only at the address that the user gave.
     """
-    await survey.query(one["http"] for one in named if one["http"])
+    addresses = [one.http for one in named if one.http]
+    await survey.query(addresses)
     given = {
-        own["me"]["id"]: {"reachable": True, "error": None, "status": own}
-        for own in reversed(endpoints)
-        if own["cluster"] == cluster_id
+        own.me.id: address
+        for address in reversed(endpoints)
+        if (own := survey.statuses[address]).cluster == cluster_id
     }
-    found = [_member(survey, one, cluster_id) for one in named]
-    addresses = [one["http"] for one in named if one["http"]]
-    for one in found:
-        if one["error"] and addresses.count(one["http"]) > 1:
-            one["error"] = "it shares its address; add one of its own to --endpoint"
-    return [one if one["status"] else one | given.get(one["id"], {}) for one in found]
+    members = []
+    for one in named:
+        error = _why_unreachable(survey, one, cluster_id)
+        address = one.http if error is None else given.get(one.id)
+        if address:
+            members.append(_Member.at(address, one, survey))
+            continue
+        if one.http and addresses.count(one.http) > 1:
+            error = "it shares its address; add one of its own to --endpoint"
+        members.append(_Member(one, error=error))
+    return members
 
 
-def _member(
-    survey: Survey, one: Mapping[str, Any], cluster_id: str | None
-) -> dict[str, Any]:
-    """Return a member with its status, or with the reason why it has none."""
-    status = survey.statuses.get(one["http"])
-    error = survey.errors.get(one["http"])
-    if not one["http"]:
-        error = "its HTTP address is not known"
-    if status is not None and (found := status["me"]["id"]) != one["id"]:
-        status = None
-        error = f"a different node ({found}) is running at this member's address"
-    if status is not None and is_another(cluster_id or "", status["cluster"] or ""):
+def _why_unreachable(
+    survey: Survey, member: ListedMember, cluster_id: str | None
+) -> str | None:
+    """Return why a member's status is not available at its address, if it is not."""
+    if not member.http:
+        return "its HTTP address is not known"
+    found = survey.statuses.get(member.http)
+    if found is None:
+        return survey.errors[member.http]
+    if found.me.id != member.id:
+        return f"a different node ({found.me.id}) is running at this member's address"
+    if is_another(cluster_id or "", found.cluster or ""):
         # Its term and its role mean nothing in this cluster.
-        status = None
-        error = "the node at this address belongs to another cluster"
-    if status is not None and not status["cluster"]:
-        status = None
-        error = "the node at this address has none of the member's data"
-    return {
-        **{name: one[name] for name in ("id", "http", "suffrage")},
-        "reachable": status is not None,
-        "error": error,
-        "status": status,
-    }
+        return "the node at this address belongs to another cluster"
+    if not found.cluster:
+        return "the node at this address has none of the member's data"
+    return None
 
 
-def _leader(members: Iterable[Mapping[str, Any]]) -> Mapping[str, Any] | None:
+def _leader(members: Iterable[_Member]) -> NodeStatus | None:
     """Return the status of the member that claims leadership in the highest term."""
-    leading = [
-        own
-        for member in members
-        if (own := member["status"]) and own["role"] == "leader"
-    ]
-    return max(leading, key=lambda status: status["term"], default=None)
+    leading = [own for own in _statuses(members) if own.role == "leader"]
+    return max(leading, key=lambda status: status.term, default=None)
 
 
-def _row(member: Mapping[str, Any], leader: Mapping[str, Any] | None) -> dict[str, Any]:
-    lag = silence = None
-    version = member["status"] and member["status"].get("version")
-    if leader is not None:
-        [progress] = [one for one in leader["members"] if one["id"] == member["id"]]
-        silence = progress["last_contact_ms"]
-        version = version or progress.get("version")
-        if progress["match_index"] is not None:
-            # The number of entries in the leader's log that this member has not stored.
-            lag = leader["last_log_index"] - progress["match_index"]
-    role = member["status"] and member["status"]["role"]
-    return {
-        **member,
-        "role": role,
-        "lag": lag,
-        "last_contact_ms": silence,
-        "version": version,
-    }
-
-
-def _heading(seen: Mapping[str, Any], *, has_errors: bool) -> str:
+def _heading(seen: NodeStatus, *, has_errors: bool) -> str:
     """Name the cluster. An endpoint that has given no status may belong to one."""
     nameless = "Cluster unknown" if has_errors else "No cluster yet"
-    cluster = f"Cluster {seen['cluster']}" if seen["cluster"] else nameless
-    application = seen.get("application")
+    cluster = f"Cluster {seen.cluster}" if seen.cluster else nameless
+    application = seen.application
     return f"{cluster}, replicating {application}" if application else cluster
 
 
 def _show(
     screen: Screen,
-    leader: Mapping[str, Any] | None,
+    leader: NodeStatus | None,
     term: int,
     named: str | None,
-    members: Sequence[Mapping[str, Any]],
+    members: Sequence[_Member],
 ) -> None:
-    answering = f"{sum(one['reachable'] for one in members)} of {len(members)}"
+    answering = f"{len(_statuses(members))} of {len(members)}"
     # Older nodes do not report how many failures the cluster tolerates.
-    tolerated = leader and leader.get("failures_tolerated")
+    tolerated = leader and leader.failures_tolerated
     more = "" if tolerated is None else f"; can lose {tolerated or 'no'} more"
     screen.line(
         f"Leader: {named or 'none'}, term {term}; {answering} members reachable{more}"
     )
     rows: list[tuple[object, ...]] = []
     for member in members:
-        leads = member["id"] == named
-        own = member["status"] or {}
-        contact = member["last_contact_ms"]
+        leads = member.id == named
+        own = member.status
+        expected_role = "leader" if leads else member.listed.suffrage
+        contact = member.last_contact_ms
         rows.append(
             (
                 "*" if leads else "",
-                member["id"],
-                member["role"] or ("leader" if leads else member["suffrage"]),
-                member["http"] or None,
-                own.get("term"),
-                own.get("last_applied"),
-                member["lag"],
+                member.id,
+                own.role if own else expected_role,
+                member.listed.http or None,
+                own and own.term,
+                own and own.last_applied,
+                member.lag,
                 None if contact is None else _ago(contact),
-                "unreachable" if member["error"] else count_keys(own.get("keys")),
+                count_keys(own.keys) if own else "unreachable",
             )
         )
     screen.table(
@@ -328,19 +353,17 @@ def _show(
 
 
 def _warnings(
-    leader: Mapping[str, Any] | None,
+    leader: NodeStatus | None,
     term: int,
     named: str | None,
-    members: Sequence[Mapping[str, Any]],
+    members: Sequence[_Member],
     untrusted: Container[str],
 ) -> list[str]:
     """Return the warnings about the cluster's members."""
     lines = _slow_parts(members, leader) + _member_warnings(members, untrusted)
-    if any(one["id"] == named and not one["reachable"] for one in members):
+    if any(one.id == named and one.status is None for one in members):
         by = [
-            one["id"]
-            for one in members
-            if (own := one["status"]) and own["leader"] and own["term"] == term
+            own.me.id for own in _statuses(members) if own.leader and own.term == term
         ]
         lines.append(
             f"{named} is the leader according to {', '.join(by)}, but its own "
@@ -349,11 +372,11 @@ def _warnings(
     return lines
 
 
-def _versions(members: Iterable[Mapping[str, Any]]) -> str:
+def _versions(members: Iterable[_Member]) -> str:
     """Return a line that says which version of hraftd each member runs."""
     by_version: dict[str, list[str]] = {}
     for member in members:
-        by_version.setdefault(member["version"] or "unknown", []).append(member["id"])
+        by_version.setdefault(member.version or "unknown", []).append(member.id)
     return "Version: " + "; ".join(
         f"{version} on {', '.join(names)}" for version, names in by_version.items()
     )
@@ -363,31 +386,29 @@ def _leaderless_nodes(survey: Survey, cluster_id: str | None) -> list[str]:
     """Return why nodes have no leader, including endpoints that are not members."""
     return sorted(
         {
-            f"{own['me']['id']}: {own['leaderless']}"
+            f"{own.me.id}: {own.leaderless}"
             for own in survey.statuses.values()
-            if own.get("leaderless") and not are_unrelated(cluster_id, own["cluster"])
+            if own.leaderless and not are_unrelated(cluster_id, own.cluster)
         }
     )
 
 
-def _slow_parts(
-    members: Iterable[Mapping[str, Any]], leader: Mapping[str, Any] | None
-) -> list[str]:
+def _slow_parts(members: Iterable[_Member], leader: NodeStatus | None) -> list[str]:
     """
     Return a message for each disk or network link that is reported to be slow.
 
     If several members report the same slow disk, the leader's report is used.
     """
     lines: dict[tuple[str, ...], str] = {}
-    for own in filter(None, (*(member["status"] for member in members), leader)):
-        for slow in own.get("slow", ()):
-            other_end = own["me"]["id"] if slow["part"] == "link" else ""
-            lines[slow["id"], other_end] = f"slow {slow['part']}: {slow['message']}"
+    for own in filter(None, (*_statuses(members), leader)):
+        for slow in own.slow:
+            other_end = own.me.id if slow.part == "link" else ""
+            lines[slow.id, other_end] = f"slow {slow.part}: {slow.message}"
     return list(lines.values())
 
 
 def _member_warnings(
-    members: Sequence[Mapping[str, Any]], untrusted: Container[str] = ()
+    members: Sequence[_Member], untrusted: Container[str] = ()
 ) -> list[str]:
     """
     Return warnings about members that are unreachable or have insecure settings.
@@ -397,52 +418,50 @@ def _member_warnings(
     :param untrusted: see :attr:`.Survey.untrusted`.
     """
     lines = []
-    uses_ca_key = any((one["status"] or {}).get("issuing_ca") for one in members)
+    uses_ca_key = any(own.issuing_ca for own in _statuses(members))
     for member in members:
-        # Older nodes report neither weaknesses nor credentials.
-        own = member["status"] or {}
-        error = member["error"]
-        if uses_ca_key and error and member["http"] in untrusted:
+        weaknesses = member.status.weaknesses if member.status else ()
+        error = member.error
+        if uses_ca_key and error and member.listed.http in untrusted:
             # It may have missed a step, and its status can no longer be compared.
             error += (
                 ". If you are replacing the authority, also copy the latest ca.pem and "
-                f"ca.key to {member['id']}"
+                f"ca.key to {member.id}"
             )
-        reported = filter(None, (error, *own.get("weaknesses", ())))
-        lines += [f"{member['id']}: {problem}" for problem in reported]
+        reported = filter(None, (error, *weaknesses))
+        lines += [f"{member.id}: {problem}" for problem in reported]
     for field, difference in _DIFFERENCES.items():
         if names := _differing(members, field):
             lines.append(f"{names} {difference}")
     return lines
 
 
-def _differing(members: Iterable[Mapping[str, Any]], field: str) -> str:
+def _differing(members: Iterable[_Member], field: str) -> str:
     """Name the members, the largest group last, if a field of their status differs."""
     groups: dict[object, list[str]] = {}
     for member in members:
-        if (value := (member["status"] or {}).get(field)) is not None:
-            groups.setdefault(value, []).append(member["id"])
+        # Older nodes do not report their credentials.
+        if member.status and (value := getattr(member.status, field)) is not None:
+            groups.setdefault(value, []).append(member.id)
     if len(groups) <= 1:
         return ""
     *few, most = sorted(groups.values(), key=len)
     return f"{', '.join(name for names in few for name in names)} and {', '.join(most)}"
 
 
-def _explain_no_tolerance(leader: Mapping[str, Any]) -> tuple[str, bool]:
+def _explain_no_tolerance(leader: NodeStatus) -> tuple[str, bool]:
     """
     Explain why the cluster cannot tolerate another failure, and whether it is a fault.
 
     The number of voters is the operator's choice.
     """
-    voters = [one for one in leader["members"] if one["suffrage"] == "voter"]
-    hung = [
-        one["id"] for one in leader.get("slow", ()) if one["problem"] == "hung_disk"
-    ]
+    voters = [one for one in leader.members if one.is_voter]
+    hung = [one.id for one in leader.slow if one.problem == "hung_disk"]
     silent = [
-        one["id"]
+        one.id
         for one in voters
-        if one["id"] not in (leader["me"]["id"], *hung)
-        and (one["last_contact_ms"] is None or one["last_contact_ms"] >= _SILENT_MS)
+        if one.id not in (leader.me.id, *hung)
+        and (one.last_contact_ms is None or one.last_contact_ms >= _SILENT_MS)
     ]
     if silent:
         why = f"the leader has not heard from {', '.join(silent)}"

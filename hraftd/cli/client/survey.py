@@ -19,6 +19,7 @@ from hraftd.client import HraftdError, NotAuthenticated, Refused, Unavailable
 from hraftd.client.responses import NOT_HRAFTD
 from hraftd.client.transport.transport_errors import is_authority_untrusted
 from hraftd.common.addresses import split_https
+from hraftd.gateway.status import NodeStatus, is_status
 from hraftd.server.identity.cluster_ids import ClusterId
 from hraftd.server.identity.other_clusters import OtherCluster, find_other_clusters
 
@@ -33,9 +34,6 @@ if TYPE_CHECKING:
 #: does not hold up the command.
 _STATUS_TIMEOUT = 2.0
 
-#: Every release has these fields, and other services with a ``/status`` do not.
-_FIELDS = {"cluster", "leader", "me", "members", "role", "term"}
-
 _HOW_TO_LOG_IN = "set HRAFTD_USER=NAME:PASSWORD, and HRAFTD_TLS=off without https"
 
 
@@ -45,11 +43,13 @@ class Survey:
 
     _client: Client
     _timeout: float
-    #: Each address that has been queried is in exactly one of these.
-    statuses: dict[str, Mapping[str, Any]] = field(factory=dict)
+    #: Each address that has been queried is in either ``statuses`` or ``errors``.
+    statuses: dict[str, NodeStatus] = field(factory=dict)
     errors: dict[str, str] = field(factory=dict)
     #: The addresses whose certificates come from an authority that is not trusted.
     untrusted: set[str] = field(factory=set)
+    #: Each status as it was sent, with any fields that this release does not know.
+    documents: dict[str, Mapping[str, Any]] = field(factory=dict)
 
     @classmethod
     async def of_endpoints(
@@ -104,9 +104,10 @@ class Survey:
                 if is_authority_untrusted(outcome.value):
                     self.untrusted.add(address)
 
-    def _record(self, address: str, status: Mapping[str, Any]) -> None:
-        if status.keys() >= _FIELDS:
-            self.statuses[address] = status
+    def _record(self, address: str, document: Mapping[str, Any]) -> None:
+        if is_status(document):
+            self.statuses[address] = NodeStatus.parse(document)
+            self.documents[address] = document
         else:
             self.errors[address] = f"{address}: {NOT_HRAFTD}"
 
@@ -130,17 +131,17 @@ class Survey:
         led: Counter[str] = Counter()
         for address, status in self.statuses.items():
             original = _cluster_of(status).original
-            members = status["members"]
+            members = status.members
             sizes[original] = max(sizes[original], len(members))
-            present[original] += any(one["http"] == address for one in members)
-            led[str(_cluster_of(status))] += bool(status["leader"])
+            present[original] += any(one.http == address for one in members)
+            led[str(_cluster_of(status))] += bool(status.leader)
         with_leader = {ClusterId.parse(one).original for one in led if led[one]}
 
         def authority(address: str) -> tuple[object, ...]:
             status = self.statuses[address]
             cluster = _cluster_of(status)
             original = cluster.original
-            is_member = bool(status["members"]) and status["role"] != "removed"
+            is_member = bool(status.members) and status.role != "removed"
             return (
                 *(
                     sizes[original],
@@ -149,21 +150,20 @@ class Survey:
                     original,
                 ),
                 *(led[str(cluster)], cluster.start, is_member),
-                *(bool(status["leader"]), status["term"], status["role"] == "leader"),
+                *(bool(status.leader), status.term, status.role == "leader"),
             )
 
         return sorted(sorted(self.statuses), key=authority, reverse=True)
 
     def other_clusters(self, ours: str | None) -> tuple[OtherCluster, ...]:
         """Return the other clusters that the nodes have found, or belong to."""
-        reported = {
-            address: other["cluster"]
+        reported: dict[str, str | None] = {
+            address: other.cluster
             for status in self.statuses.values()
-            # Older nodes do not look for other clusters.
-            for other in status.get("other_clusters", ())
-            for address in other["addresses"]
+            for other in status.other_clusters
+            for address in other.addresses
         }
-        reported |= {address: own["cluster"] for address, own in self.statuses.items()}
+        reported |= {address: own.cluster for address, own in self.statuses.items()}
         return find_other_clusters(ours, reported)
 
 
@@ -172,8 +172,8 @@ def endpoint_addresses(options: Namespace) -> list[str]:
     return sorted({split_https(endpoint)[1] for endpoint in options.endpoint})
 
 
-def _cluster_of(status: Mapping[str, Any]) -> ClusterId:
-    return ClusterId.parse(status["cluster"] or "")
+def _cluster_of(status: NodeStatus) -> ClusterId:
+    return ClusterId.parse(status.cluster or "")
 
 
 def are_unrelated(one: str | None, other: str | None) -> bool:
@@ -205,7 +205,7 @@ async def endpoints_of_one_cluster(
         return [scheme + address for address in endpoint_addresses(options)]
     ranked = survey.ranked()
     first = survey.statuses[ranked[0]]
-    clusters = {address: survey.statuses[address]["cluster"] for address in ranked}
+    clusters = {address: survey.statuses[address].cluster for address in ranked}
     ours = [address for address in ranked if clusters[address]]
     if any(find_other_clusters(clusters[address], clusters) for address in ours):
         found = ", ".join(f"{one} is in cluster {clusters[one]}" for one in ours)
@@ -214,9 +214,9 @@ async def endpoints_of_one_cluster(
             f"the endpoints belong to different clusters, so nothing was done: {found}"
             "; see hraftd status, and list only one cluster's nodes in --endpoint",
         )
-    if ours and len(survey.errors) > len(first["members"]):
+    if ours and len(survey.errors) > len(first.members):
         screen.error(
-            f"warning: using cluster {first['cluster']} at {ours[0]}, which may be the "
+            f"warning: using cluster {first.cluster} at {ours[0]}, which may be the "
             "wrong one: it has fewer members than there are endpoints that do not "
             f"respond ({', '.join(survey.errors)})"
         )
@@ -227,5 +227,5 @@ async def lacks_leader(client: Client, options: Namespace) -> bool:
     """Return whether some endpoints respond, and none of those knows of a leader."""
     survey = Survey(client, min(options.timeout, _STATUS_TIMEOUT))
     await survey.query(endpoint_addresses(options))
-    leaders = [status["leader"] for status in survey.statuses.values()]
+    leaders = [status.leader for status in survey.statuses.values()]
     return bool(leaders) and not any(leaders)

@@ -17,6 +17,7 @@ from hraftd.client.transport.auth import certificate_options
 from hraftd.common.addresses import parse_address
 from hraftd.common.environment import SECURE, client_variables
 from hraftd.common.spelling import EITHER
+from hraftd.gateway.status import NodeStatus
 from hraftd.node.recovery import CannotRecover
 from hraftd.node.recovery_source import RunningMember
 from hraftd.security.access import for_administrator
@@ -55,12 +56,16 @@ def probe(server: Server) -> RunningMember | None:
             match _get_status(address):
                 case None:
                     continue
-                case 200, {"leader": {"id": _}, "cluster": str()} as status:
-                    return RunningMember.from_status(status)
-                case 200, {"leader": None, "me": {"id": responder}} as status:
-                    if responder == server.id:
+                # A missing or malformed field would not prove that there is no leader.
+                case 200, {"leader": leader} as document:
+                    status = NodeStatus.parse(document)
+                    if status.leader is not None and status.cluster is not None:
                         return RunningMember.from_status(status)
-                    continue
+                    if leader is None and status.me.id == server.id:
+                        return RunningMember.from_status(status)
+                    if leader is None and status.me.id:
+                        # Another node has taken over the address.
+                        continue
             # Unlike the status, this never requires authentication.
             match _get(address, "/readyz"):
                 case 200, _:

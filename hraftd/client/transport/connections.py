@@ -16,7 +16,7 @@ an idle connection just as a request is sent on it, and the client then cannot t
 whether the request was received.
 
 Applications use this module through :class:`hraftd.client.Client`, and a joining node
-uses it through :mod:`hraftd.node.joining.survey`.
+uses it through :mod:`hraftd.node.survey`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """
 How a node joins its cluster, and notices that it has been separated from it.
 
-Three services act on what :mod:`.joining.survey` learns from other nodes:
+Three services act on what :mod:`hraftd.node.survey` learns from other nodes:
 
 - :mod:`.joining.joiner` repeats :mod:`.joining.attempts` until the node is a member,
   unless a place has been kept for it (:mod:`.joining.unstarted`).
@@ -9,6 +9,5 @@ Three services act on what :mod:`.joining.survey` learns from other nodes:
   :mod:`.joining.restore_advice`.
 - :mod:`.joining.other_clusters` notices a second cluster.
 
-The survey loads the whole client, so a node imports it only when it has to ask.
 :mod:`.joining.contact` says where the node sends its HTTP requests.
 """

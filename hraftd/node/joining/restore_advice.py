@@ -19,7 +19,7 @@ from hraftd.server.identity.lineage import are_apart
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from hraftd.node.joining.survey import NodeStatus
+    from hraftd.gateway.status import NodeStatus
     from hraftd.server.identity.lineage import LogSummary
     from hraftd.server.raft_server import RaftServer
 
@@ -48,12 +48,12 @@ class RestoreAdvice:
         self._with_leader = {name for name, it in answers.items() if it.leader}
         #: Whether a cluster with a leader has this node as a member.
         self._is_listed = any(
-            self._me in answers[name].members for name in self._with_leader
+            answers[name].member(self._me) for name in self._with_leader
         )
         listed = {*server.configuration.by_id}
         if self._source in answers:
             # An old copy may not know all members.
-            listed |= answers[self._source].members.keys()
+            listed |= {member.id for member in answers[self._source].members}
         self._silent = sorted(listed - self._logs.keys())
 
     def about_fork(self) -> str | None:

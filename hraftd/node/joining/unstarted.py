@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
-from hraftd.node.joining.survey import awaiting_running
+from hraftd.node.survey import awaiting_running
 from hraftd.server.identity.bootstrap import GRACE_SECONDS
 from hraftd.server.identity.cluster_ids import ClusterId
 
@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hraftd.node.joining.survey import NodeStatus, NotJoined, Survey
+    from hraftd.gateway.status import NodeStatus
+    from hraftd.node.survey import NotJoined, Survey
     from hraftd.raft.configuration import Server
     from hraftd.server.raft_server import RaftServer
 
@@ -45,7 +46,7 @@ def voters_to_list(
     """
     for founder in founders:
         status = statuses.get(founder.raft)
-        if status is not None and status.id != founder.id:
+        if status is not None and status.me.id != founder.id:
             return ()
     return founders
 
@@ -86,7 +87,7 @@ class UnstartedPlace:
             # Waiting for a silent member's answer would only delay the next step.
             return True
         statuses, failures = await self._survey.poll(sorted(self._addresses))
-        others = [status for status in statuses.values() if status.id != me]
+        others = [status for status in statuses.values() if status.me.id != me]
         views = [status for status in others if status.members]
         cluster = self._cluster_that_waits(views)
         if cluster is None:
@@ -109,7 +110,7 @@ class UnstartedPlace:
         if not views or cluster is None or ClusterId.parse(cluster).position:
             return None
         for view in views:
-            listed = view.members.get(self._server.server_id)
+            listed = view.member(self._server.server_id)
             if view.cluster != cluster or listed is None or not listed.is_unstarted:
                 return None
         return cluster
@@ -123,17 +124,20 @@ class UnstartedPlace:
         """Whether there is no reason to wait for the members that have not answered."""
         me = self._server.server_id
         now = self._clock.seconds()
-        members = {name: it for view in views for name, it in view.members.items()}
+        members = {it.id: it for view in views for it in view.members}
         addresses = {it.raft for name, it in members.items() if it.raft and name != me}
         if not addresses <= self._addresses:
             self._addresses |= addresses
             return False
-        silent = members.keys() - {me, *(status.id for status in others)}
+        silent = members.keys() - {me, *(status.me.id for status in others)}
         # A node that has made a promise has been empty since before the cluster began.
         has_promised = bool(self._server.health.founder)
-        if has_promised or not silent or any(view.leader == view.id for view in views):
+        has_leader_answered = any(
+            view.leader and view.leader.id == view.me.id for view in views
+        )
+        if has_promised or not silent or has_leader_answered:
             return True
-        voters = {name for name, it in members.items() if it.suffrage == "voter"}
+        voters = {name for name, it in members.items() if it.is_voter}
         if self._agreed_at is None or 2 * len(voters - silent) <= len(voters):
             self._agreed_at = now
         danger = f"{me} has run before and lost its data"

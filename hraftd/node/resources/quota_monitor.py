@@ -34,8 +34,8 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.gateway.status import NodeStatus
     from hraftd.kv.store import KeyValueStore
-    from hraftd.node.joining.survey import NodeStatus
     from hraftd.node.resources.memory import MemoryLimit
     from hraftd.node.settings import Settings
     from hraftd.server.raft_server import RaftServer
@@ -207,8 +207,8 @@ class QuotaMonitor(Periodic):
     async def _adopt_quota(self) -> None:
         """Enforce the default quota if another member enforces one."""
         me = self._server.server_id
-        others = [status for status in await self._ask_members() if status.id != me]
-        self._is_enforced |= any(status.has_quota for status in others)
+        others = [status for status in await self._ask_members() if status.me.id != me]
+        self._is_enforced |= any(status.quota_bytes is not None for status in others)
         self._must_ask = len(others) < len(self._server.configuration.servers) - 1
 
     def _poll(self) -> None:

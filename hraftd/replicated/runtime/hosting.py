@@ -44,7 +44,7 @@ _GLOBAL_REACTOR = "twisted.internet.reactor"
 #: forked during an import hangs if it imports any of the same modules.
 _LATE_IMPORTS = (
     "hraftd.client.transport.agents",
-    "hraftd.node.joining.survey",
+    "hraftd.node.survey",
     "hraftd.node.secure_agent",
     "hraftd.web.access.etcd_users",
     "hraftd.web.access.permissions",

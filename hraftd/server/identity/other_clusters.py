@@ -28,10 +28,6 @@ class OtherCluster:
     #: The HTTP addresses at which its nodes have responded.
     addresses: tuple[str, ...]
 
-    def as_json(self) -> dict[str, object]:
-        """Return the item for the ``other_clusters`` field of a status."""
-        return {"cluster": self.cluster_id, "addresses": list(self.addresses)}
-
     def describe(self, expected: str | None, spelling: Spelling = NATIVE) -> str:
         """Say what was found instead of the expected cluster, and what to do."""
         return (

@@ -23,11 +23,11 @@ from twisted.web.server import NOT_DONE_YET, Site
 from hraftd.errors import LeadershipLost, Stopped, UnreachableServer
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
+from hraftd.node import survey as survey_module
 from hraftd.node.joining import joiner as joiner_module
-from hraftd.node.joining import survey as survey_module
 from hraftd.node.joining.attempts import JOIN_TIMEOUT, is_on_another_machine
 from hraftd.node.joining.joiner import FOUNDER_TIMEOUT, LONGEST_PAUSE, Joiner
-from hraftd.node.joining.survey import STATUS_TIMEOUT, Survey, resolve_targets
+from hraftd.node.survey import STATUS_TIMEOUT, Survey, resolve_targets
 from hraftd.raft.configuration import (
     Configuration,
     MembershipConflict,

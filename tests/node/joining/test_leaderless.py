@@ -11,6 +11,7 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.server import Site
 
+from hraftd.gateway.status import NodeStatus
 from hraftd.node.joining import leaderless
 from hraftd.node.joining.leaderless import (
     LONG,
@@ -18,7 +19,6 @@ from hraftd.node.joining.leaderless import (
     LeaderlessDiagnosis,
     conclude,
 )
-from hraftd.node.joining.survey import NodeStatus
 from tests.node.joining.strangers import Fixed, SilentAgent
 from tests.tools.network import Network
 from tests.tools.servers import ServerGroup
@@ -77,12 +77,6 @@ def test_node_at_an_unrecorded_address_says_that_it_may_be_a_copy(leader: Any) -
         "node0", 5, MEMBERS, {"node1": NodeStatus.parse(status)}, ["node0 is elsewhere"]
     )
     assert "may also be a copy of node0" in told.reason
-
-
-@pytest.mark.parametrize("garbage", [None, 1.5, [], [1, {"id": []}], {"id": 1}])
-def test_malformed_fields_of_a_status_count_as_missing(garbage: object) -> None:
-    names = [*answer(), "me", "cluster", "application", "founder", "leaderless"]
-    assert NodeStatus.parse(dict.fromkeys(names, garbage)) == NodeStatus.parse({})
 
 
 class DiagnosisTests(SynchronousTestCase):

@@ -26,7 +26,7 @@ def _no_dns(monkeypatch: pytest.MonkeyPatch) -> None:
     async def resolve(_: object, host: str, __: int) -> Sequence[str]:
         return ["10.0.0.1", "10.0.0.2"] if host == "all" else []
 
-    monkeypatch.setattr("hraftd.node.joining.survey.resolve", resolve)
+    monkeypatch.setattr("hraftd.node.survey.resolve", resolve)
 
 
 def start_check(

@@ -8,12 +8,11 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
-from attrs import evolve
 from msgspec.structs import replace
 
 from hraftd.common.spelling import NATIVE
+from hraftd.gateway.status import NodeStatus
 from hraftd.node.joining.restore_advice import RestoreAdvice
-from hraftd.node.joining.survey import NodeStatus
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.recovery_source import RunningMember, check_newest
 from hraftd.raft.configuration import Configuration
@@ -50,7 +49,7 @@ def advice(logs, leaders="", listed="abc", known_to_be_old=""):
         leader = {"id": name} if name in leaders else None
         status = {"leader": leader, "members": [{"id": it} for it in listed]}
         if log is not STRANGER:
-            answers[name] = evolve(NodeStatus.parse(status), log=log)
+            answers[name] = replace(NodeStatus.parse(status), log=log)
     restored = RestoreAdvice(server, answers, logs)
     return restored.about_fork() or restored.about_old_directories()
 

@@ -9,6 +9,7 @@ import pytest
 from attrs import evolve
 from twisted.internet.task import Clock
 
+from hraftd.gateway.status import NodeAddress, NodeStatus
 from hraftd.node.resources.memory import MemoryLimit, memory_limit
 from hraftd.node.resources.quota_monitor import QuotaMonitor, default_quota
 from tests.node.startup import SETTINGS, events
@@ -36,7 +37,10 @@ def start(directory, size, *, quota=None, is_new=False, others=(), extra=0, memo
     """
 
     async def ask_members():
-        return [SimpleNamespace(id="other", has_quota=each) for each in others]
+        return [
+            NodeStatus(me=NodeAddress("other"), quota_bytes=1 if has_quota else None)
+            for has_quota in others
+        ]
 
     server = SimpleNamespace(cluster_id=None if is_new else "c", has_caught_up=False)
     server.health = server.configuration = server

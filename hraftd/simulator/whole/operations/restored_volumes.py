@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hraftd.client.errors import HraftdError
+from hraftd.gateway.status import NodeStatus
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.recovery_source import RunningMember, check_newest
 from hraftd.simulator.whole.checks.promises import Promise
@@ -174,7 +175,7 @@ class RestoredVolumes:
             return
         machine.shut_down()
         running = {
-            other.id: RunningMember.from_status(reply.content)
+            other.id: RunningMember.from_status(NodeStatus.parse(reply.content))
             for other in others
             for reply in await get(self._user, other, "/status")
         }

@@ -7,7 +7,9 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from hraftd.node.joining.survey import NodeStatus, Survey, may_be_same
+from hraftd.gateway.status import NodeStatus
+from hraftd.node.joining.contact import addresses_in
+from hraftd.node.survey import Survey, may_be_same
 
 HOSTS = {"one": ["10.0.0.1"], "two": ["10.0.0.2"], "both": ["10.0.0.2", "10.0.0.1"]}
 
@@ -43,8 +45,8 @@ def test_same_node_has_the_same_port_and_a_common_ip_address(other, expected):
 def test_status_lists_an_address_or_an_empty_string_for_each_member():
     members = [{"id": "a", "raft": "a:2", "http": "a:1"}, {"id": "b", "raft": "b:2"}]
     status = NodeStatus.parse({"members": members})
-    assert status.addresses("raft") == ["a:2", "b:2"]
-    assert status.addresses("http") == ["a:1", ""]
+    assert addresses_in(status, "raft") == ["a:2", "b:2"]
+    assert addresses_in(status, "http") == ["a:1", ""]
 
 
 def test_only_the_logs_of_named_members_of_the_cluster_count():

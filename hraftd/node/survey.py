@@ -1,10 +1,13 @@
-"""Asks other nodes for their ``/status``, and explains why a request has failed."""
+"""
+Asks other nodes for their ``/status``, and explains why a request has failed.
+
+This module loads the whole client, so a node imports it only when it has to ask.
+"""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from attrs import frozen
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.error import ConnectError, DNSLookupError, TimeoutError
 from twisted.internet.protocol import Factory, Protocol
@@ -15,7 +18,7 @@ from hraftd.common.addresses import Address, is_loopback, parse_address
 from hraftd.common.hosts import Host
 from hraftd.common.resolver import resolve
 from hraftd.common.spelling import NATIVE, Spelling
-from hraftd.server.identity.lineage import LogSummary
+from hraftd.gateway.status import NodeStatus
 from hraftd.web.restricted import OTHER_TOKEN
 
 if TYPE_CHECKING:
@@ -25,7 +28,7 @@ if TYPE_CHECKING:
     from twisted.web.iweb import IAgent
 
     from hraftd.client.responses import Reply
-    from hraftd.node.joining.contact import ContactPort
+    from hraftd.server.identity.lineage import LogSummary
 
 #: Seconds to wait for a node's status.
 STATUS_TIMEOUT = 5.0
@@ -39,8 +42,6 @@ MAX_ANSWER_BYTES = 1 << 20
 
 #: The statuses with which a node may refuse ``GET /status``.
 _REFUSALS = (400, 401, 403, 429, 503)
-
-_UNKNOWN_LOG = LogSummary(is_opaque=True)
 
 _WRONG_PASSWORD = (
     "the member rejected this node's admin.password, which may be outdated; copy "
@@ -75,85 +76,6 @@ class NotJoined(Exception):
 
 class Unrelated(NotJoined):
     """The server has shown that it is not hraftd, or is meant for another cluster."""
-
-
-@frozen
-class ListedMember:
-    """A member as another node lists it."""
-
-    raft: str | None
-    suffrage: str | None
-    http: str | None = None
-
-    @property
-    def is_unstarted(self) -> bool:
-        """Whether it is a voter that has never announced an HTTP address."""
-        return self.suffrage == "voter" and self.http == ""
-
-
-@frozen
-class NodeStatus:
-    """What another node reports. Fields that are missing or malformed are empty."""
-
-    id: str | None
-    raft: str | None
-    cluster: str | None
-    application: str | None
-    #: See :attr:`hraftd.server.raft_server.RaftServer.founder`.
-    founder: str | None
-    #: The id of its leader, or else its diagnosis of why it has none.
-    leader: str | None
-    leaderless: str | None
-    commit_index: int
-    members: Mapping[str, ListedMember]
-    #: Whether it enforces a quota.
-    has_quota: bool = False
-    term: int = 0
-    version: str | None = None
-    log: LogSummary = _UNKNOWN_LOG
-
-    def addresses(self, port: ContactPort) -> list[str]:
-        """Return the members' addresses at one of their ports, or empty strings."""
-        members = self.members.values()
-        return [(one.raft if port == "raft" else one.http) or "" for one in members]
-
-    @classmethod
-    def parse(cls, status: Mapping[str, object]) -> NodeStatus:
-        """Read the status of any release. This never fails."""
-        members = status.get("members")
-        return cls(
-            id=_text(status.get("me"), "id"),
-            raft=_text(status.get("me"), "address"),
-            cluster=_text(status, "cluster"),
-            application=_text(status, "application"),
-            founder=_text(status, "founder"),
-            leader=_text(status.get("leader"), "id"),
-            leaderless=_text(status, "leaderless"),
-            commit_index=_number(status, "commit_index"),
-            members={
-                name: ListedMember(
-                    _text(member, "raft"),
-                    _text(member, "suffrage"),
-                    _text(member, "http"),
-                )
-                for member in (members if isinstance(members, list) else ())
-                if (name := _text(member, "id"))
-            },
-            has_quota=status.get("quota_bytes") is not None,
-            term=_number(status, "term"),
-            version=_text(status, "version"),
-            log=LogSummary.from_status(status),
-        )
-
-
-def _number(fields: Mapping[str, object], name: str) -> int:
-    value = fields.get(name)
-    return value if isinstance(value, int) else 0
-
-
-def _text(fields: object, name: str) -> str | None:
-    value = fields.get(name) if isinstance(fields, dict) else None
-    return value if isinstance(value, str) else None
 
 
 class Survey:
@@ -216,9 +138,9 @@ class Survey:
         """
         statuses = await self.statuses_of([*filter(None, addresses)])
         return {
-            status.id: status.log
+            status.me.id: status.log
             for status in statuses.values()
-            if status.id and status.cluster == cluster
+            if status.me.id and status.cluster == cluster
         }
 
     async def poll(
