@@ -31,14 +31,14 @@ PACKAGES = [
 #: The definitions that may name hraftd's own options, by the reason.
 EXEMPT = {
     "only a node with --secure gets there": """
-        node/secure_setup.py:open_security node/joining/survey.py:_WRONG_PASSWORD
+        node/secure_setup.py:open_security node/survey.py:_WRONG_PASSWORD
         peers/inbound.py:_SPEAK_TLS peers/link.py:_opened
         web/access/file_users.py etcd_api/unsupported.py:unsupported
         node/secure_setup.py:OPENS_ETCD_USERS
     """,
     "etcd's flags have a message of their own": """
         node/secure_setup.py:remember_security node/secure_setup.py:weaknesses
-        node/joining/survey.py:_NOT_SECURE node/joining/survey.py:_UNKNOWN_AUTHORITY
+        node/survey.py:_NOT_SECURE node/survey.py:_UNKNOWN_AUTHORITY
         node/joining/attempts.py:_expect_cluster_of node/node.py:_new_joiner
     """,
     "it follows from an option that hraftd-etcd lacks, or always sets": """
