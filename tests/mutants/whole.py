@@ -626,22 +626,22 @@ WHOLE_MUTANTS = (
     # Old disks.
     _bug(
         "floors are not enforced, so an old disk votes",
-        "server.raft_server",
-        "peers.enforce_floors(self.voter_floors)",
+        "server.assembly",
+        "network.enforce_floors(voter_floors)",
         "pass",
     ),
     _bug(
         "a node forgets the floors when it restarts",
-        "server.raft_server",
-        "table.load(stored)",
-        "pass",
+        "server.identity.floor_table",
+        "self.floors, self.lineage = usable_floors(stored, core.log)",
+        "self.floors, self.lineage = {}, Lineage()",
         only="old disks",
     ),
     _bug(
         "a voter on an old disk is never demoted and repaired",
         "server.raft_server",
-        "self._votes.poll(self.voter_floors.old_directories)",
-        "self._votes.poll()",
+        "self._parts.votes.poll(self.voter_floors.old_directories)",
+        "self._parts.votes.poll()",
         only="roll back disk",
     ),
     _bug(
