@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from hraftd.common.etcd_version import DEFAULT_ETCD_VERSION
 
 if TYPE_CHECKING:
-    from hraftd.etcd_api.api import EtcdAPI
+    from hraftd.etcd_api.api import EtcdAPI, GrpcServer
     from hraftd.web.context import SiteContext
 
 
@@ -15,11 +15,11 @@ def load_etcd_api(context: SiteContext, version: str = DEFAULT_ETCD_VERSION) -> 
     """Create a site's etcd API, which reports a version of etcd."""
     from hraftd.etcd_api.api import EtcdAPI
 
-    def load_grpc() -> object:
-        # JSON clients do not need protobuf, which is the slowest part.
-        from hraftd.etcd_api.grpc.service import GrpcService
+    return EtcdAPI(context, _load_grpc, version)
 
-        return GrpcService(api, context)
 
-    api = EtcdAPI(context, load_grpc, version)
-    return api
+def _load_grpc(api: EtcdAPI, context: SiteContext) -> GrpcServer:
+    # JSON clients do not need protobuf, which is the slowest part.
+    from hraftd.etcd_api.grpc.service import GrpcService
+
+    return GrpcService(api, context)

@@ -133,7 +133,8 @@ class LockService:
     async def _unlock(self, request: AnyRequest, fields: Unlock) -> Answer:
         backend = self._backend
         key = fields.key
-        # If this node has the key, it is seldom an older one, so try without a barrier.
+        # This node's copy of the key is usually current, so first try without a read
+        # barrier.
         if backend.store.record(name_of(key)):
             release = await self._release(request, _created_by(key, backend.revision))
             if release.succeeded:

@@ -30,7 +30,7 @@ def unsupported(name: str, context: SiteContext) -> str:
         (text for starts, text in _ALTERNATIVES.items() if name.startswith(starts)), ""
     )
     if name in _ENABLE and not context.requires_users:
-        if context.permissions is not None:
+        if context.access.permissions is not None:
             advice = "restart the node without --insecure-too"
         context.warn(
             "authentication is off, and no password is checked, although a client has "

@@ -52,13 +52,14 @@ class Waiters:
     def write[T](
         self,
         coroutine: Coroutine[Any, Any, T],
-        listener: Callable[[T | Failure], object] = lambda _: None,
+        listener: Callable[[T | Failure], object] | None = None,
     ) -> None:
         """Start a write that outlives its call, and pass its outcome to a listener."""
 
         def written(outcome: T | Failure) -> None:
-            # The listener may start another write.
-            listener(outcome)
+            if listener is not None:
+                # The listener may start another write.
+                listener(outcome)
             self._writes -= 1
             if self._drained is not None and not self._writes:
                 drained, self._drained = self._drained, None

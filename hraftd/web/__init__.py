@@ -27,5 +27,5 @@ page, and :mod:`~hraftd.web.restricted` serves a few routes on other ports.
 
 Read :mod:`~hraftd.web.fast_path` last. It dispatches simple key requests to the same
 routes without going through twisted.web, which is faster and gives identical responses.
-``HttpSite(..., fast_path=False)`` turns it off.
+``SiteOptions(..., fast_path=False)`` turns it off.
 """

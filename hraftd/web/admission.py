@@ -76,4 +76,4 @@ def is_shed(request: LightRequest) -> bool:
         backlog = site.time_slicer.count(Flow.MANY_KEYS)
         if length:
             backlog += site.write_queue.count_similar(length)
-    return bool(site.load_shedder.refuses(backlog))
+    return site.load_shedder.refuses(backlog)

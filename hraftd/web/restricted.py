@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.internet.protocol import Factory
 
@@ -12,8 +12,9 @@ from hraftd.server.requests.refusals import Refusal, invalid
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IAddress
+    from twisted.web.http import Request
 
-    from hraftd.web.connections.request import Request
+    from hraftd.web.connections.channel import Channel
     from hraftd.web.site import HttpSite
 
 #: The methods and targets that each kind of port serves, exactly as they are sent.
@@ -42,15 +43,12 @@ class RestrictedSite(Factory):
         self._routes = routes
         self._token = token
 
-    def buildProtocol(self, addr: IAddress | None) -> Any:
-        channel = self._site.buildProtocol(addr)
-        if channel is not None:
-            channel.restriction = self._check
-            channel.fast_path = None
-        return channel
+    def buildProtocol(self, addr: IAddress | None) -> Channel | None:
+        return self._site.new_channel(restriction=self)
 
-    def _check(self, request: Request) -> None:
-        if not self._routes.fullmatch(b" ".join(request.channel.target)):
+    def check(self, request: Request, method: bytes, target: bytes) -> None:
+        """Raise a ``Refusal`` unless this port serves a request."""
+        if not self._routes.fullmatch(b"%b %b" % (method, target)):
             raise Refusal(
                 ErrorCode.PATH_NOT_FOUND, "not on this port; use a client URL"
             )

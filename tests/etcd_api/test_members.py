@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -433,11 +434,15 @@ def with_versions(down: str = "", **versions: PeerVersion) -> Members:
     server, store = cluster.group.servers["a"], cluster.group.stores["a"]
     clock = cluster.group.clock
     gate = VersionGate(server, store, lambda peer: versions.get(peer, CURRENT))
+
+    def connected_version(peer: str) -> PeerVersion:
+        return UNKNOWN if peer in down else gate.member_version(peer)
+
     cluster.network.sites[member("a").http] = build_site(
         build_gateway(server, store, clock, gate=gate),
         server,
         clock,
-        connected_version=lambda it: UNKNOWN if it in down else gate.member_version(it),
+        peers=SimpleNamespace(connected_version=connected_version),
     )
     return cluster
 

@@ -13,7 +13,7 @@ from tests.etcd_api.auth import EtcdNode
 from tests.etcd_api.grpc import Client, framed, message
 from tests.tools.servers import member
 from tests.tools.site_cluster import SiteCluster
-from tests.tools.sites import build_gateway, build_site
+from tests.tools.sites import FakePeerStats, build_gateway, build_site
 from tests.web import OneNode
 
 pytestmark = pytest.mark.medium
@@ -81,7 +81,7 @@ def test_peers_have_the_ids_of_the_member_list() -> None:
     cluster = SiteCluster()
     traffic = {"b": PeerTraffic(1, 2, 3), "c": PeerTraffic()}
     traffic["b"].round_trips.record(4)
-    site = serve_as_etcd(cluster, "a", peer_traffic=traffic.get)
+    site = serve_as_etcd(cluster, "a", peers=FakePeerStats(traffic=traffic))
     members = cluster.ask("a", "POST", "/v3/cluster/member/list", b"{}").json["members"]
     [b] = [f"{int(it['ID']):x}" for it in members if it["name"] == "b"]
     assert total(site, "etcd_network_peer_sent_bytes_total", To=b) == 1

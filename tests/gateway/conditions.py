@@ -94,8 +94,8 @@ class NodeInCondition:
             server,
             clock,
             fast_path=self._has_fast_paths,
-            hosted=lambda: service,
-            callee=lambda: callee,
+            hosted=service,
+            callee=callee,
             measures_process=False,
         )
         self._grpc = _GrpcClient(self)

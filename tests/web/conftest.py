@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 
-from hraftd.web.site import HttpSite
+from tests.tools.sites import DEFAULT_OPTIONS
 
 if os.environ.get("HRAFTD_FAST_PATH") == "0":
-    HttpSite.__init__.__kwdefaults__["fast_path"] = False
+    DEFAULT_OPTIONS["fast_path"] = False
     # This module tests the fast path itself.
     collect_ignore = ["test_fast_path.py"]

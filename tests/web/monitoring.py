@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from hraftd.kv.store import KeyValueStore
 from hraftd.server.monitoring.slowness import Problem, SlowPart
 from hraftd.web.access.audit import AuditLog
-from tests.tools.sites import build_gateway, build_site
+from tests.tools.sites import FakePeerStats, build_gateway, build_site
 from tests.web import ME, Browser, OneNode, ScriptedServer
 from tests.web.secure import Connection, Directory, SecureNodes, request
 
@@ -54,7 +54,7 @@ def families() -> dict[str, Any]:
     server.slow = (SlowPart(Problem.SLOW_LINK, "node1", 7.0, "it is slow"),)
     gateway = build_gateway(server, KeyValueStore(), clock)
     waiting = {"node1": 1024, "node2": 0}
-    site = build_site(gateway, server, clock, unanswered_bytes=lambda: waiting)
+    site = build_site(gateway, server, clock, peers=FakePeerStats(unanswered=waiting))
     browser = Browser(site, clock)
     # The first request is only counted in the response to the second.
     browser.start("GET", "/metrics")

@@ -87,9 +87,7 @@ def new_node(*, fast_path: bool, **options: object) -> OneNode:
         fast_path=fast_path,
         allowed_origins=["http://allowed.example"],
         trusted_proxies=[parse_proxy("0.0.0.0/0")],
-        callee=lambda: SimpleNamespace(
-            name="Counter", applied_index=0, call=run, query=run
-        ),
+        callee=SimpleNamespace(name="Counter", applied_index=0, call=run, query=run),
         **options,
     )
     return node

@@ -13,9 +13,9 @@ from twisted.internet.task import Clock
 
 from hraftd.kv.store import KeyValueStore
 from hraftd.server.monitoring.stats import Durations
-from hraftd.web.monitoring.metrics import ROLES, Metrics, histogram
+from hraftd.web.monitoring.metrics import ROLES, histogram
 from tests.project.pages import literals, text_of
-from tests.tools.sites import build_gateway
+from tests.tools.sites import build_gateway, build_site
 from tests.web import FakeReplicaChecks, ScriptedServer
 from tests.web.monitoring import families, our_families, served
 
@@ -66,8 +66,7 @@ def test_dispute_is_reported_for_the_store_or_the_application(
     server = ScriptedServer(replica_checks=FakeReplicaChecks(is_disputed=store))
     gateway = build_gateway(server, KeyValueStore(), Clock())
     hosted = None if application is None else SimpleNamespace(is_disputed=application)
-    version = SimpleNamespace(release="1.0.0")
-    metrics = Metrics(server, gateway, lambda _: version, lambda: hosted)
+    metrics = build_site(gateway, server, Clock(), hosted=hosted).metrics
     lines = metrics.exposition("")[1].decode().splitlines()
     assert f"hraftd_replicas_disputed {float(store or bool(application))}" in lines
 

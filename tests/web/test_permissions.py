@@ -41,7 +41,7 @@ def nodes() -> SecureNodes:
     body = '{"app/x": "1", "config/x": "2", "other/x": "3", "public/x": "4"}'
     assert nodes.ask("POST /key", "admin", body).code == 200
     for node in nodes.nodes:
-        node.site._file_users._throttle.wait = lambda *_: 0
+        node.site._access.file_users._throttle.wait = lambda *_: 0
     return nodes
 
 
@@ -440,16 +440,16 @@ def test_insecure_too_option_allows_plaintext_and_anonymous_clients() -> None:
         # Once for each of the nodes.
         assert len(events) == (0 if user == "app:wrong" else 2)
     for node in nodes.nodes:
-        assert node.site._file_users.insecure_requests == 12
+        assert node.site._access.file_users.insecure_requests == 12
     assert nodes.ask("POST /key", None, body).code == 200
     assert nodes.ask("GET /key/other/x").code == 200
     for node in nodes.nodes:
-        assert node.site._file_users.insecure_requests == 16
+        assert node.site._access.file_users.insecure_requests == 16
     assert nodes.ask("GET /key/other/x", "app").code == 403
     assert nodes.ask("GET /key/app/x", "app").code == 404
     assert nodes.ask("GET /key/app/x", "app:wrong").code == 401
     for node in nodes.nodes:
-        assert node.site._file_users.insecure_requests == 16
+        assert node.site._access.file_users.insecure_requests == 16
 
 
 def test_plaintext_or_anonymous_client_is_logged_once_a_day_per_address() -> None:
@@ -470,7 +470,7 @@ def test_plaintext_or_anonymous_client_is_logged_once_a_day_per_address() -> Non
 
 def test_insecure_request_counter_is_zero_on_a_secure_node(nodes: SecureNodes) -> None:
     """The counter is still exported, so that an alert can use it."""
-    counter, _ = nodes.nodes[0].site._file_users.metrics()
+    counter, _ = nodes.nodes[0].site._access.file_users.metrics()
     assert [sample.value for sample in counter.samples] == [0]
 
 

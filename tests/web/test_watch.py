@@ -265,7 +265,7 @@ class RefusedTests(Watched):
         assert len(self.watchers) == 0
 
     def test_watch_beyond_the_watcher_limit_gets_503(self) -> None:
-        self.watchers.most = 3
+        self.watchers.max_watchers = 3
         streams = [self.watch() for _ in range(3)]
         refused = self.watch()
         assert (refused.code, refused.headers["Retry-After"]) == (503, "1")

@@ -34,7 +34,7 @@ class LoginService:
     async def _authenticate(
         self, request: AnyRequest, fields: wire.Authenticate
     ) -> wire.Answer:
-        permissions = self._context.permissions
+        permissions = self._context.access.permissions
         while permissions is not None and self._backend.has_users:
             # Even a wrong password creates the key, as "hraftd root-token" needs.
             if self._lacks_token_key():

@@ -45,7 +45,7 @@ class AuthService:
         poll each other through the port that clients use.
         """
         context = self._context
-        if context.permissions is None:
+        if context.access.permissions is None:
             return context.urls is not None
         return context.file_users is None
 
@@ -82,7 +82,7 @@ class AuthService:
             # etcd passes this on from Go's library.
             raise wire.etcd_refusal(500, "bcrypt: password length exceeds 72 bytes")
         gateway = self._context.gateway
-        hashing = self._context.hashing
+        hashing = self._context.access.hashing
         salt = gateway.rng.randbytes(passwords.SALT_BYTES)
         cost = gateway.tuning.bcrypt_cost
         return await hashing.run(passwords.hash_password, password, salt, cost)

@@ -12,10 +12,9 @@ API.
    :mod:`.renewals`.
 4. :mod:`.shortcuts` serves the most common calls more quickly.
 
-:mod:`.health`, :mod:`.observing` and :mod:`.saving` serve health checks, election
-observers and snapshots. :mod:`.deadlines` reads a call's timeout, :mod:`.leaders` ends
-the streams that require a leader, and :mod:`.status` lists the ways in which a call can
-end.
+:mod:`.health` and :mod:`.saving` serve health checks and snapshots. :mod:`.deadlines`
+reads a call's timeout, :mod:`.leaders` ends the streams that require a leader, and
+:mod:`.status` lists the ways in which a call can end.
 
 ``docs/reference/etcd.rst`` describes what clients can rely on, and
 ``docs/reference/limits.rst`` has the limits that protect the node.

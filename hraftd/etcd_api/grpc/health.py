@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from hraftd.etcd_api.grpc.status import Code, Status
 from hraftd.etcd_api.grpc.streams import GrpcStream
+
+if TYPE_CHECKING:
+    from hraftd.etcd_api.api import EtcdAPI
 
 #: The two encodings of a request for the service "", which means the whole server.
 _WHOLE_SERVER = (b"", b"\x0a\x00")
@@ -14,12 +19,14 @@ _NOT_SERVING = b"\x08\x02"
 _SERVICE_UNKNOWN = b"\x08\x03"
 
 
-class HealthCheck(GrpcStream):
+class HealthCheck(GrpcStream, kw_only=True):
     """A call that asks whether the node is alive."""
+
+    api: EtcdAPI
 
     def message_received(self, message: bytes) -> None:
         if message in _WHOLE_SERVER:
-            is_alive = self.site.root.etcd.cluster.is_alive
+            is_alive = self.api.cluster.is_alive
             self.respond(_SERVING if is_alive else _NOT_SERVING)
         else:
             self.finish(Status(Code.NOT_FOUND, "unknown service"))
@@ -30,12 +37,13 @@ class HealthWatch(GrpcStream, kw_only=True):
 
     is_endless = True
 
+    api: EtcdAPI
     #: The node's open watches, whose :meth:`report` is called twice a second.
     watches: dict[HealthWatch, None]
     _reported: bytes | None = None
 
     def message_received(self, message: bytes) -> None:
-        if not self.site.root.etcd.backend.has_users:
+        if not self.api.backend.has_users:
             # Otherwise the connection times out, unless a user makes calls on it.
             self.connection.trust()
         if message in _WHOLE_SERVER:
@@ -46,7 +54,7 @@ class HealthWatch(GrpcStream, kw_only=True):
 
     def report(self) -> None:
         """Send the node's health if it has changed, and the client is reading."""
-        health = _SERVING if self.site.root.etcd.cluster.is_alive else _NOT_SERVING
+        health = _SERVING if self.api.cluster.is_alive else _NOT_SERVING
         if health != self._reported and not self.is_blocked:
             self._reported = health
             self.send(health)

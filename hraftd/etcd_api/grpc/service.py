@@ -7,17 +7,18 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import DeferredLock
 
-from hraftd.etcd_api.grpc.calls import Call
+from hraftd.etcd_api.grpc import messages
+from hraftd.etcd_api.grpc.calls import Call, GrpcRequest, convert
 from hraftd.etcd_api.grpc.connection import GrpcConnection
 from hraftd.etcd_api.grpc.health import HealthCheck, HealthWatch
 from hraftd.etcd_api.grpc.leaders import LeaderRequirement
-from hraftd.etcd_api.grpc.observing import ObserveCall
 from hraftd.etcd_api.grpc.renewals import RenewalCall
 from hraftd.etcd_api.grpc.saving import SnapshotCall
 from hraftd.etcd_api.grpc.shortcuts import Shortcuts
 from hraftd.etcd_api.grpc.status import Code, Status
 from hraftd.etcd_api.grpc.streams import GrpcStream
 from hraftd.etcd_api.grpc.watching import WatchCall
+from hraftd.etcd_api.locks import Named
 from hraftd.etcd_api.protocol import BY_PATH, HEALTH_CHECK, HEALTH_WATCH, PACKAGE
 
 if TYPE_CHECKING:
@@ -27,10 +28,29 @@ if TYPE_CHECKING:
     from hraftd.web.connections.channel import Channel
     from hraftd.web.context import SiteContext
 
+
+class _ObserveCall(Call, kw_only=True):
+    """A call that has one request, and a response for each leader of an election."""
+
+    is_endless = True
+
+    async def answer(self, request: GrpcRequest) -> None:
+        await self.admit(request)
+        if self.leader is not None:
+            self.leader.add(self)
+        fields = convert(await self.decode_in_steps(request), Named)
+        self.api.check_member(fields)
+        await self.api.locks.observe(request, fields, self._send_leader)
+
+    def _send_leader(self, text: str, revision: int) -> None:
+        header = messages.encode_header(self.api.backend.header(revision))
+        self.send(header + messages.encode(self.method.response, text))
+
+
 _STREAMS: dict[str, type[Call]] = {
     "watch": WatchCall,
     "lease/keepalive": RenewalCall,
-    "election/observe": ObserveCall,
+    "election/observe": _ObserveCall,
     "maintenance/snapshot": SnapshotCall,
 }
 
@@ -40,6 +60,7 @@ class GrpcService:
 
     def __init__(self, api: EtcdAPI, context: SiteContext) -> None:
         self._api = api
+        self._traffic = context.traffic
         self._stats = context.traffic.grpc.methods
         self._leader = LeaderRequirement(context.server, context.clock)
         self._health_watches: dict[HealthWatch, None] = {}
@@ -52,14 +73,18 @@ class GrpcService:
 
     def connect(self, channel: Channel) -> GrpcConnection:
         """Take over a channel that has received HTTP/2's preface."""
-        connection = GrpcConnection(channel, self._open_stream)
-        if self._api.backend.store.tuning.shortcuts:
-            connection.shortcut = Shortcuts(connection, self._api, self._leader)
-        return connection
+        return GrpcConnection(channel, self, self._traffic.grpc)
 
-    def _open_stream(
+    def new_shortcut(self, connection: GrpcConnection) -> Shortcuts | None:
+        """Return the shortcuts for a new connection, unless they are turned off."""
+        if not self._api.backend.store.tuning.shortcuts:
+            return None
+        return Shortcuts(connection, self._api, self._leader, self._traffic)
+
+    def open_stream(
         self, connection: GrpcConnection, stream_id: int, headers: dict[bytes, bytes]
     ) -> GrpcStream:
+        """Return the stream that serves a call with these request headers."""
         stream = self._new_stream(connection, stream_id, headers)
         if stats := self._stats.get(headers.get(b":path", b"")):
             stream.count_in(stats)
@@ -71,11 +96,18 @@ class GrpcService:
         site = connection.channel.site
         method = BY_PATH.get(headers.get(b":path", b""))
         if headers.get(b":path") == HEALTH_CHECK and _is_grpc(headers):
-            return HealthCheck(connection, site, stream_id, headers, site.seconds())
+            return HealthCheck(
+                connection, site, stream_id, headers, site.seconds(), api=self._api
+            )
         if headers.get(b":path") == HEALTH_WATCH and _is_grpc(headers):
-            watches = self._health_watches
             return HealthWatch(
-                connection, site, stream_id, headers, site.seconds(), watches=watches
+                connection,
+                site,
+                stream_id,
+                headers,
+                site.seconds(),
+                api=self._api,
+                watches=self._health_watches,
             )
         if method is None or self._api.withholds(method.name) or not _is_grpc(headers):
             return _Unsupported(

@@ -39,7 +39,6 @@ class FileUsers:
     Looks users up in the ``users`` file.
 
     :ivar insecure_requests: how many unencrypted or anonymous requests were served.
-    :ivar on_throttling: called when results of :meth:`find_at_once` must be forgotten.
     """
 
     _log = Logger()
@@ -47,13 +46,23 @@ class FileUsers:
     is_replicated = False
 
     def __init__(
-        self, security: NodeSecurity, server: RaftServer, clock: IReactorTime
+        self,
+        security: NodeSecurity,
+        server: RaftServer,
+        clock: IReactorTime,
+        on_throttling: Callable[[], object],
     ) -> None:
+        """
+        Look users up in the current files of ``security``.
+
+        :param on_throttling: called when the throttling of logins begins. The results
+            of :meth:`find_at_once` must then be forgotten.
+        """
         self.security = security
         self.insecure_too = security.insecure_too
         self.is_enforced = not security.insecure_too
         self.insecure_requests = 0
-        self.on_throttling: Callable[[], object] = lambda: None
+        self._on_throttling = on_throttling
         self._throttle = LoginThrottle(clock)
         self._log_throttle = LogThrottle(clock)
         self._daily = LogThrottle(clock, pause=86_400.0)
@@ -134,7 +143,7 @@ class FileUsers:
         was_throttling = throttle.is_throttling
         throttle.add(request.address)
         if throttle.is_throttling and not was_throttling:
-            self.on_throttling()
+            self._on_throttling()
         raise LookupError
 
     def _admits_plain(self, request: AnyRequest, authorization: bytes | None) -> bool:

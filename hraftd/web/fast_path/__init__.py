@@ -19,6 +19,6 @@ that is refused, is passed to twisted.web untouched. A request that the fast pat
 not recognise is therefore slower, but still handled correctly.
 
 ``tests/web/test_fast_path_equivalence.py`` sends the same bytes to two identical nodes,
-one of them without a fast path (``HttpSite(..., fast_path=False)``), and compares all
-responses byte for byte.
+one of them without a fast path (``SiteOptions(..., fast_path=False)``), and compares
+all responses byte for byte.
 """

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
     from prometheus_client.metrics_core import Metric
 
-    from hraftd.server.monitoring.stats import PeerTraffic
     from hraftd.server.raft_server import RaftServer
+    from hraftd.web.context import PeerStats
     from hraftd.web.monitoring.grpc_metrics import GrpcMetrics
     from hraftd.web.monitoring.http_metrics import HttpMetrics
 
@@ -66,9 +66,7 @@ def server_metrics(server: RaftServer, traffic: HttpMetrics) -> Iterator[Metric]
 
 
 def peer_metrics(
-    server: RaftServer,
-    id_of: Callable[[str], int],
-    traffic_of: Callable[[str], PeerTraffic],
+    server: RaftServer, id_of: Callable[[str], int], peers: PeerStats
 ) -> Iterator[Metric]:
     """Yield the metrics of the links, labelled with the ids in etcd's member list."""
     sent, received, failures = (
@@ -82,7 +80,7 @@ def peer_metrics(
     round_trips = {}
     for name in sorted(server.configuration.by_id.keys() - {server.server_id}):
         labels: tuple[str, ...] = (f"{id_of(name):x}",)
-        traffic = traffic_of(name)
+        traffic = peers.traffic_of(name)
         sent.add_metric(labels, traffic.sent_bytes)
         received.add_metric(labels, traffic.received_bytes)
         failures.add_metric(labels, traffic.failures)

@@ -37,13 +37,13 @@ if TYPE_CHECKING:
 
     from prometheus_client.metrics_core import Metric
 
-    from hraftd.common.releases import PeerVersion
     from hraftd.gateway.application import HostedApplication
     from hraftd.gateway.client_requests import Gateway
     from hraftd.server.monitoring.stats import Durations
     from hraftd.server.monitoring.status import Status
     from hraftd.server.raft_server import RaftServer
     from hraftd.web.connections.backpressure import OutputBudget
+    from hraftd.web.context import SiteContext
     from hraftd.web.monitoring.http_metrics import HttpMetrics
     from hraftd.web.watching.watchers import Watchers
 
@@ -205,17 +205,13 @@ class _Source(Collector):
 class Metrics:
     """All metrics of one node."""
 
-    def __init__(
-        self,
-        server: RaftServer,
-        gateway: Gateway,
-        connected_version: Callable[[str], PeerVersion],
-        hosted: Callable[[], HostedApplication | None],
-    ) -> None:
+    def __init__(self, context: SiteContext) -> None:
         # Not the global registry: a process may run several nodes.
         self._registry = CollectorRegistry()
-        self.add(lambda: _server_metrics(server, gateway, hosted()))
-        self.add(lambda: _versions(server, connected_version))
+        server = context.server
+        application = context.application_slot
+        self.add(lambda: _server_metrics(server, context.gateway, application.hosted))
+        self.add(lambda: _versions(context))
 
     def add_process(self) -> None:
         """Also export the standard metrics of the process and the interpreter."""
@@ -387,15 +383,13 @@ def _members(status: Status) -> Iterator[Metric]:
     )
 
 
-def _versions(
-    server: RaftServer, connected_version: Callable[[str], PeerVersion]
-) -> Iterator[Metric]:
+def _versions(context: SiteContext) -> Iterator[Metric]:
     family = InfoMetricFamily(
         "hraftd_member",
         "Each member's version; unknown if it is not connected.",
     )
-    for member in server.configuration.servers:
-        version = connected_version(member.id).release or "unknown"
+    for member in context.server.configuration.servers:
+        version = context.connected_version(member.id).release or "unknown"
         family.add_metric((), {"member": member.id, "version": version})
     yield family
 

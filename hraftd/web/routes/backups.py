@@ -106,9 +106,9 @@ class BackupAPI:
     @app.route("/restore", methods=["POST"])
     def restore(self, request: Request) -> Deferred[bytes]:
         """Respond with the outcome of a restore whose body has fully arrived."""
-        upload: Upload | None = request.upload
+        upload = request.upload
         if upload is None:
-            # HttpSite.upload() did not recognise the path, as in "http://x/restore".
+            # Root.upload() did not recognise the path, as in "http://x/restore".
             upload = self.upload(request)
             upload.received(request.content.read())
         return upload.ended()

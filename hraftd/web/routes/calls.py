@@ -22,7 +22,7 @@ from hraftd.web.responses import PendingResponse, Refusal, json_answer
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hraftd.gateway.application import Callee
+    from hraftd.gateway.application import ApplicationSlot, Callee
     from hraftd.web.connections.backpressure import Output
     from hraftd.web.connections.request import Request
 
@@ -36,9 +36,8 @@ class CallAPI:
 
     app = new_app()
 
-    def __init__(self, callee: Callable[[], Callee | None]) -> None:
-        """:param callee: returns the node's replicated object, if it has one."""
-        self._callee = callee
+    def __init__(self, application: ApplicationSlot) -> None:
+        self._application = application
 
     @app.route("/call/<segment>", methods=["POST"])
     def call(self, request: Request, segment: str) -> PendingResponse:
@@ -72,7 +71,7 @@ class CallAPI:
     def _find(self, request: Request, known: tuple[str, ...]) -> Callee:
         no_preconditions(request)
         expected = _parameters(request.query, known).cls
-        callee = self._callee()
+        callee = self._application.callee
         if callee is None:
             message = "this node does not replicate a class"
             raise Refusal(ErrorCode.PATH_NOT_FOUND, message)

@@ -14,7 +14,7 @@ and show it in the viewer's local time, even if the node's wall clock is wrong.
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from attrs import asdict
 
@@ -122,7 +122,7 @@ class ClusterEvents:
         stream.send(b"".join([_announce_rights(request), *past, _event(self._state())]))
         self._streams[stream] = None
 
-        def ended(result: Any) -> Any:
+        def ended[T](result: T) -> T:
             del self._streams[stream]
             if not self._streams and self._timer is not None:
                 self._timer.cancel()
@@ -155,7 +155,7 @@ class ClusterEvents:
         """Check which members are responding, and fetch the leader's view of them."""
         leader = self._server.status().leader
         if leader is None or self._server.leads:
-            self._leader.members = {}
+            self._leader.clear_members()
         elif self._reaches_leader and (
             address := leader.raft if self._asks_peer_port else leader.http
         ):

@@ -108,6 +108,10 @@ class LeaderReport:
         in_flight = self._in_flight = reply.addCallback(received).addErrback(failed)
         return in_flight.addCallback(ended)
 
+    def clear_members(self) -> None:
+        """Discard the members, because there is no other leader to report them."""
+        self.members = {}
+
     def forget(self) -> None:
         """Discard the report and cancel any request in flight."""
         self.members = {}
