@@ -31,7 +31,7 @@ OTHER_TOKEN = "the nodes differ in --initial-cluster-token or --initial-cluster"
 
 
 class RestrictedSite(Factory):
-    """Creates connections to a site that refuse all other routes, and gRPC."""
+    """Creates connections that serve only some of a site's routes, and no gRPC."""
 
     noisy = False
 

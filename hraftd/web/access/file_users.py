@@ -89,7 +89,7 @@ class FileUsers:
         except Refusal:
             if token_in(authorization) is None:
                 raise
-            # Only this makes a client whose token has ended log in again.
+            # Only a 401 makes a client log in again after its token has expired.
             raise unauthorized(request) from None
         request.is_insecure = user is None
         return user
@@ -147,7 +147,7 @@ class FileUsers:
         raise LookupError
 
     def _admits_plain(self, request: AnyRequest, authorization: bytes | None) -> bool:
-        """Return whether a request lacks TLS and may do so; if so, mark it."""
+        """Return whether a request is allowed despite lacking TLS; if so, mark it."""
         if not self.insecure_too or request.isSecure():
             return False
         request.is_insecure = True

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Any
 from hraftd.security.closing import half_close
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
     from hraftd.web.connections.backpressure import Output
@@ -78,7 +80,9 @@ class Teardown:
             self._timer.cancel()
         self._timer = None
 
-    def _set_timer(self, seconds: float, call: Any, *arguments: object) -> None:
+    def _set_timer(
+        self, seconds: float, call: Callable[..., None], *arguments: object
+    ) -> None:
         self.cancel()
         self._timer = self._clock.callLater(seconds, call, *arguments)
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.web.http import toChunk
 
@@ -109,6 +109,8 @@ class HeartbeatWatcher(Watcher):
     # The heartbeat that follows catching up does this.
     announces_catching_up = False
 
+    request: Request
+
     def __init__(
         self, heartbeats: Heartbeats, request: Request, prefix: str, after: int
     ) -> None:
@@ -141,9 +143,8 @@ class HeartbeatWatcher(Watcher):
             return
         self._is_catching_up = self.position is not None
         index = None if self._is_catching_up else self.caught_up_to
-        request: Any = self.request
         # Going through twisted.web and the reactor would cost three times as much.
-        self._output.send(_heartbeat(index, staleness, request.chunked))
+        self._output.send(_heartbeat(index, staleness, self.request.chunked))
 
     def stopProducing(self) -> None:
         super().stopProducing()

@@ -7,12 +7,14 @@ cycle would grow old with the watch, so that only a full collection could free i
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET
 
 if TYPE_CHECKING:
+    from twisted.web.http import Request
+
     from hraftd.web.watching.watcher import Watcher
 
 
@@ -24,7 +26,7 @@ class Stream(Resource):
     def __init__(self, watcher: Watcher) -> None:
         self._over = watcher.over
 
-    def render(self, request: Any) -> int:
+    def render(self, request: Request) -> int:
         """End the response with the watch, and the watch with the connection."""
         over = self._over
         request.notifyFinish().addErrback(lambda _: over.cancel())
