@@ -6,9 +6,10 @@ loads the same wrong data again, so a file in the data directory keeps the node 
 or halted until a comparison clears it. The file holds the cluster's id, because a
 recovery makes one node's data the truth for a cluster with a new id.
 
-Another file names the snapshot with which the node is still a witness after a restart.
-It needs no sync: if it is lost or out of date, or an earlier release has replaced the
-snapshot, the node only has to be confirmed again.
+Another file, the ``witness`` marker, names the snapshot with which the node is still an
+independent replica after a restart. That file needs no sync: if it is lost or out of
+date, or an earlier release has replaced the snapshot, the node only has to be confirmed
+again.
 """
 
 from __future__ import annotations
@@ -99,17 +100,19 @@ class ReplicaMonitor:
         self._data_dir = data_dir
         self._replica_checks = server.replica_checks
         self._was_outvoted = self._was_halted = self._was_disputed = False
-        self._witness = MarkerFile(data_dir, "witness")
+        self._independent_snapshot = MarkerFile(data_dir, "witness")
         #: The snapshot that the file names, if this run has had it.
         self._named = server.consensus.log.snapshot
-        if self._named is not None and self._witness.read() != _name_of(self._named):
+        if self._named is not None and self._independent_snapshot.read() != _name_of(
+            self._named
+        ):
             self._named = None
         self._replica_checks.start(
             store.checksums,
             is_outvoted=self._is_marked("outvoted"),
             is_halted=self._is_marked("halted"),
             has_own_release=lambda peer: version_of(peer).release == CURRENT.release,
-            is_witness=self._named is server.consensus.log.snapshot,
+            is_independent=self._named is server.consensus.log.snapshot,
         )
         server.on_change(self._poll)
 
@@ -165,7 +168,7 @@ class ReplicaMonitor:
             self._was_disputed = checks.is_disputed
             if self._was_disputed and not checks.is_halted:
                 _log.warn(_DISPUTED)
-        if checks.is_witness:
+        if checks.is_independent:
             self._name_snapshot()
 
     def _name_snapshot(self) -> None:
@@ -176,7 +179,7 @@ class ReplicaMonitor:
         if snapshot.last_index <= self._server.last_applied:
             self._named = snapshot
             with suppress(OSError):
-                self._witness.write(_name_of(snapshot))
+                self._independent_snapshot.write(_name_of(snapshot))
 
     def _is_marked(self, name: MarkerName) -> bool:
         cluster_id = self._server.cluster_id

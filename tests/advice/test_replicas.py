@@ -330,7 +330,7 @@ def test_new_member_does_not_decide_a_dispute(hosts: Hosts, options: list[str]) 
 
 
 @pytest.mark.parametrize("is_marker_lost", [False, True])
-def test_confirmed_copy_is_a_witness(hosts: Hosts, is_marker_lost: bool) -> None:
+def test_confirmed_copy_is_independent(hosts: Hosts, is_marker_lost: bool) -> None:
     [first] = hosts.cluster("a", COMPACTING)
     compact(hosts, first)
     copy, odd = (hosts.new(each, first).start() for each in "bc")

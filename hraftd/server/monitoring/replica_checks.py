@@ -12,18 +12,20 @@ A false alarm is worse than a missed one, so:
 
 - A member abstains unless it is exactly at the round's entry. It may have restarted or
   installed a snapshot since, or run an earlier release, which ignores the round.
-- A member is *outvoted* only by *witnesses* that form a majority of the voters, and
-  never by a single one. Any other difference is a *dispute*, which blames nobody.
+- A member is *outvoted* only by *independent replicas* that form a majority of the
+  voters, and never by a single replica. Any other difference is a *dispute*, which
+  blames nobody.
 - A dispute between voters *halts* every member, once each voter has reported or is
   down. A voter that is merely slow may yet decide it, and an outvoted one has lost
   already. A nonvoter that differs from all voters halts alone. Nobody halts while the
   members run different releases.
-- A member that installs a snapshot is no longer a witness, since it has copied any
+- A member that installs a snapshot is no longer independent, since it has copied any
   fault of the leader's, whether or not that fault is known yet. So a leader can send
   snapshots during a dispute, and the cluster keeps its redundancy.
-- The first round in which a member has the agreed digest makes it a witness, and ends
-  its being outvoted. If witnesses are too few, a digest is agreed only when every
-  member has it, so that nobody is left to outvote. Only an agreed digest ends a halt.
+- The first round in which a member has the agreed digest makes it independent, and ends
+  its being outvoted. If too few replicas are independent, a digest is agreed only when
+  every member has it, so that nobody is left to outvote. Only an agreed digest ends a
+  halt.
 
 This is not in the paper.
 """
@@ -81,8 +83,8 @@ class _Round:
     agreed: int | None = None
     #: On the leader, the digest of each member that has reported one.
     reports: dict[str, int] = field(factory=dict)
-    #: Those of them that were witnesses when they reported.
-    witnesses: set[str] = field(factory=set)
+    #: The members that were independent replicas when they reported.
+    independent: set[str] = field(factory=set)
     #: Those of them that were outvoted when they reported.
     outvoted: set[str] = field(factory=set)
     #: Those members that the leader has told to halt.
@@ -116,7 +118,7 @@ class ReplicaChecks:
     #: Whether this server refuses requests until a dispute is settled.
     is_halted: bool = field(default=False, init=False)
     #: False while this server's state may be an unconfirmed copy of another's.
-    is_witness: bool = field(default=True, init=False)
+    is_independent: bool = field(default=True, init=False)
     #: How often this server has compared its state with the majority's.
     completed: int = field(default=0, init=False)
 
@@ -138,7 +140,7 @@ class ReplicaChecks:
         *,
         is_outvoted: bool = False,
         is_halted: bool = False,
-        is_witness: bool = True,
+        is_independent: bool = True,
         has_own_release: Callable[[str], bool] = lambda _: True,
     ) -> None:
         """
@@ -148,13 +150,13 @@ class ReplicaChecks:
             on that state. Each takes at most a few milliseconds to compute.
         :param is_outvoted: whether the server was outvoted before it restarted.
         :param is_halted: likewise, whether it was halted.
-        :param is_witness: whether the state that it has loaded is a witness's.
+        :param is_independent: whether the loaded state is an independent replica.
         :param has_own_release: returns whether a peer runs this release of hraftd.
         """
         self._checksums = checksums
         self.is_outvoted = is_outvoted
         self.is_halted = is_halted
-        self.is_witness = is_witness
+        self.is_independent = is_independent
         self._has_own_release = has_own_release
         self._completed_at = self._clock.seconds()
 
@@ -175,8 +177,8 @@ class ReplicaChecks:
 
     @property
     def is_uncounted(self) -> bool:
-        """Whether this server is not a witness, and a round has failed to change it."""
-        return not self.is_witness and (self.is_disputed or self._was_undecided)
+        """Whether this server is not independent, and a round has failed to fix it."""
+        return not self.is_independent and (self.is_disputed or self._was_undecided)
 
     # The leader.
 
@@ -228,16 +230,16 @@ class ReplicaChecks:
         if response.unfitness == Unfitness.OUTVOTED:
             self._round.outvoted.add(server_id)
         if digest is not None:
-            self._count(server_id, digest, is_witness=response.digest is not None)
+            self._count(server_id, digest, is_independent=response.digest is not None)
 
-    def _count(self, server_id: str, digest: int, *, is_witness: bool) -> None:
+    def _count(self, server_id: str, digest: int, *, is_independent: bool) -> None:
         current = self._round
         term, _ = current.id
         if term != self._core.led_term or server_id in current.reports:
             return
         current.reports[server_id] = digest
-        if is_witness:
-            current.witnesses.add(server_id)
+        if is_independent:
+            current.independent.add(server_id)
         if current.has_differences and not self.is_halted:
             _log.warn(
                 "the replicas differ at entry {index}; the digests are {digests}",
@@ -298,7 +300,7 @@ class ReplicaChecks:
         current = self._round
         if self._have_all_reported() and not current.has_differences:
             return True
-        holders = {who for who in current.witnesses if current.reports[who] == digest}
+        holders = {who for who in current.independent if current.reports[who] == digest}
         # If a sole voter differs from a nonvoter, either of them may be wrong.
         return len(holders) > 1 and self._core.configuration.is_majority(holders)
 
@@ -336,13 +338,15 @@ class ReplicaChecks:
             self._obey(comparison.halted)
             self._judge()
         own = self._round.own
-        return evolve(response, own_digest=own, digest=own if self.is_witness else None)
+        return evolve(
+            response, own_digest=own, digest=own if self.is_independent else None
+        )
 
     def record_copy(self) -> None:
         """Record that a leader's snapshot has replaced this server's state."""
         # A digest of the former state must not confirm the new one.
         self._enter(evolve(self._round, own=None, is_judged=False), self.index)
-        self.is_witness = self._was_undecided = False
+        self.is_independent = self._was_undecided = False
 
     # Every member.
 
@@ -388,7 +392,9 @@ class ReplicaChecks:
             return
         self._postpone(_IDLE_FACTOR * busy)
         self._round.own = total % _MODULUS
-        self._count(self._core.server_id, self._round.own, is_witness=self.is_witness)
+        self._count(
+            self._core.server_id, self._round.own, is_independent=self.is_independent
+        )
         self._judge()
 
     def _judge(self) -> None:
@@ -399,7 +405,7 @@ class ReplicaChecks:
         self.completed += 1
         self._completed_at = self._clock.seconds()
         self._was_undecided = False
-        self.is_witness |= current.own == current.agreed
+        self.is_independent |= current.own == current.agreed
         if self.is_halted or self.is_outvoted != (current.own != current.agreed):
             self.is_halted = False
             self.is_outvoted = current.own != current.agreed

@@ -51,7 +51,7 @@ class Divergence:
             await self._bring_in(absent)
             await self._until_reported()
             if rng.random() < 0.5:
-                # A copy must not become a witness by forgetting what it is.
+                # A copy must not become independent by forgetting what it is.
                 machine = rng.choice(absent or cluster.members)
                 machine.restart()
                 await self._until_reported()
