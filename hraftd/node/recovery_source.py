@@ -8,7 +8,7 @@ from attrs import frozen
 
 from hraftd.node.recovery import CannotRecover
 from hraftd.server.identity.cluster_ids import back_up_first
-from hraftd.server.identity.comparison import Comparison
+from hraftd.server.identity.comparison import LogRanking
 from hraftd.server.identity.lineage import LogSummary, are_apart
 
 if TYPE_CHECKING:
@@ -62,11 +62,11 @@ def check_no_restored_leader(
 def check_newest(node: StoppedNode, others: Mapping[str, RunningMember]) -> None:
     """Raise :exc:`CannotRecover` if another node may have writes that this lacks."""
     logs = {name: it.log for name, it in others.items() if it.log is not None}
-    comparison = Comparison({**logs, node.id: node.log})
-    best = comparison.best()
-    if at_risk := comparison.at_risk(node.id):
+    ranking = LogRanking({**logs, node.id: node.log})
+    best = ranking.best()
+    if at_risk := ranking.at_risk(node.id):
         advice = f"{back_up_first(at_risk, node.id)}. Then add --despite-newer"
-        if not comparison.at_risk(best):
+        if not ranking.at_risk(best):
             advice = (
                 f"{best} has newer data than {node.id}; stop {best}, and recover it "
                 f"instead. If you want to give up that data: {advice}"

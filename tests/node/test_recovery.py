@@ -23,7 +23,7 @@ from hraftd.kv.store import KeyValueStore, Versioned
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece, Snapshot
-from hraftd.server.identity.comparison import Comparison
+from hraftd.server.identity.comparison import LogRanking
 from hraftd.server.snapshots.lifecycle import restore_stored
 from hraftd.storage.database import Database
 from tests.tools.disks import (
@@ -380,9 +380,9 @@ def test_recovered_node_can_prove_that_it_has_its_former_data(
         MarkerFile(data_dir, "recovery").path.mkdir()
     recovered(data_dir, ALONE, NOW)
     with stopped_node(data_dir) as node:
-        comparison = Comparison({"former": former, "recovered": node.log})
+        ranking = LogRanking({"former": former, "recovered": node.log})
         assert node.log.cluster_id == node.cluster_id != former.cluster_id
-    assert comparison.at_risk("recovered") == ([] if can_record else ["former"])
+    assert ranking.at_risk("recovered") == ([] if can_record else ["former"])
 
 
 def test_recovering_a_member_undoes_its_unused_recovery_as_a_source(

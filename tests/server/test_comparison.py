@@ -13,7 +13,7 @@ from hraftd.common.spelling import NATIVE
 from hraftd.gateway.status import NodeStatus
 from hraftd.raft.messages import Position
 from hraftd.server.identity.comparison import (
-    Comparison,
+    LogRanking,
     decode_recovery,
     rejoin_advice,
 )
@@ -22,8 +22,8 @@ from tests.server.replicas import FIRST, Disk
 from tests.tools.seeds import SEED
 
 
-def compare(**disks: Disk) -> Comparison:
-    return Comparison({name: disk.log for name, disk in disks.items()})
+def compare(**disks: Disk) -> LogRanking:
+    return LogRanking({name: disk.log for name, disk in disks.items()})
 
 
 @pytest.mark.medium
@@ -39,12 +39,12 @@ def test_node_that_is_not_at_risk_has_no_entry_of_its_own() -> None:
             else:
                 disks.append(disk.recover(rng, is_source=rng.random() < 0.7))
         named = {str(number): it for number, it in enumerate(rng.sample(disks, 5))}
-        comparison = compare(**named)
+        ranking = compare(**named)
         for kept, other in permutations(named, 2):
             is_safe = named[other].entries <= named[kept].entries
-            assert is_safe or other in comparison.at_risk(kept), (kept, other, named)
-        if any(not comparison.at_risk(name) for name in named):
-            assert not comparison.at_risk(comparison.best()), named
+            assert is_safe or other in ranking.at_risk(kept), (kept, other, named)
+        if any(not ranking.at_risk(name) for name in named):
+            assert not ranking.at_risk(ranking.best()), named
 
 
 def test_recovered_cluster_provably_has_what_its_source_had() -> None:
@@ -54,8 +54,8 @@ def test_recovered_cluster_provably_has_what_its_source_had() -> None:
     # A member that has joined since knows nothing of the recoveries.
     ahead = source.write(rng)
     joined = evolve(ahead, log=replace(ahead.log, recovered_from=()))
-    comparison = compare(a=FIRST, b=latest, source=source, joined=joined)
-    assert (comparison.best(), comparison.at_risk("joined")) == ("joined", [])
+    ranking = compare(a=FIRST, b=latest, source=source, joined=joined)
+    assert (ranking.best(), ranking.at_risk("joined")) == ("joined", [])
     assert compare(b=latest, joined=joined).at_risk("joined") == ["b"]
 
 
@@ -63,8 +63,8 @@ def test_unused_recovery_of_a_lagging_node_is_older_than_its_waiting_member() ->
     rng = Random(0)
     lagging = FIRST.write(rng)
     waiting = lagging.write(rng).recover(rng, is_source=False)
-    comparison = compare(a=lagging.recover(rng).recover(rng), b=waiting)
-    assert (comparison.best(), comparison.at_risk("b")) == ("b", [])
+    ranking = compare(a=lagging.recover(rng).recover(rng), b=waiting)
+    assert (ranking.best(), ranking.at_risk("b")) == ("b", [])
 
 
 def test_recovery_whose_record_is_lost_proves_nothing() -> None:
@@ -87,9 +87,9 @@ def test_recovery_of_a_restored_copy_is_not_preferred_to_the_original() -> None:
 def test_higher_term_of_an_uncommitted_entry_proves_nothing() -> None:
     original = FIRST.write(Random(0))
     copy = evolve(FIRST, log=replace(FIRST.log, end=Position(9, 2)))
-    comparison = compare(copy=copy, original=original)
-    assert comparison.best() == "original"
-    assert comparison.at_risk("copy") == ["original"]
+    ranking = compare(copy=copy, original=original)
+    assert ranking.best() == "original"
+    assert ranking.at_risk("copy") == ["original"]
 
 
 @pytest.mark.parametrize(
@@ -99,8 +99,8 @@ def test_higher_term_of_an_uncommitted_entry_proves_nothing() -> None:
 def test_kept_log_must_reach_the_last_committed_entry(end, is_safe: bool) -> None:
     log = FIRST.write(Random(0)).log
     other = replace(log, end=Position(2, 5), committed=Position(2, 5))
-    comparison = Comparison({"kept": replace(log, end=Position(*end)), "other": other})
-    assert (comparison.at_risk("kept") == []) == is_safe
+    ranking = LogRanking({"kept": replace(log, end=Position(*end)), "other": other})
+    assert (ranking.at_risk("kept") == []) == is_safe
 
 
 @pytest.mark.parametrize("withdrawn", [None, "short", "long"])
@@ -112,9 +112,9 @@ def test_withdrawn_log_is_preferred_and_compared_only_with_a_proof(withdrawn) ->
         is_withdrawn = name == withdrawn
         starts = log.starts if name == (withdrawn or "short") else ()
         logs[name] = replace(log, is_withdrawn=is_withdrawn, starts=starts)
-    comparison = Comparison(logs)
-    assert comparison.at_risk("long") == (["short"] if withdrawn else [])
-    assert comparison.best() == (withdrawn or "long")
+    ranking = LogRanking(logs)
+    assert ranking.at_risk("long") == (["short"] if withdrawn else [])
+    assert ranking.best() == (withdrawn or "long")
 
 
 @pytest.mark.parametrize("has_more", [False, True])
@@ -136,7 +136,7 @@ def test_voter_is_preferred_only_among_equals() -> None:
 
 def test_empty_log_is_never_at_risk_but_an_unreadable_one_is() -> None:
     logs = {"a": FIRST.log, "empty": LogSummary(), "b": NodeStatus.parse({}).log}
-    assert Comparison(logs).at_risk("a") == ["b"]
+    assert LogRanking(logs).at_risk("a") == ["b"]
 
 
 def test_node_remembers_a_bounded_number_of_recoveries() -> None:

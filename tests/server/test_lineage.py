@@ -29,7 +29,7 @@ from hraftd.raft.messages import (
     Snapshot,
 )
 from hraftd.raft.snapshot_digest import SnapshotDigest
-from hraftd.server.identity.comparison import Comparison
+from hraftd.server.identity.comparison import LogRanking
 from hraftd.server.identity.floor_table import LED_ALONE
 from hraftd.server.identity.lineage import FORKED, MAX_TERMS, LogSummary, are_apart
 from hraftd.server.raft_server import POLL_TICKS, RaftServer
@@ -75,7 +75,7 @@ def summary_of(history: str, **flags: bool) -> LogSummary:
 
 
 def best_of(logs: dict[str, LogSummary]) -> str:
-    return Comparison(logs).best()
+    return LogRanking(logs).best()
 
 
 def test_logs_have_forked_exactly_if_neither_is_a_prefix_of_the_other() -> None:
@@ -115,7 +115,7 @@ def test_log_without_records_has_forked_exactly_if_raft_cannot_explain_it() -> N
 def test_survivor_without_records_is_best_although_the_copies_reuse_its_term() -> None:
     logs = {"survivor": without_records("aab", 3), "copy": summary_of("abbb")}
     assert best_of(logs) == "survivor"
-    assert Comparison(logs).at_risk("copy") == ["survivor"]
+    assert LogRanking(logs).at_risk("copy") == ["survivor"]
 
 
 @pytest.mark.parametrize(

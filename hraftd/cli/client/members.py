@@ -207,7 +207,7 @@ def _compare_data(
     """Say which node to continue from, and whose writes that could lose."""
     # Imported here because a healthy cluster does not need it.
     from hraftd.server.identity.cluster_ids import back_up_first
-    from hraftd.server.identity.comparison import Comparison
+    from hraftd.server.identity.comparison import LogRanking
 
     logs: dict[str, LogSummary] = {}
     candidates = []
@@ -224,9 +224,9 @@ def _compare_data(
             candidates.append(name)
     if not candidates:
         return
-    comparison = Comparison(logs)
-    best = comparison.best(candidates)
-    if at_risk := comparison.at_risk(best):
+    ranking = LogRanking(logs)
+    best = ranking.best(candidates)
+    if at_risk := ranking.at_risk(best):
         yield f"To continue from {best}: {back_up_first(at_risk, best)}"
     elif not has_leader:
         yield f"Newest data: {best}, of the members that respond"

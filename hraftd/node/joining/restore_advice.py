@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hraftd.server.identity.cluster_ids import back_up_first
-from hraftd.server.identity.comparison import Comparison
+from hraftd.server.identity.comparison import LogRanking
 from hraftd.server.identity.floors import describe_lone_copy, describe_old_directory
 from hraftd.server.identity.lineage import are_apart
 
@@ -43,8 +43,8 @@ class RestoreAdvice:
         self._me = server.server_id
         self._logs = {name: it.log for name, it in answers.items()}
         self._logs[self._me] = server.lineage.summary()
-        self._comparison = Comparison({**all_logs, **self._logs})
-        self._source = self._comparison.best(self._logs)
+        self._ranking = LogRanking({**all_logs, **self._logs})
+        self._source = self._ranking.best(self._logs)
         self._with_leader = {name for name, it in answers.items() if it.leader}
         #: Whether a cluster with a leader has this node as a member.
         self._is_listed = any(
@@ -153,7 +153,7 @@ class RestoreAdvice:
                 "status there: a node that does not respond may have newer data. "
             )
         steps = "; ".join(self._server.spelling.recovery_steps(source))
-        if at_risk := self._comparison.at_risk(source):
+        if at_risk := self._ranking.at_risk(source):
             backup = back_up_first(at_risk, source)
             return f"{first}{backup}. Then, to continue from {source}: {steps}"
         return (
@@ -175,11 +175,11 @@ class RestoreAdvice:
 
     def _keeping_copies(self, copies: Iterable[str]) -> str:
         """Say how to finish a deliberate rollback, given the restored nodes."""
-        copy = self._comparison.best(copies)
+        copy = self._ranking.best(copies)
         advice = (
             f"To keep the restored data instead, follow those steps with {copy} in "
             f"place of {self._source}, and add --despite-newer"
         )
-        if at_risk := self._comparison.at_risk(copy):
+        if at_risk := self._ranking.at_risk(copy):
             advice += f". In that case, {back_up_first(at_risk, copy)}"
         return advice

@@ -17,7 +17,7 @@ from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.recovery_source import RunningMember, check_newest
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Position
-from hraftd.server.identity.comparison import Comparison
+from hraftd.server.identity.comparison import LogRanking
 from tests.server.replicas import FIRST
 from tests.tools.servers import member
 from tests.tools.virtual_cluster import VirtualCluster
@@ -128,4 +128,4 @@ def test_running_node_can_prove_what_it_was_recovered_from(tmp_path):
     cluster.write("a", "later")
     logs = {"former": former, "a": cluster.nodes["a"].server.status().log}
     cluster.kill("a")
-    assert Comparison(logs).at_risk("a") == []
+    assert LogRanking(logs).at_risk("a") == []
