@@ -8,8 +8,9 @@ A good order in which to read the modules:
 2. :mod:`~hraftd.node.node` assembles the parts of a node, and starts and stops them.
    :mod:`~hraftd.node.listening` opens its ports, and :mod:`~hraftd.node.system` is what
    it takes from the operating system.
-3. :mod:`~hraftd.node.joining` makes a node a member of a cluster, and diagnoses why it
-   has no leader. :mod:`~hraftd.node.survey` asks other nodes for their statuses.
+3. :mod:`~hraftd.node.joining` makes a node a member of a cluster.
+   :mod:`~hraftd.node.survey` asks other nodes for their statuses, from which
+   :mod:`~hraftd.node.diagnosis` concludes why the node has no leader.
 4. :mod:`~hraftd.node.resources` keeps it within its memory, disk and file descriptors.
    :mod:`~hraftd.node.replica_monitor` warns about differing replicas.
 5. :mod:`~hraftd.node.logs` writes the logs. :mod:`~hraftd.node.signals` and

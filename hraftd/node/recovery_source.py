@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from hraftd.node.recovery import CannotRecover
-from hraftd.server.identity.cluster_ids import back_up_first
+from hraftd.server.advice import back_up_first
 from hraftd.server.identity.comparison import LogRanking
 from hraftd.server.identity.lineage import LogSummary, are_apart
 

@@ -21,49 +21,26 @@ from twisted.logger import Logger
 
 from hraftd.common.markers import MarkerFile
 from hraftd.common.releases import CURRENT
+from hraftd.server.problems import (
+    Disputed,
+    Halted,
+    Outvoted,
+    Problem,
+    Uncounted,
+    Withholding,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
     from pathlib import Path
 
     from hraftd.common.markers import MarkerName
     from hraftd.common.releases import PeerVersion
     from hraftd.kv.store import KeyValueStore
-    from hraftd.raft.configuration import Server
     from hraftd.raft.messages import Snapshot
     from hraftd.server.raft_server import RaftServer
 
 _log = Logger()
-
-_DISPUTED = (
-    "the replicas differ, and no majority of the voters agrees on the data so far. "
-    "Back up each node now, with `hraftd backup FILE --level none --endpoint ADDRESS`, "
-    "because a node that falls behind is given the leader's data. Then start any voter "
-    "that is down, replace any node that refuses requests, and finish any upgrade"
-)
-
-_HALTED = (
-    "the replicas differ, and no majority of the voters agrees on the data, so this "
-    "node refuses requests. Start any voter that is down, since it may decide the "
-    "matter. Otherwise choose a copy: compare the nodes with `hraftd list --level "
-    "none --endpoint ADDRESS`, stop all nodes, and run `hraftd recover DATA_DIR` on "
-    "the node that you trust. Start that node, move the others' data directories "
-    "aside, and start each of them with {joining}"
-)
-
-_UNCOUNTED = (
-    "this node's data may be a copy of another node's, so it cannot help to outvote a "
-    "node until a comparison confirms it. Start any member that is down, or remove "
-    "it if it is lost, and upgrade any that runs an earlier release"
-)
-
-_WITHHOLDING = (
-    "this node leads although it is outvoted, and withholds its snapshot from {}. "
-    "Before you replace it, start the voters that are down, so that one can take over. "
-    "If they are lost, stop all nodes, and run `hraftd recover` on this one, which "
-    "keeps its wrong data, or on another, which loses the latest writes. For the "
-    "steps, see: hraftd recover --help"
-)
 
 
 def was_outvoted(data_dir: Path, cluster_id: str) -> bool:
@@ -73,17 +50,6 @@ def was_outvoted(data_dir: Path, cluster_id: str) -> bool:
 
 def _name_of(snapshot: Snapshot) -> bytes:
     return f"{snapshot.last_index} {snapshot.digest.hex()}".encode()
-
-
-def endpoints_of_others(members: Sequence[Server], me: str) -> str:
-    """
-    Return a value for ``--endpoint`` that works after the member ``me`` has stopped.
-
-    Members with etcd's client URLs may have none yet, or share one with ``me``.
-    """
-    unusable = {"", *(one.http for one in members if one.id == me)}
-    addresses = [one.http for one in members if one.http not in unusable]
-    return ",".join(addresses) or "ADDRESS_OF_ANOTHER_MEMBER"
 
 
 class ReplicaMonitor:
@@ -119,34 +85,22 @@ class ReplicaMonitor:
     def warnings(self) -> list[str]:
         """Return the warnings for the status, in the order in which to act on them."""
         checks = self._replica_checks
-        found = []
+        found: list[Problem] = []
         if waiting := checks.withholds_snapshot_from:
-            found.append(_WITHHOLDING.format(", ".join(waiting)))
+            found.append(Withholding(tuple(waiting)))
         if checks.is_outvoted:
-            return [*found, self._advice()]
-        if checks.is_halted:
-            found.append(self._halt_advice())
+            found.append(self._outvoted())
+        elif checks.is_halted:
+            found.append(Halted())
         elif checks.is_disputed:
-            found.append(_DISPUTED)
-        if checks.is_uncounted:
-            found.append(_UNCOUNTED)
-        return found
+            found.append(Disputed())
+        if checks.is_uncounted and not checks.is_outvoted:
+            found.append(Uncounted())
+        return [self._server.advise(problem) for problem in found]
 
-    def _advice(self) -> str:
-        me = self._server.server_id
-        members = self._server.configuration.servers
-        others = endpoints_of_others(members, me)
-        move = f"move {self._data_dir} aside, " if self._data_dir else ""
-        return (
-            f"the data of {me} differs from the majority's, so it refuses requests. To "
-            "replace it, first start or replace any voter that is down. Then stop "
-            f"this node, run `hraftd remove {me} --endpoint {others}`, {move}"
-            f"and start it with {self._server.spelling.joining(others)}"
-        )
-
-    def _halt_advice(self) -> str:
-        joining = self._server.spelling.joining("ADDRESS_OF_THAT_NODE")
-        return _HALTED.format(joining=joining)
+    def _outvoted(self) -> Outvoted:
+        server = self._server
+        return Outvoted(server.server_id, server.configuration.servers, self._data_dir)
 
     def _poll(self) -> None:
         checks = self._replica_checks
@@ -154,20 +108,20 @@ class ReplicaMonitor:
             self._was_outvoted = checks.is_outvoted
             self._set_mark("outvoted", self._was_outvoted)
             if self._was_outvoted:
-                _log.error("{advice}", advice=self._advice())
+                _log.error("{advice}", advice=self._server.advise(self._outvoted()))
             else:
                 _log.info("this node's data agrees with the majority's again")
         if checks.is_halted != self._was_halted:
             self._was_halted = checks.is_halted
             self._set_mark("halted", self._was_halted)
             if self._was_halted:
-                _log.error("{advice}", advice=self._halt_advice())
+                _log.error("{advice}", advice=self._server.advise(Halted()))
             else:
                 _log.info("a majority agrees on the data again")
         if checks.is_disputed != self._was_disputed:
             self._was_disputed = checks.is_disputed
             if self._was_disputed and not checks.is_halted:
-                _log.warn(_DISPUTED)
+                _log.warn("{advice}", advice=self._server.advise(Disputed()))
         if checks.is_independent:
             self._name_snapshot()
 

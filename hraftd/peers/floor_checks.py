@@ -17,7 +17,7 @@ from hraftd.peers.outbound import NotConnected
 from hraftd.raft.messages import (
     NO_POSITION,
 )
-from hraftd.server.identity.floors import describe_old_directory
+from hraftd.server.advice import describe_old_directory
 from hraftd.server.identity.lineage import FORKED
 
 if TYPE_CHECKING:

@@ -5,6 +5,9 @@ One server of a cluster: Raft, connected to a clock, a disk, peers and clients.
 what the rest of the program sees, :mod:`.assembly` builds its parts, and :mod:`.health`
 says what a server can do at the moment. Each subpackage holds one subject that the
 driver delegates.
+
+The parts report what is wrong with membership or data as :mod:`.problems`, and
+:mod:`.advice` words those problems for the operator.
 """
 
 from hraftd.interfaces import Applied

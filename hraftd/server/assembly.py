@@ -86,7 +86,6 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
-    from hraftd.common.spelling import Spelling
     from hraftd.common.tuning import Tuning
     from hraftd.interfaces import (
         Applied,
@@ -98,6 +97,7 @@ if TYPE_CHECKING:
     from hraftd.raft.ready import Timing
     from hraftd.server.leadership.leases import LeasePolicy
     from hraftd.server.membership.voter_management import VotePolicy
+    from hraftd.server.problems import Advise
     from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 
 
@@ -113,7 +113,6 @@ class ServerOptions:
     leases: LeasePolicy
     tuning: Tuning
     has_client_urls: bool
-    spelling: Spelling
     hands_over_to_leave: bool
 
 
@@ -121,6 +120,7 @@ class ServerOptions:
 class ServerMethods:
     """The methods of ``RaftServer`` that its parts call."""
 
+    advise: Advise
     flush: Callable[[], Deferred[Applied]]
     ask_for_read_index: Callable[[LeaderRequest], Deferred[int]]
     probe: Callable[[str], Deferred[Any]]
@@ -200,7 +200,7 @@ def assemble(
     replay = Replay(state_machine, machine, Waste(machine.least_snapshot_size, tuning))
     older_entries = replay.apply(stored)
     log = Log(stored.entries, stored.snapshot, machine.command_weight, older_entries)
-    identity = ClusterIdentity(server_id, stored.cluster_id, log, options.spelling)
+    identity = ClusterIdentity(server_id, stored.cluster_id, log)
     core = ConsensusModule(
         server_id,
         stored.hard_state,
@@ -239,11 +239,11 @@ def assemble(
     formation = Formation(core, identity)
     floor_table = FloorTable(core, identity, stored, disk.save_floors)
     lineage = LineageGuard(core, floor_table, options.rng)
-    voter_floors = VoterFloors(core, floor_table, lineage, wake)
+    voter_floors = VoterFloors(core, floor_table, lineage, wake, server.advise)
     votes = VoterManager(core, options.votes, counts, peers.is_linked)
 
     # Monitoring.
-    status_log = StatusLog(core, counts, options.spelling)
+    status_log = StatusLog(core, counts, server.advise)
     replica_checks = ReplicaChecks(
         core,
         clock,
@@ -256,7 +256,7 @@ def assemble(
         round_trips,
         peers.is_linked,
         lambda member: member in replica_checks.withholds_snapshot_from,
-        options.spelling,
+        server.advise,
     )
     failover = Failover(core, transfers, slow_parts, counts)
 
@@ -336,6 +336,7 @@ def assemble(
         tick_ages,
         lineage,
         is_running=server.is_running,
+        advise=server.advise,
     )
     network.enforce_floors(voter_floors)
     return ServerParts(
@@ -379,5 +380,6 @@ def assemble(
             slow_parts,
             votes,
             clock,
+            server.advise,
         ),
     )

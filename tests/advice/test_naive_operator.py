@@ -37,7 +37,7 @@ from hraftd.cli.output import Screen
 from hraftd.gateway.status import NodeStatus
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.recovery_source import RunningMember
-from hraftd.server.identity.cluster_ids import START_OVER
+from hraftd.server.advice import START_OVER
 from tests.etcd_api.etcd_files import database, key_value, log, position, restore
 from tests.tools.seeds import SEED
 from tests.tools.virtual_cluster import Exchange, VirtualCluster, host_of

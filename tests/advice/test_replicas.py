@@ -11,8 +11,8 @@ from attrs import evolve
 from hraftd.common.releases import CURRENT
 from hraftd.kv.records import record_of
 from hraftd.node.recovery import stopped_node
-from hraftd.node.replica_monitor import endpoints_of_others
 from hraftd.peers.links import PeerLinks
+from hraftd.server.advice import endpoints_of_others
 from hraftd.server.monitoring.replica_checks import HALTED, OUTVOTED
 from hraftd.server.monitoring.slowness import LINK_SECONDS
 from tests.raft.one_server import member

@@ -202,7 +202,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "the advice after a wrong recovery leads in a circle",
-        "server.identity.cluster_ids",
+        "server.advice",
         "stop all nodes, recover the node whose data you want to keep ",
         "restart the nodes, and recover the node whose data you want to keep ",
         only="botch recovery",

@@ -7,6 +7,7 @@ with an empty directory, so it must first be told if it has writes that the othe
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import combinations
 from random import Random
 from types import SimpleNamespace
@@ -25,7 +26,9 @@ from hraftd.node.joining.leaderless import QUERY_SECONDS, LeaderlessDiagnosis
 from hraftd.node.survey import NotJoined, Survey
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Position
+from hraftd.server.advice import advise
 from hraftd.server.monitoring.status import Leaderless
+from hraftd.server.problems import AwaitingSource
 from tests.server.replicas import FIRST
 from tests.tools.servers import member
 
@@ -96,13 +99,14 @@ def server_with(problems: set[str]) -> SimpleNamespace:
         log=replace(LATEST, is_old="old" in problems),
         leader_id=None,
         has_client_urls=False,
-        spelling=NATIVE,
+        advise=partial(advise, spelling=NATIVE),
         is_member=True,
         is_withdrawn=False,
         is_lone_copy="lone copy" in problems,
         old_directories=[],
         forming="forming" in problems,
-        leaderless=Leaderless("a waits for its data") if is_pending else None,
+        pending_recovery=AwaitingSource("a", "b") if is_pending else None,
+        leaderless=None,
         listeners=[],
     )
     server.health = server.lineage = server.consensus = server.voter_floors = server

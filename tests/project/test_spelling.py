@@ -39,7 +39,7 @@ EXEMPT = {
     "etcd's flags have a message of their own": """
         node/secure_setup.py:remember_security node/secure_setup.py:weaknesses
         node/survey.py:_NOT_SECURE node/survey.py:_UNKNOWN_AUTHORITY
-        node/joining/attempts.py:_expect_cluster_of node/node.py:_new_joiner
+        server/advice.py:_already_voter node/node.py:_new_joiner
     """,
     "it follows from an option that hraftd-etcd lacks, or always sets": """
         node/logs/audit_file.py node/node.py:_create_cluster

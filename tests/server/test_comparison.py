@@ -12,10 +12,11 @@ from msgspec.structs import replace
 from hraftd.common.spelling import NATIVE
 from hraftd.gateway.status import NodeStatus
 from hraftd.raft.messages import Position
+from hraftd.server.advice import advise
 from hraftd.server.identity.comparison import (
     LogRanking,
     decode_recovery,
-    rejoin_advice,
+    left_out_of_recovery,
 )
 from hraftd.server.identity.lineage import LogSummary
 from tests.server.replicas import FIRST, Disk
@@ -121,9 +122,8 @@ def test_withdrawn_log_is_preferred_and_compared_only_with_a_proof(withdrawn) ->
 def test_node_that_missed_a_recovery_is_saved_first_if_it_has_more(has_more) -> None:
     rng = Random(0)
     left_out = FIRST.write(rng) if has_more else FIRST
-    advice = rejoin_advice(
-        "a", {"a": left_out.log, "b": FIRST.recover(rng).log}, NATIVE
-    )
+    logs = {"a": left_out.log, "b": FIRST.recover(rng).log}
+    advice = advise(left_out_of_recovery("a", logs), NATIVE)
     assert ("a may have writes that b lacks" in advice) == has_more
     assert ("out of date" in advice) != has_more
 

@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
+from hraftd.common.spelling import NATIVE
 from hraftd.errors import WrongCluster
 from hraftd.kv.store import KeyValueStore
 from hraftd.peers.link import LONGEST_PAUSE
@@ -17,6 +18,7 @@ from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.log import Log
 from hraftd.raft.messages import HardState, Piece, Snapshot
 from hraftd.raft.snapshot_digest import SnapshotDigest
+from hraftd.server.advice import advise
 from hraftd.server.identity.cluster import ClusterIdentity
 from hraftd.server.identity.cluster_ids import ClusterId, missed_recovery
 from hraftd.server.identity.pending_recovery import LISTEN_SECONDS
@@ -41,10 +43,9 @@ def refusal(ours: str, theirs: str, sender: str = "source") -> str:
     identity = ClusterIdentity("me", ours, LOG)
     # Being told to join a cluster must make no difference to a server that has data.
     identity.expected = theirs
-    with pytest.raises(WrongCluster) as refused:
-        identity.join(theirs, sender, has_log=True)
+    problem = identity.join(theirs, sender, has_log=True)
     assert (identity.cluster_id, identity.unsaved) == (ours, None)
-    return str(refused.value)
+    return advise(problem, NATIVE)
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [*permutations(HISTORIES, 2)])
@@ -74,10 +75,9 @@ def test_pending_member_joins_one_recovery_that_is_at_least_as_up_to_date(
     theirs: str,
 ) -> None:
     identity = ClusterIdentity("me", PENDING, LOG)
-    identity.join(theirs, "source", has_log=True)
+    assert identity.join(theirs, "source", has_log=True) is None
     assert (identity.cluster_id, identity.unsaved) == (theirs, theirs)
-    with pytest.raises(WrongCluster):
-        identity.join("id.9.9.5000.dd", "source", has_log=True)
+    assert identity.join("id.9.9.5000.dd", "source", has_log=True) is not None
 
 
 @pytest.mark.parametrize(

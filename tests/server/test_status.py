@@ -13,8 +13,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.common.spelling import NATIVE
 from hraftd.interfaces import ReadConfirmation, ReadIndex
 from hraftd.raft.configuration import Suffrage
+from hraftd.server.advice import advise
 from hraftd.server.monitoring.stats import BOUNDS, Durations
-from hraftd.server.monitoring.status import removed
+from hraftd.server.problems import Removed
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
 from tests.tools.servers import ServerGroup, member, set_command
@@ -263,6 +264,6 @@ class StatisticsTests(SynchronousTestCase):
 
 
 def test_removed_server_is_told_to_join_another_member_with_a_known_address() -> None:
-    members = [member("me"), evolve(member("a"), http=""), member("b")]
-    assert member("b").http in removed("me", members, NATIVE).reason
-    assert "ADDRESS" in removed("me", members[:2], NATIVE).reason
+    members = member("me"), evolve(member("a"), http=""), member("b")
+    assert member("b").http in advise(Removed("me", members), NATIVE)
+    assert "ADDRESS" in advise(Removed("me", members[:2]), NATIVE)

@@ -12,7 +12,10 @@ from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, CommandError
 from hraftd.cli.output import count_keys
 from hraftd.common.spelling import EITHER
 from hraftd.gateway.status import ListedCluster, ListedMember, NodeStatus
+from hraftd.server.advice import advise, advise_client, back_up_first
+from hraftd.server.identity.comparison import LogRanking
 from hraftd.server.identity.other_clusters import is_another
+from hraftd.server.problems import without_leader
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -131,7 +134,8 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
     if named is not None:
         warnings += _leaderless_nodes(survey, seen.cluster)
     for other in others:
-        warnings.append(f"second cluster: {other.describe(seen.cluster, EITHER)}")
+        advice = advise(other.instead_of(seen.cluster), EITHER)
+        warnings.append(f"second cluster: {advice}")
     errors = _endpoint_errors(survey, options, members)
     notes = [survey.describe_error(address) for address in errors]
     if leader is not None and leader.failures_tolerated == 0:
@@ -205,10 +209,6 @@ def _compare_data(
     survey: Survey, cluster_id: str | None, *, has_leader: bool
 ) -> Iterator[str]:
     """Say which node to continue from, and whose writes that could lose."""
-    # Imported here because a healthy cluster does not need it.
-    from hraftd.server.identity.cluster_ids import back_up_first
-    from hraftd.server.identity.comparison import LogRanking
-
     logs: dict[str, LogSummary] = {}
     candidates = []
     for address in survey.ranked():
@@ -235,15 +235,8 @@ def _compare_data(
 def _leaderless_advice(members: Sequence[_Member]) -> str:
     """Return generic advice for a cluster without a leader."""
     voters = [member for member in members if member.listed.is_voter]
-    answering = len(_statuses(voters))
-    needed = len(voters) // 2 + 1
-    if answering >= needed or not voters:
-        return "there is no leader; if this persists, check the members' logs"
-    return (
-        f"there is no leader: {answering} of {len(voters)} voters can be reached, but "
-        f"{needed} are required; start more members, with their own data. If that data "
-        "is permanently lost, see: hraftd recover --help"
-    )
+    unreachable = [voter.id for voter in voters if voter.status is None]
+    return advise_client(without_leader(len(voters), unreachable))
 
 
 async def _query_all(

@@ -40,7 +40,7 @@ founder on their own, because the lost founder may have started the cluster and 
 back. Only an operator can know that it is permanently lost. The operator can then start
 a node with the same id and no data. Because the others have promised to follow that id,
 the new node nominates itself even if its id is not the lowest, and they follow it (see
-:func:`advice`).
+:class:`hraftd.server.problems.SilentFounder`).
 
 A promise identifies a founder by its id and by a random number that the founder chose
 when it nominated itself. So if two nodes have the same id, whether by mistake or
@@ -55,7 +55,6 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
     from random import Random
 
-    from hraftd.common.spelling import Spelling
     from hraftd.raft.configuration import Server
     from hraftd.server.raft_server import RaftServer
 
@@ -102,20 +101,6 @@ def next_promise(name: str, mine: str, seen: Mapping[str, str], expected: int) -
     # Never adopt a promise to another node with our id: we would mistake it for a
     # promise to ourselves.
     return mine if node_of(chosen) == me else chosen
-
-
-def advice(founder: str, spelling: Spelling) -> str:
-    """
-    Return advice for the operator on what to do if the founder is unreachable.
-
-    :param founder: the founder's id.
-    """
-    return (
-        f"restart {founder}; if its data is permanently lost, start it with an empty "
-        "data directory, or start another node at its address with "
-        f"{spelling.option('id')} {founder}; in both cases use the same "
-        f"{spelling.founding}"
-    )
 
 
 class Bootstrap:

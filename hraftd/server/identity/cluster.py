@@ -13,10 +13,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.common.spelling import NATIVE, Spelling
-from hraftd.errors import WrongCluster
 from hraftd.server.identity.cluster_ids import ClusterId, missed_recovery
 from hraftd.server.identity.pending_recovery import PendingRecovery
+from hraftd.server.problems import ForeignPeer
 
 if TYPE_CHECKING:
     from hraftd.raft.log import Log
@@ -47,15 +46,8 @@ class ClusterIdentity:
         disk, or an empty string. See :mod:`hraftd.server.identity.bootstrap`.
     """
 
-    def __init__(
-        self,
-        server_id: str,
-        cluster_id: str | None,
-        log: Log,
-        spelling: Spelling = NATIVE,
-    ) -> None:
+    def __init__(self, server_id: str, cluster_id: str | None, log: Log) -> None:
         self._server_id = server_id
-        self.spelling = spelling
         parts = ClusterId.parse(cluster_id or "")
         self.pending = (
             PendingRecovery(server_id, parts, log) if parts.is_pending else None
@@ -94,45 +86,33 @@ class ClusterIdentity:
         """Whether this server has saved, or is saving, the given cluster id."""
         return cluster_id == self.cluster_id and self.unsaved is None
 
-    def join(self, cluster_id: str, sender: str, *, has_log: bool) -> None:
+    def join(
+        self, cluster_id: str, sender: str, *, has_log: bool
+    ) -> ForeignPeer | None:
         """
-        Join the cluster of a peer that is connecting.
+        Join the cluster of a peer that is connecting, if that is allowed.
 
         :param sender: the id of that peer.
-        :raises WrongCluster: if this server must not join that cluster. The message
-            says why and, after a recovery, what to do.
+        :return: ``None`` if this server has joined, and otherwise why it must not.
         """
-        me = self._server_id
         ours = self.cluster_id
         if self.pending is not None:
             may_join = self.pending.accepts(cluster_id, sender)
-            advice = self.pending.reason
         else:
-            may_join = cluster_id == ours or (
-                cluster_id == self.expected and not has_log
-            )
-            advice = self._recovery_advice(cluster_id, sender)
+            is_expected = cluster_id == self.expected and not has_log
+            may_join = cluster_id == ours or is_expected
         if may_join:
             self.belong_to(cluster_id)
-        elif ours is None:
-            raise WrongCluster(
-                f"{me} does not belong to a cluster, and has not yet asked to join "
-                f"cluster {cluster_id}"
-            )
-        else:
-            reason = f"{me} belongs to cluster {ours}, not to {cluster_id}"
-            raise WrongCluster(f"{reason}: {advice}" if advice else reason)
-
-    def _recovery_advice(self, cluster_id: str, sender: str) -> str:
-        """Say which side has missed a recovery, if any. Ids do not compare the data."""
-        ours = self.cluster_id or ""
-        if missed_recovery(cluster_id, ours):
+            return None
+        left_out = None
+        if missed_recovery(cluster_id, ours or ""):
             left_out = sender
-        elif missed_recovery(ours, cluster_id):
+        elif missed_recovery(ours or "", cluster_id):
             left_out = self._server_id
-        else:
-            return ""
-        return (
-            f"the cluster was recovered without {left_out}; to compare their data and "
-            "see what to do, run `hraftd status` with both nodes as --endpoint"
+        return ForeignPeer(
+            me=self._server_id,
+            ours=ours,
+            theirs=cluster_id,
+            pending=self.pending.problem if self.pending else None,
+            left_out=left_out,
         )

@@ -37,7 +37,6 @@ from attrs import frozen
 if TYPE_CHECKING:
     from random import Random
 
-    from hraftd.common.spelling import Spelling
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.server.identity.cluster import ClusterIdentity
 
@@ -68,24 +67,6 @@ class Forming:
     def reason(self) -> str:
         """The reason for refusing a request."""
         return f"the cluster is still forming, and waits for {self.waits_for}"
-
-    def advice(self, spelling: Spelling, *, has_leader: bool) -> str:
-        """
-        Return what the operator should do if the cluster makes no progress.
-
-        One server's log may be outdated, so it is safe to start over only if all the
-        remaining servers report that the cluster is forming.
-        """
-        if has_leader:
-            return (
-                f"start the missing nodes, or add other nodes with {spelling.joining()}"
-            )
-        return (
-            "start the missing nodes, or repair the network. If they are permanently "
-            "lost and every remaining node still waits or has not joined, there is no "
-            "data to keep: stop all nodes, empty their data directories, and "
-            "bootstrap the cluster again"
-        )
 
 
 @frozen(eq=False)

@@ -1,4 +1,4 @@
-"""What counts as a second cluster, and what an operator is told about it."""
+"""What counts as a second cluster."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from hraftd.common.spelling import NATIVE, Spelling
 from hraftd.server.identity.cluster_ids import ClusterId
+from hraftd.server.problems import SecondCluster
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
 #: No cluster id is this long, so a longer text does not come from hraftd.
 _MAX_ID_LENGTH = 256
 
-#: Seconds for which a :func:`claim` also keeps new nodes out. Its cluster connects
-#: again every second.
+#: Seconds for which a claim (:func:`can_claim`) also keeps new nodes out. The claiming
+#: cluster connects again every second.
 CLAIM_SECONDS = 5.0
 
 
@@ -28,45 +28,22 @@ class OtherCluster:
     #: The HTTP addresses at which its nodes have responded.
     addresses: tuple[str, ...]
 
-    def describe(self, expected: str | None, spelling: Spelling = NATIVE) -> str:
-        """Say what was found instead of the expected cluster, and what to do."""
-        return (
-            f"cluster {self.cluster_id} responds at {', '.join(self.addresses)} "
-            f"instead of cluster {expected}, and the two do not share their data. "
-            "The one that you give up may lose writes, so first back up the nodes of "
-            "both, with `hraftd backup FILE --level none`, and decide which one to "
-            "keep. Then stop all of the other cluster's nodes, move their data "
-            f"directories aside, and start them with {spelling.joining()}. Keep "
-            "those directories, which can have later writes than the backups. If the "
-            "cluster that you keep still lists one of them as a member, remove that "
-            "member first, with hraftd remove. If it has no majority without them, it "
-            "cannot remove them: stop its nodes too, and use hraftd recover instead. "
-            "If you intend to run both clusters, keep their addresses apart"
-        )
+    def instead_of(self, expected: str | None) -> SecondCluster:
+        """Return the problem, given the cluster that should respond there."""
+        return SecondCluster(self.cluster_id, self.addresses, expected)
 
 
-def claim(server_id: str, ours: str, theirs: str, spelling: Spelling) -> str | None:
+def can_claim(ours: str, theirs: str) -> bool:
     """
-    Explain why a server must not serve alone, while another cluster dials it by its id.
+    Whether a server must not serve alone while this other cluster dials it by its id.
 
     Clients expect that cluster at the server's address. This is what happens when a
-    cluster's first node, which needs no ``--join``, starts without its data.
-
-    :return: ``None`` if the two clusters are related, because former members keep
-        dialling a node that was recovered without them.
+    cluster's first node, which needs no ``--join``, starts without its data. Related
+    clusters have no claim, because former members keep dialling a node that was
+    recovered without them.
     """
     is_related = ClusterId.parse(ours).original == ClusterId.parse(theirs).original
-    if is_related or not is_another(ours, theirs):
-        return None
-    return (
-        f"{server_id} is a member of cluster {theirs}, which has connected to this "
-        "address, but this node has none of that cluster's data. Was it started in the "
-        "wrong folder? Restart it with its own data directory. If that is lost, run "
-        f"`hraftd remove {server_id}` against the other members, move this node's data "
-        f"directory aside, and start it with {spelling.joining()}. If you are "
-        "replacing that cluster on purpose, stop all of its nodes, and then restart "
-        "this node or let a new one join it"
-    )
+    return not is_related and is_another(ours, theirs)
 
 
 def find_other_clusters(

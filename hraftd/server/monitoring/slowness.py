@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 from attrs import define, field, frozen
 from twisted.logger import Logger
 
-from hraftd.common.spelling import NATIVE, Spelling
 from hraftd.raft.log import size_of
+from hraftd.server.problems import Advise, OneWayLink
 from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:
@@ -109,7 +109,7 @@ class SlowParts:
     _is_linked: Callable[[str], bool]
     #: Returns whether this server withholds its snapshot from a member.
     _withholds_from: Callable[[str], bool]
-    _spelling: Spelling = NATIVE
+    _advise: Advise
     #: The result of the latest :meth:`poll`.
     found: tuple[SlowPart, ...] = field(default=(), init=False)
     #: The durations of the latest consecutive slow syncs, and when the last of them
@@ -326,10 +326,7 @@ class SlowParts:
                 Problem.ONE_WAY_LINK,
                 leader.id,
                 seconds,
-                f"{core.server_id} receives messages from the leader {leader.id} but "
-                f"cannot connect to its Raft port at {leader.raft}, so it cannot "
-                "forward writes or reads; check for a firewall, or, if "
-                f"{leader.id} has moved, restart it with {self._spelling.joining()}",
+                self._advise(OneWayLink(core.server_id, leader)),
             )
 
     # Logging.

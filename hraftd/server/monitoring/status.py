@@ -10,16 +10,14 @@ from typing import TYPE_CHECKING, assert_never
 
 from attrs import field, frozen
 
+from hraftd.common.causes import Cause
 from hraftd.raft.leader import Leader
 from hraftd.raft.roles import Candidate, Follower, PreCandidate
+from hraftd.server import problems
 from hraftd.server.identity.lineage import LogSummary
 from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from hraftd.common.causes import Cause
-    from hraftd.common.spelling import Spelling
     from hraftd.raft.configuration import Configuration, Server
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.server.identity.other_clusters import OtherCluster
@@ -28,7 +26,7 @@ if TYPE_CHECKING:
 
 @frozen
 class Leaderless:
-    """The reason why a server has no leader, based on what other members report."""
+    """Why a server has no leader, as its status and its refusals report it."""
 
     #: A human-readable explanation, including what to do about it.
     reason: str
@@ -44,29 +42,33 @@ class Leaderless:
     #: What clients are told in addition to the reason.
     cause: Cause | None = None
 
+    @classmethod
+    def of(cls, problem: problems.Problem, advise: problems.Advise) -> Leaderless:
+        """Word a problem, and work out what it means for clients."""
+        reason = advise(problem)
+        match problem:
+            case problems.Removed():
+                return cls(reason, others_lead=True, is_removed=True)
+            case problems.MissedRecovery():
+                return cls(reason, others_lead=True, missed_recovery=True)
+            case problems.Claimed():
+                return cls(reason, others_lead=True, is_claimed=True)
+            case problems.CutOff() | problems.OldDirectory(is_cut_off=True):
+                return cls(reason, others_lead=True)
+            case problems.Superseded():
+                return cls(reason, others_lead=True, cause=Cause.NO_MAJORITY)
+            case problems.Forked() | problems.LoneCopy():
+                others_lead = problem.others_lead
+                return cls(reason, others_lead=others_lead, cause=Cause.NO_MAJORITY)
+            case problems.OldDirectory() | problems.NoMajority():
+                return cls(reason, cause=Cause.NO_MAJORITY)
+            case _:
+                return cls(reason)
+
     @property
     def is_former_member(self) -> bool:
         """Whether the cluster goes on without the server and its data."""
         return self.is_removed or self.missed_recovery or self.is_claimed
-
-
-def removed(
-    server_id: str, members: Iterable[Server], spelling: Spelling
-) -> Leaderless:
-    """
-    Explain that a server has no leader because it was removed from the cluster.
-
-    :param members: the known members of the cluster.
-    """
-    join_address = next(
-        (peer.http for peer in members if peer.http and peer.id != server_id), ""
-    )
-    return Leaderless(
-        "this node was removed from the cluster and is not a member any more; "
-        + spelling.rejoining(join_address or "ADDRESS"),
-        is_removed=True,
-        others_lead=True,
-    )
 
 
 @frozen

@@ -13,12 +13,12 @@ from hraftd.server.monitoring.fault_tolerance import (
     silent_voters,
 )
 from hraftd.server.monitoring.status import describe
+from hraftd.server.problems import Advise, RemovalCommitted
 from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from hraftd.common.spelling import Spelling
     from hraftd.raft.configuration import Configuration
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.server.monitoring.stats import ServerStats
@@ -30,10 +30,10 @@ class StatusLog:
     _log = Logger()
 
     def __init__(
-        self, core: ConsensusModule, counts: ServerStats, spelling: Spelling
+        self, core: ConsensusModule, counts: ServerStats, advise: Advise
     ) -> None:
         self._core = core
-        self._spelling = spelling
+        self._advise = advise
         self._counts = counts
         #: The term that the server led at the last :meth:`update`, if it did.
         self.led_term = core.led_term
@@ -142,7 +142,7 @@ class StatusLog:
                 "{id} was removed from the cluster by entry {index}: it is no longer "
                 "a member and can be stopped; {advice}",
                 id=core.server_id,
-                advice=self._spelling.rejoining(),
+                advice=self._advise(RemovalCommitted()),
                 index=index,
             )
         self._was_member = is_member

@@ -193,8 +193,8 @@ class ClusterEvents:
         status = self._server.status()
         has_leader_report = bool(self._leader.members)
         ours = status.cluster_id
-        spelling = self._server.spelling
-        others = [other.describe(ours, spelling) for other in status.other_clusters]
+        problems = [other.instead_of(ours) for other in status.other_clusters]
+        others = [self._server.advise(problem) for problem in problems]
         return {
             "kind": "status",
             "at": self._timeline.now(),

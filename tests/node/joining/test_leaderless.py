@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from typing import Any
 from unittest.mock import Mock
 
@@ -11,14 +12,19 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.server import Site
 
+from hraftd.common.spelling import NATIVE
 from hraftd.gateway.status import NodeStatus
-from hraftd.node.joining import leaderless
+from hraftd.node import diagnosis
+from hraftd.node.diagnosis import OwnState, diagnose
 from hraftd.node.joining.leaderless import (
     LONG,
     QUERY_SECONDS,
     LeaderlessDiagnosis,
-    conclude,
 )
+from hraftd.raft.configuration import Configuration
+from hraftd.server.advice import advise
+from hraftd.server.identity.lineage import LogSummary
+from hraftd.server.monitoring.status import Leaderless
 from tests.node.joining.strangers import Fixed, SilentAgent
 from tests.tools.network import Network
 from tests.tools.servers import ServerGroup
@@ -35,6 +41,23 @@ def answer(*members: str, leader: str | None = "node1", commit: int = 9) -> Any:
         "commit_index": commit,
         "members": [{"id": one} for one in members],
     }
+
+
+def conclude(answers: dict[str, Any], address: str = ME.raft) -> Leaderless:
+    """Return the diagnosis of node0, given the others' statuses and its own address."""
+    own = OwnState(
+        id="node0",
+        cluster_id=None,
+        configuration=Configuration(MEMBERS),
+        commit_index=5,
+        log=LogSummary(),
+        raft_address=address,
+    )
+    others = {
+        name: NodeStatus.parse(status | {"me": {"id": name}})
+        for name, status in answers.items()
+    }
+    return Leaderless.of(diagnose(own, others, {}), partial(advise, spelling=NATIVE))
 
 
 @pytest.mark.parametrize(
@@ -55,8 +78,7 @@ def test_diagnosis_explains_why_there_is_no_leader(
     answers: dict[str, Any], reason: str
 ) -> None:
     """Only a peer with a leader and an up-to-date log is trusted on membership."""
-    statuses = {name: NodeStatus.parse(each) for name, each in answers.items()}
-    told = conclude("node0", 5, MEMBERS, statuses)
+    told = conclude(answers)
     assert reason in told.reason
     assert told.is_removed == ("removed" in reason or "--join" in reason)
     assert told.others_lead == (told.is_removed or "is the leader, but" in reason)
@@ -65,7 +87,7 @@ def test_diagnosis_explains_why_there_is_no_leader(
 @pytest.mark.parametrize("raft", [ME.raft, "elsewhere:12000"])
 def test_network_is_not_blamed_if_the_id_has_moved_elsewhere(raft: str) -> None:
     status = answer() | {"members": [{"id": "node0", "raft": raft}]}
-    reason = conclude("node0", 5, MEMBERS, {"node1": NodeStatus.parse(status)}).reason
+    reason = conclude({"node1": status}).reason
     assert ("Raft port" in reason) == (raft == ME.raft)
     assert ("another process with that id" in reason) == (raft != ME.raft)
 
@@ -73,9 +95,7 @@ def test_network_is_not_blamed_if_the_id_has_moved_elsewhere(raft: str) -> None:
 @pytest.mark.parametrize("leader", [None, {"id": "node1"}])
 def test_node_at_an_unrecorded_address_says_that_it_may_be_a_copy(leader: Any) -> None:
     status = answer() | {"leader": leader, "members": [{"id": "node0"}]}
-    told = conclude(
-        "node0", 5, MEMBERS, {"node1": NodeStatus.parse(status)}, ["node0 is elsewhere"]
-    )
+    told = conclude({"node1": status}, "elsewhere:12000")
     assert "may also be a copy of node0" in told.reason
 
 
@@ -145,8 +165,8 @@ class DiagnosisTests(SynchronousTestCase):
 
     def compared_logs(self) -> set[str]:
         """Return the nodes whose logs decide on the advice about a recovery."""
-        advice = Mock(wraps=leaderless.rejoin_advice)
-        self.patch(leaderless, "rejoin_advice", advice)
+        advice = Mock(wraps=diagnosis.left_out_of_recovery)
+        self.patch(diagnosis, "left_out_of_recovery", advice)
         self.group.cut(*"abc")
         self.seconds(QUERY_SECONDS + 2)
         return set(advice.call_args.args[1])

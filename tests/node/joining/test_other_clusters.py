@@ -117,7 +117,9 @@ def test_second_cluster_at_the_address_of_a_member_is_found_without_join() -> No
     [found] = cluster.group.servers["a"].health.other_clusters
     assert found.addresses == ("c:11000",)
     # An emptied voter is refused for as long as it is listed.
-    assert "remove that member first" in found.describe("ours")
+    assert "remove that member first" in cluster.group.servers["a"].advise(
+        found.instead_of("ours")
+    )
 
 
 def test_only_member_of_a_cluster_looks_for_a_second_cluster_too() -> None:

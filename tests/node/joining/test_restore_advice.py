@@ -11,12 +11,13 @@ import pytest
 from msgspec.structs import replace
 
 from hraftd.common.spelling import NATIVE
-from hraftd.gateway.status import NodeStatus
-from hraftd.node.joining.restore_advice import RestoreAdvice
+from hraftd.gateway.status import ListedMember, NodeAddress, NodeStatus
+from hraftd.node.diagnosis import OwnState, diagnose
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.recovery_source import RunningMember, check_newest
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Position
+from hraftd.server.advice import advise
 from hraftd.server.identity.comparison import LogRanking
 from tests.server.replicas import FIRST
 from tests.tools.servers import member
@@ -33,25 +34,25 @@ STRANGER = replace(LATEST, cluster_id="other", committed=Position(2, 9))
 def advice(logs, leaders="", listed="abc", known_to_be_old=""):
     """Return the advice of node a, given the logs of a, b and c, if they respond."""
     logs = dict(zip("abc", logs, strict=False))
-    own = logs.pop("a")
-    server = SimpleNamespace(
-        server_id="a",
-        spelling=NATIVE,
+    own = OwnState(
+        id="a",
+        cluster_id="id",
         configuration=Configuration(tuple(map(member, "abc"))),
-        lineage=SimpleNamespace(summary=lambda: own),
-        consensus=SimpleNamespace(has_client_urls=False),
-        voter_floors=SimpleNamespace(
-            is_lone_copy=False, old_directories=known_to_be_old
-        ),
+        commit_index=0,
+        log=logs.pop("a"),
+        old_directories=known_to_be_old,
     )
-    answers = {}
-    for name, log in logs.items():
-        leader = {"id": name} if name in leaders else None
-        status = {"leader": leader, "members": [{"id": it} for it in listed]}
-        if log is not STRANGER:
-            answers[name] = replace(NodeStatus.parse(status), log=log)
-    restored = RestoreAdvice(server, answers, logs)
-    return restored.about_fork() or restored.about_old_directories()
+    others = {
+        name: NodeStatus(
+            me=NodeAddress(name),
+            leader=NodeAddress(name) if name in leaders else None,
+            cluster=log.cluster_id,
+            members=tuple(map(ListedMember, listed)),
+            log=log,
+        )
+        for name, log in logs.items()
+    }
+    return advise(diagnose(own, others, {}), NATIVE)
 
 
 def assert_says(text, *parts):
@@ -83,8 +84,8 @@ def test_rollback_is_offered_only_to_a_copy_that_responds_and_is_not_kept_anyway
 
 
 def test_node_of_another_cluster_is_saved_but_never_continued():
-    text = advice([OLD, LATEST, STRANGER])
-    assert_says(text, "c may have writes that b lacks", "(4) start b")
+    text = advice([FORKED, LATEST, STRANGER])
+    assert_says(text, "a, c may have writes that b lacks", "(4) start b")
 
 
 @pytest.mark.parametrize("listed", ["abc", "bc"])

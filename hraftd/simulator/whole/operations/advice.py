@@ -79,7 +79,8 @@ class AdviceFollower:
             status = server.status()
             messages.append(status.leaderless or "")
             messages += [
-                one.describe(status.cluster_id) for one in status.other_clusters
+                server.advise(one.instead_of(status.cluster_id))
+                for one in status.other_clusters
             ]
         yield from self._rng.sample(messages, len(messages))
 
