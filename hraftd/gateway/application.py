@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 from attrs import define, field
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from twisted.internet.defer import Deferred
 
@@ -67,6 +67,19 @@ class HostedApplication(Protocol):
     def refuse_if_halted(self) -> None:
         """Raise ``Refusal`` if this member has halted, because the copies differ."""
 
+    def check_journal_entry(
+        self, command: bytes, since: int, unapplied_sizes: Sequence[int]
+    ) -> None:
+        """
+        Raise ``Overloaded`` if the leader must not append a delayed journal entry.
+
+        :param since: an index up to which no attempt of the entry's calls has run.
+        :param unapplied_sizes: the sizes of the journal entries that precede it.
+        """
+
+    def commands_in(self, command: bytes) -> set[str]:
+        """Return the names of the class's commands that a journal entry calls."""
+
     def until_ready(self) -> Deferred[None]:
         """
         Wait until the application has caught up with the node's store.
@@ -111,3 +124,7 @@ class ApplicationSlot:
         """Fill the slot with the services of the replicated class."""
         self.hosted = hosted
         self.callee = callee
+
+    def commands_in(self, command: bytes) -> set[str]:
+        """Return the names of the class's commands that a journal entry calls."""
+        return set() if self.hosted is None else self.hosted.commands_in(command)

@@ -23,11 +23,10 @@ from twisted.internet.task import deferLater
 from hraftd.server.leadership.handover import HAND_OVER_SECONDS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hraftd.gateway.application import HostedApplication
     from hraftd.gateway.client_requests import Gateway
     from hraftd.node.listening import Listener
     from hraftd.server.raft_server import RaftServer
@@ -56,8 +55,8 @@ class GracefulStop(Service):
     _gateway: Gateway
     _site: HttpSite
     _client_ports: Sequence[Listener]
-    #: Returns the replicated class's service, if it has a checkpoint to save.
-    _hosted: Callable[[], HostedApplication | None]
+    #: Whether the node keeps its data, so that a replicated class saves a checkpoint.
+    _has_disk: bool
 
     def stopService(self) -> Deferred[None]:
         Service.stopService(self)
@@ -78,15 +77,17 @@ class GracefulStop(Service):
         await queues_left
         await self.drain_clients(end - self._clock.seconds())
         await self._wait_for_followers(end)
-        if (hosted := self._hosted()) is not None:
+        hosted = self._gateway.application.hosted
+        if hosted is not None and self._has_disk:
             await hosted.prepare_to_stop()
-        # A former leader's last commands are committed, but may be behind a long one.
+        # A former leader's last commands are committed, but may be queued after a
+        # long-running command.
         left = 0.0 if self._server.leads else end - self._clock.seconds()
         drains = (
             self._server.drain(max(left, COMMIT_SECONDS)),
             self._gateway.drain(COMMIT_SECONDS),
         )
-        # They fail only if a stop that takes too long is cancelled.
+        # These fail only if a stop that takes too long is cancelled.
         await DeferredList(drains, consumeErrors=True)
 
     async def _hand_over(self) -> None:
@@ -96,7 +97,7 @@ class GracefulStop(Service):
             await deferLater(self._clock, REDIRECT_SECONDS)
 
     async def _wait_for_followers(self, end: float) -> None:
-        """Wait until no other node seems to take this one for the leader."""
+        """Wait until no other node seems to take this node for the leader."""
         while not self._server.leads:
             quiet_at = min(self._server.last_asked_at + FORWARDING_SECONDS, end)
             # A rounding error must not set a timer that cannot advance the clock.

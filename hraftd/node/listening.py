@@ -1,9 +1,9 @@
-"""A service that keeps a listening port open while it runs."""
+"""A service that keeps a listening port open, and the set of a node's ports."""
 
 from __future__ import annotations
 
 import errno
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from twisted.application.service import Service
 from twisted.internet import tcp
@@ -16,10 +16,21 @@ from hraftd.interfaces import StorageInUse
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from ssl import SSLContext
     from typing import Any
 
     from twisted.internet.interfaces import IListeningPort, IProtocolFactory
+    from twisted.internet.protocol import Factory
     from twisted.python.failure import Failure
+    from twisted.web.iweb import IAgent
+
+    from hraftd.gateway.client_requests import Gateway
+    from hraftd.node.joining.contact import ContactPort
+    from hraftd.peers.inbound import PeerFactory
+    from hraftd.security.access import Latest
+    from hraftd.server.raft_server import RaftServer
+    from hraftd.web.context import Urls
+    from hraftd.web.site import HttpSite
 
 
 class CannotStart(Exception):
@@ -114,3 +125,46 @@ class Listener(Service):
         Service.stopService(self)
         closed = Deferred.fromCoroutine(self.close())
         return closed.addCallback(lambda _: self._after_stop())
+
+
+class Ports(Protocol):
+    """
+    Where a node listens, and how it reaches other nodes' HTTP APIs.
+
+    Both depend on whether the node was started with hraftd's options
+    (:mod:`~hraftd.node.native_ports`) or with etcd's flags
+    (:mod:`~hraftd.node.etcd.etcd_ports`).
+    """
+
+    @property
+    def contact(self) -> ContactPort:
+        """The port of another node that answers this node's HTTP requests."""
+
+    @property
+    def urls(self) -> Urls | None:
+        """The schemes and certificates of the members' URLs, if they have URLs."""
+
+    @property
+    def access(self) -> Latest | None:
+        """The TLS settings and credentials for the contact port, if it needs any."""
+
+    def new_agent(self, server: RaftServer) -> IAgent:
+        """Return an HTTP agent for the contact port of other nodes."""
+
+    def link_context(self) -> SSLContext | None:
+        """Return the TLS context for links to peers, if it has the user's own files."""
+
+    def site_for_peers(self, site: HttpSite) -> Factory | None:
+        """Return what serves HTTP on the peer port, if anything does."""
+
+    def client_listeners(self, site: HttpSite) -> list[Listener]:
+        """Return the listeners for clients."""
+
+    def other_listeners(self, peers: PeerFactory, site: HttpSite) -> list[Listener]:
+        """Return the listeners for peers, and any for probes."""
+
+    def announcement(self, server: RaftServer, gateway: Gateway) -> Service | None:
+        """Return a service that announces that the node is ready, if one is needed."""
+
+    def weaknesses(self) -> list[str]:
+        """Return warnings about the ports' certificates."""

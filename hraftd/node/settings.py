@@ -111,3 +111,12 @@ class Settings:
     def spelling(self) -> Spelling:
         """How messages name these settings."""
         return NATIVE if self.etcd is None else ETCD
+
+    @property
+    def advertised(self) -> Server | None:
+        """
+        The addresses that the node announces to its peers.
+
+        This is ``None`` without ``--join``, so that the addresses on record stay.
+        """
+        return self.me if self.join or self.etcd else None

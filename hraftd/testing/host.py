@@ -21,7 +21,6 @@ from hraftd.clock import use_monotonic_time
 from hraftd.common.addresses import listening_endpoint
 from hraftd.node.node import CannotStart, Node, Settings
 from hraftd.raft.configuration import Server
-from hraftd.server.raft_server import RaftServer
 from hraftd.testing.controller import RESPONSE, START, STOP
 
 _LOOPBACK = "127.0.0.1"
@@ -87,7 +86,7 @@ async def _until_ready(reactor: Any, node: Node) -> None:
 
     This ensures that the first write does not have to be retried.
     """
-    [server] = (service for service in node if isinstance(service, RaftServer))
+    server = node.server
     while not (server.leads and server.health.has_caught_up):
         await deferLater(reactor, _POLL_INTERVAL)
 

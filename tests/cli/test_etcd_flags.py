@@ -22,7 +22,7 @@ from hraftd.cli.etcd.tuning import log_targets_of
 from hraftd.common.etcd_version import DEFAULT_ETCD_VERSION
 from hraftd.node.logs.log_lines import as_json, as_text
 from hraftd.node.resources.memory import MemoryLimit
-from hraftd.node.resources.quota_monitor import default_quota
+from hraftd.node.resources.quota_limit import default_quota
 from hraftd.node.secure_setup import weaknesses
 from tests.cli.etcd_options import (
     ECDSA_SUITE,

@@ -38,7 +38,7 @@ def total(site: HttpSite, name: str, **labels: str) -> float:
 def serve_as_etcd(cluster: SiteCluster, name: str, **options: object) -> HttpSite:
     server, clock = cluster.group.servers[name], cluster.group.clock
     gateway = build_gateway(server, cluster.group.stores[name], clock)
-    urls = Urls("http", "http", None)
+    urls = Urls("http", "http")
     site = build_site(gateway, server, clock, urls=urls, **options)
     cluster.network.sites[member(name).http] = site
     return site

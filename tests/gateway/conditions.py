@@ -88,14 +88,13 @@ class NodeInCondition:
         callee = MemberCallee(
             RemoteInterface(application), service, running, clock, Random(0)
         )
+        gateway.application.attach(service, callee)
         service.startService()
         self.site = build_site(
             gateway,
             server,
             clock,
             fast_path=self._has_fast_paths,
-            hosted=service,
-            callee=callee,
             measures_process=False,
         )
         self._grpc = _GrpcClient(self)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -317,7 +318,8 @@ class QuotaTests(BatchingTestCase):
             return quota.fits_on_full_disk(encode_command(call(name)))
 
         quota = self.requests["a"].quota
-        quota.commands_in = lambda command: {command[-3:].decode()}
+        hosted = SimpleNamespace(commands_in=lambda command: {command[-3:].decode()})
+        self.requests["a"].application.attach(hosted, None)
         self.a.health.free_disk_bytes = 100_000
         assert 0 < sum(accepts("put") for _ in range(100)) < 100
         assert accepts("pop")

@@ -161,7 +161,9 @@ class GateTests(GatedCluster):
         return next(source.snapshot())
 
     def begin_restore(self) -> Deferred:
-        restoring = Backups(self.requests["a"], self.a, self.group.clock).begin_restore
+        restoring = Backups(
+            self.requests["a"], self.a, self.group.clock, requires_users=lambda: False
+        ).begin_restore
         upload, chunk = restoring(None), self.new_backup()
 
         async def begin() -> object:

@@ -260,9 +260,9 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "keys do not expire under a leader that joined as a non-voter",
-        "node.node",
-        "yield Expiry(server, self.gateway.store, reactor)",
-        "if settings.me.is_voter: yield Expiry(server, self.gateway.store, reactor)",
+        "node.wiring",
+        "Expiry(server, store, reactor),",
+        "Expiry(server, store, reactor) if settings.me.is_voter else None,",
         only="add nonvoter",
     ),
     _bug(

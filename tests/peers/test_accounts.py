@@ -8,6 +8,7 @@ from hraftd.interfaces import ClientRequest
 from hraftd.raft.configuration import Configuration
 from tests.peers import CLUSTER, servers
 from tests.peers.callers import CLIENT_REQUESTS, LATE, InboundTestCase
+from tests.tools.peers import attach_links
 
 WRITE = ClientRequest(b"set")
 
@@ -29,7 +30,7 @@ class AccountsTests(InboundTestCase):
 
     def connect_links(self, accounts):
         links = self.links()
-        links.accounts = accounts
+        attach_links(links, accounts)
         links.configure(CLUSTER, servers(n2=12002))
         self.network.settle()
 

@@ -38,7 +38,7 @@ from tests.peers import (
     vote,
 )
 from tests.tools.network import LOCALHOST
-from tests.tools.peers import build_links
+from tests.tools.peers import attach_links, build_links
 
 #: The link to the servers, and a host that drops all packets.
 LOOPBACK = LOCALHOST, LOCALHOST
@@ -131,7 +131,7 @@ class VersionTests(LinksTestCase):
         self.runs("1.3.0")
         self.factory.instance = "first"
         links, found = self.links(), []
-        links.on_unsupported = lambda *arguments: found.append(arguments)
+        attach_links(links, on_unsupported=lambda *arguments: found.append(arguments))
         links.configure(CLUSTER, servers(n2=12002))
         self.network.advance(0.5, step=0.1)
         assert set(found) == {("n2", "first", f"n2 runs hraftd 1.3.0; {ADVICE}")}
@@ -371,7 +371,7 @@ class ReconnectTests(LinksTestCase):
         del self.network.sites[N2]
         links = self.links()
         connected: list[str] = []
-        links.on_connect = connected.append
+        attach_links(links, on_connect=connected.append)
         links.configure(CLUSTER, servers(n2=12002))
         self.network.advance(20, step=0.1)
         self.network.sites[N2] = self.factory

@@ -39,11 +39,11 @@ EXEMPT = {
     "etcd's flags have a message of their own": """
         node/secure_setup.py:remember_security node/secure_setup.py:weaknesses
         node/survey.py:_NOT_SECURE node/survey.py:_UNKNOWN_AUTHORITY
-        server/advice.py:_already_voter node/node.py:_new_joiner
+        server/advice.py:_already_voter node/joining/startup.py:_log_if_join_is_ignored
     """,
     "it follows from an option that hraftd-etcd lacks, or always sets": """
-        node/logs/audit_file.py node/node.py:_create_cluster
-        node/node.py:_warn_if_settings_differ
+        node/logs/audit_file.py node/joining/startup.py:_create_cluster
+        node/joining/startup.py:warn_if_settings_differ
     """,
     "hraftd recover prints it, and cannot know how the node runs": "node/recovery.py",
 }

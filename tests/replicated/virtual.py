@@ -65,6 +65,7 @@ class VirtualMembers:
             on_failure=failed,
             data_dir=data_dir,
         )
+        running.gateway.application.attach(service, None)
         service.startService()
 
     def _has_settled(self, name):

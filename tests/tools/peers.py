@@ -7,6 +7,7 @@ constructor affects only this file.
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from hraftd.peers.inbound import PeerFactory
@@ -21,6 +22,13 @@ if TYPE_CHECKING:
 def build_links(server_id: str, reactor: Any, **overrides: Any) -> PeerLinks:
     """Return the outgoing links of a server, not yet started."""
     return PeerLinks(server_id, reactor, **overrides)
+
+
+def attach_links(links: PeerLinks, accounts: Any = None, **listeners: Any) -> None:
+    """Attach links to a node that has only the given parts."""
+    accounts = accounts or SimpleNamespace(exist=False)
+    silent = {"on_connect": lambda _: None, "on_unsupported": lambda *_: None}
+    links.attach(accounts, **silent | listeners)
 
 
 def build_peer_factory(

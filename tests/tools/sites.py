@@ -7,24 +7,29 @@ constructor affects only this file.
 
 from __future__ import annotations
 
+import time
+from math import inf
+from random import SystemRandom
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from attrs import field, frozen
 
-from hraftd.common.releases import UNKNOWN
+from hraftd.common.releases import CURRENT, UNKNOWN
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.application import ApplicationSlot
 from hraftd.gateway.client_requests import Gateway
+from hraftd.gateway.writes.version_gate import VersionGate
+from hraftd.node.member_queries import MemberQueries
 from hraftd.server.monitoring.stats import PeerTraffic
 from hraftd.web.site import HttpSite, SiteOptions
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.common.releases import PeerVersion
-    from hraftd.gateway.application import Callee, HostedApplication
     from hraftd.kv.store import KeyValueStore
     from hraftd.security.credentials import NodeSecurity
     from hraftd.server.raft_server import RaftServer
@@ -66,10 +71,22 @@ class _NoWarnings:
 
 
 def build_gateway(
-    server: RaftServer, store: KeyValueStore, clock: IReactorTime, **overrides: Any
+    server: RaftServer,
+    store: KeyValueStore,
+    clock: IReactorTime,
+    *,
+    quota_bytes: Callable[[], float] = lambda: inf,
+    **overrides: Any,
 ) -> Gateway:
-    """Return a gateway to ``server``, whose state machine is ``store``."""
-    return Gateway(server, store, clock, **overrides)
+    """Return a gateway to ``server``, whose peers all run the newest version."""
+    defaults = {
+        "gate": VersionGate(server, store, lambda _: CURRENT),
+        "quota_limit": SimpleNamespace(limit=quota_bytes, exempt_bytes=lambda: 0),
+        "application": ApplicationSlot(None),
+        "rng": SystemRandom(),
+        "time_of_day": time.time,
+    }
+    return Gateway(server, store, clock, **defaults | overrides)
 
 
 def build_site(
@@ -78,8 +95,6 @@ def build_site(
     clock: IReactorTime,
     *,
     peers: PeerStats | None = None,
-    hosted: HostedApplication | None = None,
-    callee: Callee | None = None,
     security: NodeSecurity | None = None,
     audit: AuditLog | None = None,
     **options: Any,
@@ -89,8 +104,7 @@ def build_site(
 
     :param options: fields of :class:`~hraftd.web.site.SiteOptions`.
     """
-    application = ApplicationSlot(None)
-    application.attach(hosted, callee)
+    access = None if security is None else security.access
     return HttpSite(
         gateway,
         server,
@@ -98,7 +112,7 @@ def build_site(
         load_etcd_api,
         options=SiteOptions(**DEFAULT_OPTIONS | options),
         peers=peers or FakePeerStats(),
-        application=application,
+        members=MemberQueries(clock, access),
         security=security,
         audit=audit,
         warnings=_NoWarnings(),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from functools import partial
 from http.client import HTTPResponse
 from io import BytesIO
 from random import Random
@@ -108,8 +109,9 @@ class VirtualCluster:
             settings = evolve(settings, application=Application(Tally).name)
         # A node's name in the cluster may differ from that of its machine.
         name = reactor.program.process.name
-        node = self.nodes[name] = Node(settings, reactor, pytest.fail, system)
-        node.on_removed = lambda: self.exited.append(name)
+        on_removed = partial(self.exited.append, name)
+        node = Node(settings, reactor, pytest.fail, system, on_removed=on_removed)
+        self.nodes[name] = node
         with reactor.program.running():
             node.startService()
         if self.has_class:

@@ -80,6 +80,8 @@ def new_node(*, fast_path: bool, **options: object) -> OneNode:
         return Pending.of(succeed(b"1"))
 
     node = OneNode(Clock())
+    callee = SimpleNamespace(name="Counter", applied_index=0, call=run, query=run)
+    node.gateway.application.attach(None, callee)
     node.site = build_site(
         node.gateway,
         node.server,
@@ -87,7 +89,6 @@ def new_node(*, fast_path: bool, **options: object) -> OneNode:
         fast_path=fast_path,
         allowed_origins=["http://allowed.example"],
         trusted_proxies=[parse_proxy("0.0.0.0/0")],
-        callee=SimpleNamespace(name="Counter", applied_index=0, call=run, query=run),
         **options,
     )
     return node

@@ -66,7 +66,8 @@ def test_dispute_is_reported_for_the_store_or_the_application(
     server = ScriptedServer(replica_checks=FakeReplicaChecks(is_disputed=store))
     gateway = build_gateway(server, KeyValueStore(), Clock())
     hosted = None if application is None else SimpleNamespace(is_disputed=application)
-    metrics = build_site(gateway, server, Clock(), hosted=hosted).metrics
+    gateway.application.attach(hosted, None)
+    metrics = build_site(gateway, server, Clock()).metrics
     lines = metrics.exposition("")[1].decode().splitlines()
     assert f"hraftd_replicas_disputed {float(store or bool(application))}" in lines
 

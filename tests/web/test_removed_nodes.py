@@ -86,7 +86,16 @@ WAYS = removed_while_running, removed_while_cut_off, left_out_of_a_recovery
 def new_cluster(*, fast_path: bool = True) -> SiteCluster:
     cluster = SiteCluster(fast_path=fast_path)
     server, clock = cluster.group.servers["c"], cluster.group.clock
-    LeaderlessDiagnosis(server, clock, lambda: cluster.network.agent).startService()
+    diagnosis = LeaderlessDiagnosis(
+        server,
+        clock,
+        lambda: cluster.network.agent,
+        None,
+        "http",
+        joiner=None,
+        roster=None,
+    )
+    diagnosis.startService()
     assert cluster.ask("a", "PUT", "/key/k", b"old").code == 200
     return cluster
 

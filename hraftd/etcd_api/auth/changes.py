@@ -160,11 +160,12 @@ class AccountChanges:
         others = [
             it for it in server.configuration.servers if it.id != server.server_id
         ]
-        statuses = await self._context.statuses_of([it.raft for it in others])
+        addresses = [it.raft for it in others]
+        statuses = await self._context.members.statuses_of(addresses)
         unaware = [
             member.id
             for member, status in zip(others, statuses, strict=True)
-            if not (status.get("etcd_auth") and status["me"]["id"] == member.id)
+            if not (status.etcd_auth and status.me.id == member.id)
         ]
         if not self._context.gateway.accounts.is_saved:
             unaware.append(server.server_id)

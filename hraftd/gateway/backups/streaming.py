@@ -167,8 +167,7 @@ class Backups:
     server: RaftServer
     clock: IReactorTime
     #: Returns whether this node identifies the user of every request.
-    requires_users: Callable[[], bool] = lambda: False
-    hosted: Callable[[], HostedApplication | None] = lambda: None
+    requires_users: Callable[[], bool]
 
     async def begin_backup(
         self, consistency: Consistency, *, is_default: bool
@@ -184,7 +183,7 @@ class Backups:
         await self.gateway.until_fresh(consistency)
         if is_default:
             availability.require(self.server, Need.DEFAULT_BACKUP)
-        if (hosted := self.hosted()) is not None:
+        if (hosted := self.gateway.application.hosted) is not None:
             if consistency.level is not ReadLevel.NONE:
                 hosted.refuse_if_halted()
             await hosted.prepare_backup()
@@ -283,7 +282,7 @@ class RestoreUpload:
         self._origins = origins_after(header, ours, gateway.store)
         if self._allow_other_cluster or is_related(header, ours, gateway.store):
             return
-        hosted = self._backups.hosted()
+        hosted = gateway.application.hosted
         if (hosted is not None and hosted.has_data) or await run_in_steps(
             has_lasting_keys(gateway.store), self._backups.clock.callLater
         ):

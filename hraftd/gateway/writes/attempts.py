@@ -44,10 +44,9 @@ from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
     from twisted.internet.defer import Deferred
 
+    from hraftd.gateway.application import ApplicationSlot
     from hraftd.kv.store import KeyValueStore
     from hraftd.server.raft_server import RaftServer
 
@@ -64,11 +63,7 @@ class Attempts:
 
     _server: RaftServer
     _store: KeyValueStore
-    #: The leader's check of a journal entry: takes the command, its ``since`` and the
-    #: sizes of the unapplied journal entries, and may raise ``Overloaded``.
-    check_journal_entry: Callable[[bytes, int, Sequence[int]], object] = field(
-        default=lambda *_: None, init=False
-    )
+    _application: ApplicationSlot
     #: The term in which this server has appended the following.
     _term: int = field(default=0, init=False)
     #: The log index of every idempotency key in the entries after ``_recent_from``,
@@ -159,7 +154,7 @@ class Attempts:
     # On the leader.
 
     def admit(self, command: bytes, since: int | None) -> Deferred[Applied] | None:
-        """See :meth:`hraftd.server.raft_server.RaftServer.guard_commands`."""
+        """See :meth:`hraftd.server.requests.admission.Admission.guard_commands`."""
         if (kind := kind_of(command)) is EtcdCommand:
             return None
         keys = idempotency_keys_in(command)
@@ -168,9 +163,10 @@ class Attempts:
         self._drop_old()
         log_index = self._server.consensus.log.last_index + 1
         if kind is JournalEntry:
-            if since is not None:
+            hosted = self._application.hosted
+            if since is not None and hosted is not None:
                 sizes = [size for _, size in self._journal_entries]
-                self.check_journal_entry(command, since, sizes)
+                hosted.check_journal_entry(command, since, sizes)
             self._journal_entries.append((log_index, len(command)))
             return None
         if since is not None and not self._are_new(keys, since):

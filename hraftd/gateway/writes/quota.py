@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from collections import Counter
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from attrs import define, field
 
@@ -34,6 +34,7 @@ from hraftd.server.snapshots.lifecycle import ENTRY_BYTES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from hraftd.gateway.application import ApplicationSlot
     from hraftd.kv.store import KeyValueStore
     from hraftd.server.raft_server import RaftServer
 
@@ -53,6 +54,16 @@ _CALLS_SHARE = 1 / 4
 _COMMAND_SHARE = 1 / 16
 
 
+class QuotaSource(Protocol):
+    """Says how large a node's data may be."""
+
+    def limit(self) -> float:
+        """Return the quota in bytes, which is infinite while none is enforced."""
+
+    def exempt_bytes(self) -> int:
+        """Return how many bytes of the data do not count towards the quota yet."""
+
+
 @define(eq=False)
 class Quota:
     """The leader's account of the stored data, and of the commands in flight."""
@@ -61,6 +72,9 @@ class Quota:
     _store: KeyValueStore
     #: Returns the quota in bytes, which is infinite while none is enforced.
     limit: Callable[[], float]
+    #: Returns how many bytes of the data do not count towards the quota yet.
+    exempt_bytes: Callable[[], int]
+    _application: ApplicationSlot
     #: The size of the largest value that this node accepts.
     _max_value_bytes: int
     #: The room that is certainly left in the given term, even if every command since
@@ -79,12 +93,6 @@ class Quota:
     _logged_bytes: int = field(default=0, init=False)
     _logged_by_command: Counter[str] = field(factory=Counter, init=False)
     _snapshot_index: int = field(default=0, init=False)
-    #: Returns how many bytes of the data do not count towards the quota yet.
-    exempt_bytes: Callable[[], int] = field(default=lambda: 0, init=False)
-    #: Returns the names of the commands that a journal entry calls.
-    commands_in: Callable[[bytes], set[str]] = field(
-        default=lambda _: set(), init=False
-    )
 
     def __attrs_post_init__(self) -> None:
         self._forecast = Forecast(self._store)
@@ -206,7 +214,7 @@ class Quota:
         if kind_of(command) is JournalEntry:
             # An entry without calls, such as a request for a checkpoint, has no name.
             share = _CALLS_SHARE
-            names = self.commands_in(command) or {""}
+            names = self._application.commands_in(command) or {""}
         by_command = max(
             (self._logged_by_command[name] for name in names), default=-inf
         )

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import succeed
 
@@ -24,7 +24,7 @@ from hraftd.lab.node.labels import (
     server_state,
 )
 from hraftd.lab.states import DiskState, WireState
-from hraftd.node import node
+from hraftd.node import node, wiring
 from hraftd.node.system import System
 from hraftd.peers.links import PROBE_SECONDS, PeerLinks, ProbeFailed
 from hraftd.peers.outbound import ANSWER_SECONDS, NotConnected
@@ -75,11 +75,16 @@ class Instrumentation:
 
     def instrument(self) -> None:
         """Patch the node's modules to use the instrumented classes below."""
-        node_module: Any = cast("Any", node)
-        node_module.PeerLinks = partial(_Links, self)
-        node_module.RaftServer = partial(_Server, self)
-        node_module.System = partial(System, new_storage=partial(_Storage, self))
-        cast("Any", assembly).RoundTripTimes = partial(_RoundTripTimes, self)
+        system = partial(System, new_storage=partial(_Storage, self))
+        for module, name, replacement in (
+            (wiring, "PeerLinks", partial(_Links, self)),
+            (wiring, "RaftServer", partial(_Server, self)),
+            (node, "System", system),
+            (assembly, "RoundTripTimes", partial(_RoundTripTimes, self)),
+        ):
+            # A class that is now built elsewhere would silently stay as it is.
+            assert hasattr(module, name), f"{module.__name__} does not use {name}"
+            setattr(module, name, replacement)
 
     def apply_change(
         self,

@@ -36,12 +36,11 @@ class RemovalCheck:
 
     _server: RaftServer
     _roster: RosterKeeper
-    _joiner: Joiner
     _me: Server
     _on_removed: Callable[[], object]
     _is_confirmed: bool = False
 
-    def poll(self) -> None:
+    def poll(self, joiner: Joiner) -> None:
         """Look for the removal in this node's own log."""
         server = self._server
         if self._is_confirmed or server.health.is_member:
@@ -50,7 +49,7 @@ class RemovalCheck:
             return
         staleness = server.health.staleness
         if staleness is None or staleness > _FRESH_SECONDS:
-            self._joiner.join_again()
+            joiner.join_again()
         elif server.last_applied >= server.consensus.log.configuration_index:
             self.confirm()
 

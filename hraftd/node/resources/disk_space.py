@@ -16,6 +16,7 @@ from twisted.logger import Logger
 from hraftd.common.parsing import format_size
 from hraftd.common.periodic import Periodic
 from hraftd.interfaces import StorageError
+from hraftd.storage.memory_storage import MemoryStorage
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -58,9 +59,11 @@ def _advice(data_bytes: float) -> str:
 
 
 def disk_space_monitor(
-    server: RaftServer, storage: SqliteStorage, clock: IReactorTime
-) -> Periodic:
-    """Return a service that restricts writes while the disk is full."""
+    server: RaftServer, storage: MemoryStorage | SqliteStorage, clock: IReactorTime
+) -> Periodic | None:
+    """Return a service that restricts writes on a full disk; ``None`` in memory."""
+    if isinstance(storage, MemoryStorage):
+        return None
     started_at = clock.seconds()
     was_full: bool | None = False
     problem: str | None = None

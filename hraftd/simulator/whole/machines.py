@@ -563,7 +563,7 @@ class RunningNode:
             except CannotStart as error:
                 self.fail(f"cannot start: {error}")
                 return
-            storage = self.node._storage
+            storage = self.node.parts.storage
             if isinstance(storage, MemoryStorage):
                 self._observe(storage)
                 # This tells the model what the node has saved while it started.

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 
     from prometheus_client.metrics_core import Metric
 
-    from hraftd.gateway.application import HostedApplication
     from hraftd.gateway.client_requests import Gateway
     from hraftd.server.monitoring.stats import Durations
     from hraftd.server.monitoring.status import Status
@@ -209,8 +208,7 @@ class Metrics:
         # Not the global registry: a process may run several nodes.
         self._registry = CollectorRegistry()
         server = context.server
-        application = context.application_slot
-        self.add(lambda: _server_metrics(server, context.gateway, application.hosted))
+        self.add(lambda: _server_metrics(server, context.gateway))
         self.add(lambda: _versions(context))
 
     def add_process(self) -> None:
@@ -233,9 +231,7 @@ class Metrics:
         return content_type, encode(self._registry)
 
 
-def _server_metrics(
-    server: RaftServer, gateway: Gateway, hosted: HostedApplication | None
-) -> Iterator[Metric]:
+def _server_metrics(server: RaftServer, gateway: Gateway) -> Iterator[Metric]:
     status = server.status()
     counts = server.counts
     yield from _position(status)
@@ -270,6 +266,7 @@ def _server_metrics(
         {(): counts.apply},
     )
     backlog = server.backlog()
+    hosted = gateway.application.hosted
     is_disputed = server.replica_checks.is_disputed or (hosted and hosted.is_disputed)
     yield from gauges(
         hraftd_staleness_seconds=server.health.staleness,

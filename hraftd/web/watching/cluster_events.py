@@ -93,10 +93,10 @@ class ClusterEvents:
         self.watchers = context.watchers
         self._timeline = context.timeline
         self._timeline.listeners.append(self._send_moment)
-        self._leader = LeaderReport(context.connect)
+        self._leader = LeaderReport(context.members)
         self._asks_peer_port = context.urls is not None
         self._status_warnings = context.status_warnings
-        self._application = context.application
+        self._application = context.gateway.application.name
         #: Whether to query the leader. If pages are served over TLS but this node has
         #: no TLS settings for contacting other nodes, they would reject the request.
         self._reaches_leader = True

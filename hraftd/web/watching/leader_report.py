@@ -14,12 +14,11 @@ import msgspec
 from twisted.internet.defer import Deferred, succeed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
     from twisted.python.failure import Failure
 
-    from hraftd.client.responses import Reply
-    from hraftd.client.transport.connections import Connections
+    from hraftd.web.context import MemberConnections, Members
 
 #: The request timeout, in seconds.
 _TIMEOUT = 2.0
@@ -60,10 +59,10 @@ class LeaderReport:
     :ivar slow: the disks and network links that the leader reports as slow.
     """
 
-    def __init__(self, connect: Callable[[], Connections]) -> None:
-        """Start with an empty report; ``connect`` returns the HTTP client to use."""
-        self._connect = connect
-        self._connections: Connections | None = None
+    def __init__(self, members: Members) -> None:
+        """Start with an empty report."""
+        self._connect = members.connect
+        self._connections: MemberConnections | None = None
         self._in_flight: Deferred[None] | None = None
         self.members: Mapping[str, ReportedMember] = {}
         self.tolerates: int | None = None
@@ -78,15 +77,12 @@ class LeaderReport:
         """
         if self._in_flight is not None:
             return succeed(None)
-        # Imported here, since only nodes with an open page need the client.
-        from hraftd.client.messages.request import Request, RequestKind
-
         if self._connections is None:
             self._connections = self._connect()
 
-        def received(reply: Reply) -> None:
-            answer = msgspec.convert(reply.content, _Nodes)
-            # A node that is no longer the leader knows no more than this one.
+        def received(body: object) -> None:
+            answer = msgspec.convert(body, _Nodes)
+            # A node that is no longer the leader knows no more than this node.
             is_leader = answer.leader == leader_id
             self.members = {one.id: one for one in answer.nodes} if is_leader else {}
             self.tolerates = answer.failures_tolerated if is_leader else None
@@ -103,8 +99,7 @@ class LeaderReport:
         def ended(_: None) -> None:
             self._in_flight = None
 
-        ask = Request(RequestKind.READ, "GET", "/nodes")
-        reply = self._connections.ask(address, ask, _TIMEOUT)
+        reply = self._connections.get(address, "/nodes", _TIMEOUT)
         in_flight = self._in_flight = reply.addCallback(received).addErrback(failed)
         return in_flight.addCallback(ended)
 

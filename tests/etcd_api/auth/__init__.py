@@ -61,7 +61,7 @@ class EtcdNode(OneNode):
 
     def __init__(self, *, uses_common_names: bool = False, **options: Any) -> None:
         super().__init__(ThreadClock(), QUICK)
-        urls = Urls("http", "http", None, uses_common_names)
+        urls = Urls("http", "http", uses_common_names)
         self.site = build_site(
             self.gateway, self.server, self.clock, urls=urls, **options
         )

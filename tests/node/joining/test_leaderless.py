@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -113,7 +114,16 @@ class DiagnosisTests(SynchronousTestCase):
             site = build_site(gateway, server, self.group.clock)
             self.network.sites[member_of_group(name).http] = site
         self.agent: Any = self.network.agent
-        self.inquiry = LeaderlessDiagnosis(self.c, self.group.clock, lambda: self.agent)
+        self.joiner = SimpleNamespace(join_again=lambda: None)
+        self.inquiry = LeaderlessDiagnosis(
+            self.c,
+            self.group.clock,
+            lambda: self.agent,
+            None,
+            "http",
+            joiner=self.joiner,
+            roster=None,
+        )
         self.inquiry.startService()
 
     def seconds(self, seconds: float) -> None:
@@ -128,7 +138,7 @@ class DiagnosisTests(SynchronousTestCase):
         self.seconds(QUERY_SECONDS + 2)
         assert "a is the leader, but" in (self.c.status().leaderless or "")
         told: list[None] = []
-        self.inquiry.on_removed = lambda: told.append(None)
+        self.joiner.join_again = lambda: told.append(None)
         self.a.remove_server("c")
         self.seconds(QUERY_SECONDS + 2)
         status = self.c.status()

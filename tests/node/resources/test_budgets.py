@@ -10,7 +10,7 @@ from hraftd.gateway.limits import Limits
 from hraftd.node.node import Node
 from hraftd.node.resources.budgets import fit_to_memory
 from hraftd.node.resources.memory import MemoryLimit
-from hraftd.node.resources.quota_monitor import default_quota
+from hraftd.node.resources.quota_limit import default_quota
 from hraftd.node.system import System
 from tests.node.startup import SETTINGS, QueueingReactor
 

@@ -11,7 +11,8 @@ from twisted.internet.task import Clock
 
 from hraftd.gateway.status import NodeAddress, NodeStatus
 from hraftd.node.resources.memory import MemoryLimit, memory_limit
-from hraftd.node.resources.quota_monitor import QuotaMonitor, default_quota
+from hraftd.node.resources.quota_limit import QuotaLimit, default_quota
+from hraftd.node.resources.quota_monitor import QuotaMonitor
 from tests.node.startup import SETTINGS, events
 
 __all__ = ["events"]
@@ -47,14 +48,17 @@ def start(directory, size, *, quota=None, is_new=False, others=(), extra=0, memo
     server.server_id, server.servers = "me", ["me", *others]
     store, clock = Store(), Clock()
     settings = evolve(SETTINGS, data_dir=directory, quota=quota)
+    server.spelling = settings.spelling
+    memory_limit = MemoryLimit(memory, "/memory.max")
+    limit = QuotaLimit(settings, memory_limit, server, store)
+
+    class Enforcement:
+        @property
+        def is_full(self):
+            return store.data_bytes - limit.exempt_bytes() >= limit.limit()
+
     monitor = QuotaMonitor(
-        settings,
-        MemoryLimit(memory, "/memory.max"),
-        server,
-        store,
-        clock,
-        lambda: store.data_bytes - monitor.exempt_bytes() >= monitor.limit(),
-        ask_members,
+        limit, memory_limit, server, store, clock, Enforcement(), ask_members
     )
     monitor.startService()
     # The data appears only as the node applies its log.
@@ -77,30 +81,34 @@ def test_node_with_too_little_memory_warns_at_its_start(tmp_path, events) -> Non
 
 
 def test_default_holds_across_restarts_once_the_data_was_within_it(tmp_path) -> None:
-    assert start(tmp_path, DEFAULT)[0].limit() == DEFAULT
-    assert start(tmp_path, 2 * DEFAULT)[0].limit() == DEFAULT
+    assert start(tmp_path, DEFAULT)[0]._limit.limit() == DEFAULT
+    assert start(tmp_path, 2 * DEFAULT)[0]._limit.limit() == DEFAULT
 
 
 def test_data_from_before_the_default_only_causes_a_warning(tmp_path, events) -> None:
     for _ in range(2):
         monitor, store, _ = start(tmp_path, DEFAULT + 1)
-        assert monitor.limit() == inf
+        assert monitor._limit.limit() == inf
         assert "not enforced" in monitor.warnings()[0] == events.pop()
     store.data_bytes = DEFAULT
-    assert monitor.limit() == DEFAULT
+    assert monitor._limit.limit() == DEFAULT
 
 
 def test_new_member_enforces_its_default_if_another_member_has_a_quota(
     tmp_path,
 ) -> None:
     size = 2 * DEFAULT
-    assert start(tmp_path, size, is_new=True, others=[False, False])[0].limit() == inf
-    # An operator may be setting --quota on one node after another.
-    assert start(tmp_path, size, others=[False, True])[0].limit() == inf
     assert (
-        start(tmp_path, size, is_new=True, others=[False, True])[0].limit() == DEFAULT
+        start(tmp_path, size, is_new=True, others=[False, False])[0]._limit.limit()
+        == inf
     )
-    assert start(tmp_path, size)[0].limit() == DEFAULT
+    # An operator may be setting --quota on one node after another.
+    assert start(tmp_path, size, others=[False, True])[0]._limit.limit() == inf
+    assert (
+        start(tmp_path, size, is_new=True, others=[False, True])[0]._limit.limit()
+        == DEFAULT
+    )
+    assert start(tmp_path, size)[0]._limit.limit() == DEFAULT
 
 
 def test_replicated_object_causes_a_warning_but_no_refusal() -> None:
@@ -112,14 +120,14 @@ def test_replicated_object_causes_a_warning_but_no_refusal() -> None:
 
 
 def test_quota_that_the_user_sets_always_holds(tmp_path) -> None:
-    assert start(tmp_path, 2 * DEFAULT, quota=DEFAULT)[0].limit() == DEFAULT
+    assert start(tmp_path, 2 * DEFAULT, quota=DEFAULT)[0]._limit.limit() == DEFAULT
     monitor, *_ = start(tmp_path, 2 * DEFAULT, quota=inf)
-    assert (monitor.limit(), monitor.warnings()) == (inf, [])
+    assert (monitor._limit.limit(), monitor.warnings()) == (inf, [])
 
 
 def test_quota_beyond_the_memory_holds_but_causes_warnings(events) -> None:
     monitor, store, clock = start(None, DEFAULT, quota=8 * GIB)
-    assert (monitor.limit(), monitor.warnings()) == (8 * GIB, [])
+    assert (monitor._limit.limit(), monitor.warnings()) == (8 * GIB, [])
     assert events[-1].endswith(f"set --quota to {DEFAULT}")
     store.data_bytes += 1
     clock.advance(1)
@@ -188,11 +196,11 @@ def test_upgraded_node_exempts_non_ascii_keys_until_they_fit(tmp_path) -> None:
     data = {"size": 2 * GIB, "extra": 3 * GIB // 2, "quota": GIB}
     for _ in range(2):
         monitor, store, clock = start(tmp_path, **data)
-        assert monitor.exempt_bytes() == data["extra"]
+        assert monitor._limit.exempt_bytes() == data["extra"]
         assert "does not count yet" in monitor.warnings()[0]
     store.data_bytes, store.extra_bytes = GIB // 2, GIB // 4
     clock.advance(1)
-    assert monitor.exempt_bytes() == 0
+    assert monitor._limit.exempt_bytes() == 0
     assert "the quota is full" in start(tmp_path, **data)[0].warnings()[0]
 
 
@@ -200,4 +208,4 @@ def test_upgraded_node_exempts_non_ascii_keys_until_they_fit(tmp_path) -> None:
 def test_node_without_such_keys_from_before_exempts_none(tmp_path, is_new, extra):
     monitor, store, _ = start(tmp_path, 2 * GIB, quota=GIB, is_new=is_new, extra=extra)
     store.extra_bytes = GIB
-    assert monitor.exempt_bytes() == 0
+    assert monitor._limit.exempt_bytes() == 0

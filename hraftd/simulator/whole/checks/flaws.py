@@ -100,7 +100,7 @@ class Flaws:
                 self._received[machine][index] = offered[index]
 
         before(node.server, "handle", handling)
-        before(node._storage, "save", saving)
+        before(node.parts.storage, "save", saving)
         before(node.server.consensus, "restored", lambda it: self._adopt(machine, it))
 
     def _judge_verdicts(self, machine: Machine, node: Node) -> None:

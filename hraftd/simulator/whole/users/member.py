@@ -57,8 +57,8 @@ class HostedMember(TwistedMember[Any]):
             timeout=TIMEOUT,
             on_failure=running.fail,
         )
-        node.hosted = self.service
-        node.callee = MemberCallee(interface, self.service, node, self.reactor, rng)
+        callee = MemberCallee(interface, self.service, node, self.reactor, rng)
+        node.gateway.application.attach(self.service, callee)
         self.service.startService()
         after(node, "stopService", lambda stopped: stopped.addCallback(self._close))
 
