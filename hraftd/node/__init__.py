@@ -4,7 +4,7 @@ A running node: its services, its log, joining and recovery.
 A good order in which to read the modules:
 
 1. :mod:`~hraftd.node.settings` holds the configuration, which
-   :mod:`hraftd.cli.node.options` builds from the command line.
+   :mod:`hraftd.node.options` builds from the command line.
 2. :mod:`~hraftd.node.node` assembles the parts of a node, and starts and stops them.
    :mod:`~hraftd.node.listening` opens its ports, and :mod:`~hraftd.node.system` is what
    it takes from the operating system.
@@ -25,6 +25,9 @@ A good order in which to read the modules:
 
 ``hraftd/README.rst`` explains how to add an option.
 """
+
+# Importing a package inside this one, as the commands do, must not load a whole node.
+__lazy_modules__ = ["hraftd.node.node", "hraftd.node.settings"]
 
 from hraftd.node.node import CannotStart, Node
 from hraftd.node.settings import Settings

@@ -24,6 +24,7 @@ from hraftd.common.addresses import (
 from hraftd.common.environment import SECURE
 from hraftd.common.spelling import ETCD
 from hraftd.node.etcd.data_directory import has_data
+from hraftd.node.options.conversion import parse_path
 from hraftd.node.settings import EtcdSettings, Port
 from hraftd.raft.configuration import (
     Configuration,
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
     from pathlib import Path
 
-    from hraftd.gateway.limits import Limits
 
 _log = Logger()
 
@@ -133,7 +133,7 @@ class EtcdOptions(Options):
         given = self._flags["name"]
         members = self._members()
         data_dir = self._flags.get("data-dir", f"{given}.etcd")
-        directory = self._path("--data-dir", data_dir)
+        directory = parse_path("--data-dir", data_dir)
         name = _name_in(directory, given)
         # A member may have been renamed in the list too.
         entry = name if name in members else given
@@ -190,8 +190,11 @@ class EtcdOptions(Options):
             text = re.sub(r"^hraftd: | \(see hraftd --help\)$", "", str(error))
             raise FlagError(text) from error
 
-    def _limits(self) -> Limits:
-        return limits_of(self._flags, super()._limits())
+    def postOptions(self) -> None:
+        super().postOptions()
+        assert self.settings is not None
+        limits = limits_of(self._flags, self.settings.limits)
+        self.settings = evolve(self.settings, limits=limits)
 
     def _urls(self, flag: str) -> list[_Url]:
         texts = self._flags[flag].split(",") if flag in self._flags else []

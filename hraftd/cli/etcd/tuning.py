@@ -9,9 +9,9 @@ from attrs import evolve
 from twisted.logger import Logger
 
 from hraftd.cli.etcd.flags import FlagError
-from hraftd.cli.node.options import LEAST_QUOTA_BYTES, MAX_ELECTION_SECONDS
 from hraftd.common.parsing import parse_duration
 from hraftd.gateway.limits import Limits
+from hraftd.node.options.conversion import LEAST_QUOTA_BYTES, MAX_ELECTION_SECONDS
 from hraftd.node.resources.memory import memory_limit
 from hraftd.node.resources.quota_limit import largest_quota
 from hraftd.server.leadership.leases import LEASE_TICKS

@@ -1,6 +1,6 @@
 """
 Runs a node from the command line.
 
-:mod:`.usage` declares its options, :mod:`.options` validates them, and
+:mod:`.usage` prints its help, :mod:`.options` parses the command line, and
 :mod:`.foreground` runs the plugin :mod:`hraftd.cli.tap` without ``twistd``.
 """

@@ -20,12 +20,14 @@ from typing import TYPE_CHECKING, Any
 
 import twisted.internet
 from twisted.logger import formatEvent, globalLogPublisher
+from twisted.python import usage
 
-from hraftd.cli.node.options import Exit, Options
 from hraftd.client.threaded.background import Background
 from hraftd.common.log_escaping import escape_record
 from hraftd.common.reactor_patches import install_epoll_loop
 from hraftd.common.redaction import redact_setting
+from hraftd.node.options.conversion import settings_from
+from hraftd.node.options.declarations import NodeOptions
 from hraftd.replicated.runtime.options import MemberOptions
 
 if TYPE_CHECKING:
@@ -125,7 +127,7 @@ def parse_settings(
     :raises TypeError: for an unknown option.
     :raises ValueError: for an invalid value.
     """
-    options = Options()
+    options = NodeOptions()
     words = []
     for name, value in given.items():
         option = name.replace("_", "-")
@@ -149,11 +151,10 @@ def parse_settings(
             "None to keep the data in memory"
         )
     try:
-        options.parseOptions(words)
-    except Exit as error:
-        raise ValueError(redact_setting(str(error.__cause__ or error))) from None
-    assert options.settings is not None
-    return options.settings
+        usage.Options.parseOptions(options, options.normalize_go_options(words))
+        return settings_from(options)
+    except usage.UsageError as error:
+        raise ValueError(redact_setting(str(error))) from None
 
 
 def _with_port(address: str) -> str:
