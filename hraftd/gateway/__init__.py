@@ -14,6 +14,6 @@ The rest can be read independently. :mod:`.backups` saves and restores the whole
 :mod:`.expiry` is the cluster's clock, :mod:`.timeline` holds its recent events, and
 :mod:`.readiness` answers load balancers. :mod:`.status` is the document at ``/status``.
 :mod:`.limits` has the size limits,
-:mod:`.pending` is the result of a request in progress, :mod:`.garbage` frees replaced
-data, and :mod:`.application` is the interface to a replicated class.
+:mod:`.pending` is the result of a request in progress, and :mod:`.application` is the
+interface to a replicated class.
 """

@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred, succeed
 from hraftd.clock import steady_seconds
 from hraftd.common.markers import MarkerFile
 from hraftd.etcd_api.fallbacks.lease_sweeper import LeaseSweeper
-from hraftd.etcd_api.fallbacks.revision_floor import RevisionFloor
+from hraftd.etcd_api.fallbacks.minimum_revision import MinimumRevision
 from hraftd.etcd_api.loading import load_etcd_api
 from hraftd.gateway.application import ApplicationSlot
 from hraftd.gateway.backups.stale_uploads import StaleUploads
@@ -170,7 +170,7 @@ def build_node(
         rng=system.rng,
     )
     protect_etcd_users(settings, gateway, events.on_failure)
-    revision_floor = RevisionFloor(server, gateway, reactor, settings.data_dir)
+    minimum_revision = MinimumRevision(server, gateway, reactor, settings.data_dir)
     quota = QuotaMonitor(
         quota_limit,
         memory,
@@ -265,7 +265,7 @@ def build_node(
         server.on_change(partial(removal.poll, joiner))
 
     services = [
-        revision_floor,
+        minimum_revision,
         disk_space_monitor(server, storage, reactor),
         security,
         reminders(reactor, warnings.about_security),

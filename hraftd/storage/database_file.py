@@ -427,7 +427,8 @@ class DatabaseFile:
             and self._mark.is_wal_lost(synced)
             and not self._mark.is_in_database(synced)
             # Another program may have merged more than the mark covers. An earlier
-            # release writes no stamp, so only its witness shows that its WAL is lost.
+            # release writes no stamp, so only its sentinel page shows that its WAL is
+            # lost.
             and not (synced.page_number == 1 and is_merged(self.path))
         ):
             raise CorruptionError(

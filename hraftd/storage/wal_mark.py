@@ -17,13 +17,13 @@ not cover can then be lost to damage that looks like a torn tail; see
 *When SQLite has reset the log*, the log's first salt has increased, and all frames that
 the marker covers are in the database. Those frames must also be in the database if the
 log is missing, as it is after the ``sqlite3`` shell has been used. To verify this,
-hraftd checks that the database contains the *witness*: the latest version of a page
-that those frames have changed. Since 0.7.0 that is always page 1, which the first frame
-of each log changes (:mod:`hraftd.storage.wal_pairing`). Before hraftd itself empties or
-removes the log, it deletes the marker file and syncs the deletion.
+hraftd checks that the database contains the *sentinel page*: the latest version of a
+page that those frames have changed. Since 0.7.0 that is always page 1, which the first
+frame of each log changes (:mod:`hraftd.storage.wal_pairing`). Before hraftd itself
+empties or removes the log, it deletes the marker file and syncs the deletion.
 
 The file holds these 32-bit fields: the two salts, the number of frames, the page size,
-the page number of the witness, the CRC-32 of that page, and a CRC-32 of all the
+the number of the sentinel page, the CRC-32 of that page, and a CRC-32 of all the
 preceding fields. It fits into one disk sector. A marker with a wrong CRC-32 is ignored.
 """
 
@@ -57,8 +57,8 @@ _CRC = Struct(">I")
 #: start at byte 8.
 _SALTS = slice(16, 24)
 
-#: The number of the witness, as it is in a frame's header.
-_WITNESS = (1).to_bytes(4)
+#: The number of the sentinel page, as it is in a frame's header.
+_SENTINEL_PAGE = (1).to_bytes(4)
 
 #: Without this flag Windows would convert line ends.
 BINARY = getattr(os, "O_BINARY", 0)
@@ -84,8 +84,8 @@ class SyncMark:
         self.end = 0
         self.size = 0
         self._page_size = 0
-        #: The CRC-32 of the latest version of the witness.
-        self._witness_crc = 0
+        #: The CRC-32 of the latest version of the sentinel page.
+        self._sentinel_crc = 0
         self._next_check = 0.0
         #: The descriptors of the write-ahead log and the mark; ``None`` before the
         #: first save.
@@ -122,7 +122,7 @@ class SyncMark:
 
     def is_in_database(self, synced: Synced) -> bool:
         """
-        Whether the witness is in the database.
+        Whether the sentinel page is in the database.
 
         This opens the database file directly, so call it only while this process has no
         SQLite connection to the file. On POSIX systems, closing the file would release
@@ -191,15 +191,15 @@ class SyncMark:
         last = len(log) - size
         # After the last frame there are older ones, with other salts, or zeros.
         while end <= last and log[end + 8 : end + 16] == salts:
-            if log[end : end + 4] == _WITNESS:
-                self._witness_crc = crc32(log[end + FRAME_HEADER.size : end + size])
+            if log[end : end + 4] == _SENTINEL_PAGE:
+                self._sentinel_crc = crc32(log[end + FRAME_HEADER.size : end + size])
             end += size
         if end == self.end:
             return None
         self.end = end
         frames = (end - HEADER.size) // size
-        crc = self._witness_crc
-        return _COPIED_FIELDS.pack(salts, frames, self._page_size, _WITNESS, crc)
+        crc = self._sentinel_crc
+        return _COPIED_FIELDS.pack(salts, frames, self._page_size, _SENTINEL_PAGE, crc)
 
     def _open(self) -> None:
         log = os.open(self._wal_path, os.O_RDONLY | BINARY)

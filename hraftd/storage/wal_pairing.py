@@ -24,8 +24,9 @@ counts only while the file's header says that WAL mode is off, which is written 
 with it. Every release turns that mode on if it finds no WAL, and so voids the stamp.
 SQLite replays a WAL that exists, whatever the database file's header says.
 
-Earlier releases change neither field, so their files often cannot be judged. Nor can
-those of an interrupted checkpoint, which look as if such a release had merged the WAL.
+Earlier releases change neither field, so their files often cannot be verified. Files
+cannot be verified after an interrupted checkpoint either: they look as if an earlier
+release had merged the WAL.
 """
 
 from __future__ import annotations

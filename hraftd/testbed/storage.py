@@ -87,7 +87,7 @@ class _Operation:
     work: Callable[[], Deferred[Any]]
     size: int
     #: Called with the result of a write; ``None`` for a read.
-    witness: Callable[[Any], object] | None
+    on_written: Callable[[Any], object] | None
     done: Deferred[Any] = field(factory=Deferred)
 
     def execute(self) -> Any:
@@ -95,8 +95,8 @@ class _Operation:
         results: list[Any] = []
         self.work().addBoth(results.append)
         (result,) = results
-        if self.witness is not None and not isinstance(result, Failure):
-            self.witness(result)
+        if self.on_written is not None and not isinstance(result, Failure):
+            self.on_written(result)
         return result
 
 
@@ -134,7 +134,7 @@ class SimulatedStorage:
         """Simulate a crash; return how many pending writes reached the disk."""
         waiting = self._take_all()
         reached = waiting[: self._disk.rng.randint(0, len(waiting))]
-        written = [one for one in reached if one.witness is not None]
+        written = [one for one in reached if one.on_written is not None]
         if self._must_fail:
             return 0
         for operation in written:
@@ -159,19 +159,19 @@ class SimulatedStorage:
         self,
         work: Callable[[], Deferred[Any]],
         size: int = 0,
-        witness: Callable[[Any], object] | None = None,
+        on_written: Callable[[Any], object] | None = None,
         *,
         is_urgent: bool = False,
     ) -> Deferred[Any]:
         """
         Queue a disk operation.
 
-        :param witness: given only for writes; called with the result once the write has
-            reached the disk.
+        :param on_written: given only for writes; called with the result once the write
+            has reached the disk.
         """
         if self._refusal is not None:
             return fail(self._refusal)
-        operation = _Operation(work, size, witness)
+        operation = _Operation(work, size, on_written)
         (self._urgent if is_urgent else self._others).append(operation)
         if self._current is None:
             self._begin()
@@ -183,7 +183,7 @@ class SimulatedStorage:
             self._current = queue.popleft()
             seconds = self._disk.time_for(self._current.size)
             self._world.after(seconds, self._process, self._end)
-            if self.on_write is not None and self._current.witness is not None:
+            if self.on_write is not None and self._current.on_written is not None:
                 moment = self._disk.rng.uniform(0, seconds)
                 self._world.after(moment, None, self.on_write)
                 self.on_write = None
@@ -194,7 +194,7 @@ class SimulatedStorage:
         if self._disk.is_hung:
             self._world.after(_RETRY_SECONDS, self._process, self._end)
             return
-        if operation.witness is not None and self._must_fail:
+        if operation.on_written is not None and self._must_fail:
             self._fail_permanently(operation)
             return
         self._current = None
@@ -269,7 +269,7 @@ class SimulatedStorage:
 
         return self._do(
             lambda: self._platter.compact(snapshot, trailing_entries, trailing_bytes),
-            witness=compacted,
+            on_written=compacted,
         )
 
     def note_committed(self, index: int) -> Deferred[None]:

@@ -12,7 +12,7 @@ import pytest
 from hraftd.cli.node.options import Options
 from hraftd.client import Client
 from hraftd.client.messages.validation import Level
-from hraftd.client.methods.options import ClientOptions
+from hraftd.client.methods.decorators import ClientOptions
 from hraftd.common.parsing import READ_LEVELS
 from hraftd.replicated.runtime.options import MemberOptions
 from tests.tools.processes import ROOT

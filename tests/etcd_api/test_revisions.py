@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.etcd_api.fallbacks.revision_floor import raise_revision
+from hraftd.etcd_api.fallbacks.minimum_revision import raise_revision
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set, Timestamped
 from hraftd.kv.etcd.commands import EtcdCommand
@@ -44,7 +44,7 @@ class RevisionTests(WithNode):
     def test_applied_index_is_reported_until_a_floor_is_set(self) -> None:
         gateway = self.node.gateway
         self.ask("kv/put", **kv("a"))
-        gateway.history.revisions.require_floor(gateway.applied_index)
+        gateway.history.revisions.require_minimum(gateway.applied_index)
         self.ask("kv/put", **kv("a"))
         self.ask("lease/grant", TTL=60)
         before = self.revision_of("kv/range", key=b64("a"))
@@ -56,7 +56,7 @@ class RevisionTests(WithNode):
         assert len(self.node.store) == keys
 
     def test_need_for_a_floor_reaches_other_nodes_by_log_and_by_snapshot(self) -> None:
-        self.node.gateway.history.revisions.require_floor(0)
+        self.node.gateway.history.revisions.require_minimum(0)
         raise_revision(self.node.gateway)
         self.ask("lease/grant", TTL=60)
         by_log, by_snapshot = KeyValueStore(), KeyValueStore()

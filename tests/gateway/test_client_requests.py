@@ -11,9 +11,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import LeadershipLost, LeaderUnreachable, Overloaded, Stopped
-from hraftd.gateway.client_requests import ELECTION_SECONDS, Gateway
+from hraftd.gateway.client_requests import _GARBAGE_SECONDS, ELECTION_SECONDS, Gateway
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.garbage import GAP_SECONDS
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.gateway.writes.outcomes import Written
 from hraftd.interfaces import Applied, ClientRequest
@@ -127,11 +126,11 @@ class ForwardTests(Scripted):
         written = self.gateway.write(command)
         steps = 0
         while not self.server.asked and steps < 99:
-            self.clock.advance(GAP_SECONDS)
+            self.clock.advance(_GARBAGE_SECONDS)
             steps += 1
         assert steps > 1
         self.assertNoResult(written)
-        self.clock.advance(GAP_SECONDS)
+        self.clock.advance(_GARBAGE_SECONDS)
         assert self.successResultOf(written) == Written(42, None)
         [(_, (request, _), _)] = self.server.asked
         assert request == ClientRequest(encode_command(command))
@@ -148,7 +147,7 @@ class ForwardTests(Scripted):
         assert store.get("0") == Versioned("", 2)
         steps = 0
         while self.clock.getDelayedCalls():
-            self.clock.advance(GAP_SECONDS)
+            self.clock.advance(_GARBAGE_SECONDS)
             steps += 1
         assert steps > 2
         assert not store.free_garbage()

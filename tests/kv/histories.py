@@ -24,7 +24,7 @@ from hraftd.kv.codec import command_version, decode_command, encode_command
 from hraftd.kv.commands import NEWEST_VERSION, BackupChunk, Command, Delete, Timestamped
 from hraftd.kv.declarations import DECLARATIONS, needs_time
 from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.layout import FLOOR, FLOOR_NEEDED
+from hraftd.kv.etcd.layout import MINIMUM, MINIMUM_NEEDED
 from hraftd.kv.etcd.requests import Operation
 from hraftd.kv.staged_backup import encode_restore_name
 
@@ -96,11 +96,13 @@ class History(Random):
     def _command(self, kind):
         revisions = self._store.history.revisions
         # A restore drops the announcement, so a node repeats it.
-        if revisions.needs_floor and not revisions.announced:
-            return Delete(FLOOR_NEEDED)
+        if revisions.needs_minimum and not revisions.announced:
+            return Delete(MINIMUM_NEEDED)
         if self.random() < 0.04:
             return Delete(
-                FLOOR if revisions.needs_floor else self.choice((FLOOR, FLOOR_NEEDED))
+                MINIMUM
+                if revisions.needs_minimum
+                else self.choice((MINIMUM, MINIMUM_NEEDED))
             )
         if kind is Timestamped:
             return Timestamped(self._now)

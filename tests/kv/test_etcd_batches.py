@@ -128,12 +128,12 @@ def test_forecast_knows_the_revisions_of_unapplied_batches():
 def test_floor_in_the_replayed_log_does_not_satisfy_a_need_from_after_it():
     store, last_log_index = KeyValueStore(), 2
     revisions = store.history.revisions
-    revisions.require_floor(store.client_index(last_log_index))
+    revisions.require_minimum(store.client_index(last_log_index))
     store.apply(1, batch(Put(b"a"), Put(b"b")))
-    revisions.set_floor(store.client_index(last_log_index))
-    assert revisions.needs_floor
-    revisions.set_floor(store.client_index(last_log_index + 1))
-    assert not revisions.needs_floor
+    revisions.set_minimum(store.client_index(last_log_index))
+    assert revisions.needs_minimum
+    revisions.set_minimum(store.client_index(last_log_index + 1))
+    assert not revisions.needs_minimum
 
 
 @pytest.mark.medium

@@ -45,6 +45,9 @@ EXEMPT = {
         node/logs/audit_file.py node/joining/startup.py:_create_cluster
         node/joining/startup.py:warn_if_settings_differ
     """,
+    "hraftd-etcd has checked the values that it passes on as these options": """
+        node/options/conversion.py node/options/declarations.py
+    """,
     "hraftd recover prints it, and cannot know how the node runs": "node/recovery.py",
 }
 

@@ -117,7 +117,7 @@ def until_reported(member):
     """Wait until the member's checksums of all calls so far are in its log."""
     service = member._service
     until(lambda: not service.replica.checkpointer.bytes_since, "it has a checkpoint")
-    comparisons = service._comparisons
+    comparisons = service._checksum_reports
     until(lambda: comparisons.own in comparisons._reports.values(), "it has reported")
 
 

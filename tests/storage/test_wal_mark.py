@@ -101,7 +101,7 @@ def test_deleted_wal_is_noticed_even_if_its_last_page_is_unchanged(
 def test_merged_database_does_not_excuse_the_lost_wal_of_an_earlier_release(
     tmp_path: Path,
 ) -> None:
-    """Up to 0.6.0, the witness can be any page, and the database has no stamp."""
+    """Up to 0.6.0, the sentinel can be any page, and the database has no stamp."""
     running, killed = tmp_path / "running", tmp_path / "killed"
     with closing(Database(running, NODE)) as database:
         database.open()

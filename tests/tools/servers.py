@@ -145,12 +145,12 @@ class _HeldStorage(SimulatedStorage):
         self,
         work: Callable[[], Deferred[Any]],
         size: int = 0,
-        witness: Callable[[Any], object] | None = None,
+        on_written: Callable[[Any], object] | None = None,
         *,
         is_urgent: bool = False,
     ) -> Deferred[Any]:
-        begin = partial(super()._do, work, size, witness, is_urgent=is_urgent)
-        kind = "save" if is_urgent else "snapshot" if witness else "read"
+        begin = partial(super()._do, work, size, on_written, is_urgent=is_urgent)
+        kind = "save" if is_urgent else "snapshot" if on_written else "read"
         if kind not in self._held.kinds or work == self._platter.close:
             return begin()
         done: Deferred[Any] = Deferred()

@@ -104,7 +104,7 @@ def build_site(
 
     :param options: fields of :class:`~hraftd.web.site.SiteOptions`.
     """
-    access = None if security is None else security.access
+    access = None if security is None else lambda: security.access()
     return HttpSite(
         gateway,
         server,

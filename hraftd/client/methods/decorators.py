@@ -24,6 +24,7 @@ from typing import (
     Concatenate,
     NoReturn,
     Self,
+    TypedDict,
     Unpack,
     overload,
 )
@@ -40,12 +41,34 @@ from hraftd.common.environment import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable, Coroutine, Iterable
+    from pathlib import Path
+    from random import Random
 
     from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
+    from twisted.web.iweb import IAgent
 
     from hraftd.client.failover.retry import Call, Session
-    from hraftd.client.methods.options import ClientOptions
+    from hraftd.client.messages.validation import Duration, Level
+    from hraftd.security.access import Latest
+
+
+class ClientOptions(TypedDict, total=False):
+    """The arguments that ``from_env`` passes on to :class:`hraftd.client.Client`."""
+
+    endpoints: Iterable[str] | str
+    timeout: Duration
+    level: Level | None
+    wait_for_nodes: bool
+    ca: str | Path | None
+    user: str | None
+    secure: str | Path | Latest | None
+    tls: bool
+    # Only the Twisted client takes these.
+    reactor: IReactorTime | None
+    agent: IAgent | None
+    rng: Random | None
 
 
 class Methods:

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from hraftd.client.transport.attempt_timeout import AttemptTimeout
     from hraftd.client.transport.waiters import Waiter
 
-#: A reader is *current* if it has every change committed over this many seconds ago.
+#: A reader is *current* if it lags by at most this many seconds.
 CURRENT_SECONDS = 5.0
 
 #: A stream is abandoned if it may be this many seconds out of date. That leaves time to

@@ -131,8 +131,8 @@ class CheckpointHeader(msgspec.Struct, array_like=True, frozen=True):
     ages: list[float] = []
     #: What the writer saw in the object. Those releases do not write this either.
     report: Report | None = None
-    #: By the number of a block of the object, how to take it apart. Only releases up
-    #: to 1.4.0 write this.
+    #: Maps the number of each block of the object to the recipes for splitting it.
+    #: Only releases up to 1.4.0 write this.
     recipes: dict[int, list[Recipe]] = {}
 
 

@@ -166,8 +166,8 @@ class Replay:
                 )
             if expected.checksums.keys() <= report.checksums.keys():
                 self._edited = None
-        has_witness = self._versions.others and not self._is_restored
-        if self._edited is not None and not (has_witness or self._allows_edits):
+        has_other_copy = self._versions.others and not self._is_restored
+        if self._edited is not None and not (has_other_copy or self._allows_edits):
             self._refuse(
                 f"the code of {name}.{self._edited} was changed, and earlier calls to "
                 "it have to be replayed"

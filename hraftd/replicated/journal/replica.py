@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from hraftd.kv.journal import Journal
     from hraftd.kv.store import KeyValueStore
-    from hraftd.replicated.checkpoints.comparisons import Comparisons
+    from hraftd.replicated.checkpoints.checksum_reports import ChecksumReports
     from hraftd.replicated.classes import Application, Command, Outcome
     from hraftd.replicated.journal.batches import Batch, Ledger
     from hraftd.replicated.journal.locking import ReadWriteLock
@@ -57,7 +57,7 @@ class Replica[State]:
         self,
         application: Application[State],
         store: KeyValueStore,
-        comparisons: Comparisons,
+        checksum_reports: ChecksumReports,
         seconds: Callable[[], float],
         lock: ReadWriteLock,
         versions: Versions,
@@ -76,7 +76,7 @@ class Replica[State]:
         self.listener: Listener | None = None
         self._store = store
         self._max_sessions = store.tuning.shared.sessions
-        self._comparisons = comparisons
+        self._checksum_reports = checksum_reports
         self._seconds = seconds
         #: How long a command has lately taken to run, on average.
         self.command_seconds = 0.0
@@ -258,7 +258,7 @@ class Replica[State]:
         if batch.calls:
             self.checkpointer.record_calls(len(entry))
         if batch.report is not None:
-            self._comparisons.record(batch.member, batch.report)
+            self._checksum_reports.record(batch.member, batch.report)
             self._confirm()
         if listener is not None and is_own:
             listener.applied(batch, outcomes)
@@ -274,7 +274,7 @@ class Replica[State]:
         """Make this member the source of its copy, if the others have confirmed it."""
         contents = self._contents
         versions = self._versions
-        if contents.source != versions.member and self._comparisons.confirms(
+        if contents.source != versions.member and self._checksum_reports.confirms(
             contents.loaded, versions.others, versions.voters()
         ):
             self._contents = evolve(contents, source=versions.member)
@@ -306,7 +306,7 @@ class Replica[State]:
             self._replay.check(checkpoint.report)
         self.checkpointer.store(checkpoint, self.epoch)
         if is_shared:
-            self._comparisons.record_own(checkpoint.report)
+            self._checksum_reports.record_own(checkpoint.report)
 
     def _compare_unstored(self, *, is_shared: bool) -> Iterator[None]:
         """
@@ -320,7 +320,7 @@ class Replica[State]:
         if self._replay is not None:
             self._replay.check(report)
         if is_shared:
-            self._comparisons.record_private(report)
+            self._checksum_reports.record_private(report)
 
     def _load(self, epoch: int, position: int, chunks: list[bytes]) -> Iterator[None]:
         """Replace this copy with a checkpoint. Readers see the old one until then."""
@@ -328,4 +328,4 @@ class Replica[State]:
         self.epoch = epoch
         self.position = position
         self._replay = None
-        self._comparisons.reset()
+        self._checksum_reports.reset()

@@ -23,8 +23,8 @@ from hraftd.interfaces import StorageError
 from hraftd.kv.store import KeyValueStore
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.raft.configuration import Configuration
+from hraftd.replicated.checkpoints.checksum_reports import ChecksumReports
 from hraftd.replicated.checkpoints.codec import from_chunks
-from hraftd.replicated.checkpoints.comparisons import Comparisons
 from hraftd.replicated.classes import Application
 from hraftd.replicated.journal.batches import Ledger, decode_batch, decode_header
 from hraftd.replicated.journal.locking import ReadWriteLock
@@ -145,11 +145,11 @@ def _start[State](
     """
     members = [server.id for server in data.configuration.servers]
     voters = [voter.id for voter in data.configuration.voters]
-    comparisons = Comparisons(data.member, application.name)
+    checksum_reports = ChecksumReports(data.member, application.name)
     replica = Replica(
         application,
         data.store,
-        comparisons,
+        checksum_reports,
         seconds=lambda: 0.0,
         lock=ReadWriteLock(lambda: None),
         versions=Versions(application, data.member, members.copy),
@@ -158,7 +158,7 @@ def _start[State](
     )
     while replica.has_work:
         replica.poll()
-    if reason := comparisons.contradiction(voters):
+    if reason := checksum_reports.contradiction(voters):
         raise Incompatible(reason)
     # Any member that has announced itself in a backup may be the first to be upgraded.
     listed = members or [*replica.ledger.offers]

@@ -17,7 +17,7 @@ from attrs import define, field
 
 if TYPE_CHECKING:
     from hraftd.common.markers import MarkerFile
-    from hraftd.replicated.checkpoints.comparisons import Comparisons
+    from hraftd.replicated.checkpoints.checksum_reports import ChecksumReports
     from hraftd.replicated.journal.replica import Replica
     from hraftd.replicated.journal.versions import Versions
 
@@ -40,7 +40,7 @@ class Dispute:
     """Decides whether one member is halted."""
 
     _replica: Replica[Any]
-    _comparisons: Comparisons
+    _checksum_reports: ChecksumReports
     _versions: Versions
     _marker: MarkerFile
     #: The error message while this member is halted.
@@ -61,24 +61,24 @@ class Dispute:
         if self.reason is None:
             if self._is_undecidable(now):
                 self._set_halted(True)
-        elif self._comparisons.confirms(None, versions.others, versions.voters()):
+        elif self._checksum_reports.confirms(None, versions.others, versions.voters()):
             self._deadline = inf
             self._set_halted(False)
 
     def _is_undecidable(self, now: float) -> bool:
-        comparisons = self._comparisons
+        checksum_reports = self._checksum_reports
         versions = self._versions
         voters = versions.voters()
         rivals = [
             member
-            for member in comparisons.differing_voters(voters)
+            for member in checksum_reports.differing_voters(voters)
             if versions.has_same_version(self._replica.ledger, member)
         ]
-        if not (rivals and comparisons.is_disputed(rivals, voters)):
+        if not (rivals and checksum_reports.is_disputed(rivals, voters)):
             self._deadline = inf
             return False
         self._deadline = min(self._deadline, now + PATIENCE_SECONDS)
-        return comparisons.have_reported(voters) or now >= self._deadline
+        return checksum_reports.have_reported(voters) or now >= self._deadline
 
     def _set_halted(self, is_halted: bool) -> None:
         name = self._replica.application.name

@@ -249,8 +249,8 @@ class TypeDescription:
                 option.omitted.append(label)
             paths = f"{inner}.{label}", f"{plain}.{field.name}"
             # A record has no line of its own, so one field must show that it was used.
-            is_witness = number == 0 and not has_required
-            if not (label in option.required or option.is_closed or is_witness):
+            is_indicator = number == 0 and not has_required
+            if not (label in option.required or option.is_closed or is_indicator):
                 self._within = outer | {(owner, field.name)}
             self._add(field.type, *paths, {**parents, info.cls: path})
             self._within = outer

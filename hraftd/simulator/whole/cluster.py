@@ -100,7 +100,7 @@ class Cluster:
     _counts: Counter[str] = field(factory=Counter)
 
     def __attrs_post_init__(self) -> None:
-        self.history = History(self.world, self.verdict, self._needs_floor)
+        self.history = History(self.world, self.verdict, self._needs_minimum)
         self.availability = Availability(
             self.world, self.verdict, self.options.limits.may_overload
         )
@@ -118,12 +118,12 @@ class Cluster:
     def world(self) -> World:
         return self.network.world
 
-    def _needs_floor(self) -> bool:
+    def _needs_minimum(self) -> bool:
         """Return whether a running node reports its applied index to etcd's clients."""
         # A stopping node still answers. One that failed to start has no gateway.
         nodes = (each.running.node for each in self.machines if each.running)
-        gateways = (node.gateway for node in nodes if hasattr(node, "gateway"))
-        return any(gateway.history.revisions.needs_floor for gateway in gateways)
+        gateways = (node.gateway for node in nodes if hasattr(node, "parts"))
+        return any(gateway.history.revisions.needs_minimum for gateway in gateways)
 
     def _next(self, what: str) -> int:
         self._counts[what] += 1

@@ -1,8 +1,8 @@
 """
 Keeps the header's revision from falling at an upgrade (:mod:`.kv.etcd.revisions`).
 
-The floor is needed if an older release has used this node's data directory. To notice
-that, a marker file holds the latest term in which the node needed no floor.
+A minimum revision is needed if an older release has used this node's data directory. To
+notice that, a marker file holds the latest term in which the node needed no minimum.
 
 The marker is not synced. If it is lost, the revision rises once without a change.
 """
@@ -17,7 +17,7 @@ from twisted.application.service import Service
 from hraftd.common.markers import MarkerFile
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.commands import Delete
-from hraftd.kv.etcd.layout import FLOOR, FLOOR_NEEDED
+from hraftd.kv.etcd.layout import MINIMUM, MINIMUM_NEEDED
 from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
@@ -29,15 +29,15 @@ if TYPE_CHECKING:
     from hraftd.gateway.client_requests import Gateway
     from hraftd.server.raft_server import RaftServer
 
-#: How long after its announcement the floor is set. By then all nodes have noticed, so
-#: they switch to the new numbers at the same entry.
+#: How long after its announcement the minimum is set. By then all nodes have noticed,
+#: so they switch to the new numbers at the same entry.
 _SETTLE_SECONDS = 1.5
 
 
 def raise_revision(gateway: Gateway) -> Deferred[Any]:
     """Raise the revision without changing a key. A refusal is ignored."""
-    is_too_early = gateway.history.revisions.needs_floor
-    return _delete(gateway, FLOOR_NEEDED if is_too_early else FLOOR)
+    is_too_early = gateway.history.revisions.needs_minimum
+    return _delete(gateway, MINIMUM_NEEDED if is_too_early else MINIMUM)
 
 
 def _delete(gateway: Gateway, name: str) -> Deferred[Any]:
@@ -45,8 +45,8 @@ def _delete(gateway: Gateway, name: str) -> Deferred[Any]:
     return written.addErrback(lambda failure: failure.trap(Refusal))
 
 
-class RevisionFloor(Service):
-    """Notices the data of an older release, and sets the floor."""
+class MinimumRevision(Service):
+    """Notices the data of an older release, and sets the minimum."""
 
     def __init__(
         self,
@@ -62,18 +62,18 @@ class RevisionFloor(Service):
         self._revisions = gateway.history.revisions
         self._marker = MarkerFile(data_dir, "revisions")
         self._marked_term = self._read_mark()
-        #: When the floor may be set; ``None`` unless one has been announced.
+        #: When the minimum may be set; ``None`` unless it has been announced.
         self._due: float | None = None
         self._writing: Deferred[Any] | None = None
         status = server.status()
         if status.term > self._marked_term:
-            self._revisions.require_floor(
+            self._revisions.require_minimum(
                 gateway.history.client_index(status.last_log_index)
             )
         server.on_change(self._poll)
 
     def stopService(self) -> None:
-        """Bring the marker up to date, or a quick restart would miss the last floor."""
+        """Update the marker, or a quick restart would miss the latest minimum."""
         self._mark_term()
         Service.stopService(self)
 
@@ -83,7 +83,9 @@ class RevisionFloor(Service):
         return 0
 
     def _mark_term(self) -> None:
-        term = 0 if self._revisions.needs_floor else self._server.consensus.current_term
+        term = (
+            0 if self._revisions.needs_minimum else self._server.consensus.current_term
+        )
         if term != self._marked_term:
             # On a full disk, a later attempt may succeed.
             with suppress(OSError):
@@ -95,14 +97,14 @@ class RevisionFloor(Service):
             return
         now = self._clock.seconds()
         self._mark_term()
-        if not (self._revisions.needs_floor and self._server.health.has_caught_up):
+        if not (self._revisions.needs_minimum and self._server.health.has_caught_up):
             self._due = None
-        elif self._revisions.announced <= self._revisions.floor:
-            self._write(FLOOR_NEEDED)
+        elif self._revisions.announced <= self._revisions.minimum:
+            self._write(MINIMUM_NEEDED)
         elif self._due is None:
             self._due = now + _SETTLE_SECONDS
         elif now >= self._due:
-            self._write(FLOOR)
+            self._write(MINIMUM)
 
     def _write(self, name: str) -> None:
         self._due = None

@@ -10,10 +10,11 @@ The reports are stored in the journal. A member that replays the journal after a
 therefore also compares its rebuilt copy with the checksums that it and the other
 members reported originally.
 
-As in :mod:`hraftd.server.monitoring.replica_checks`, only *witnesses* count towards a
-majority. A member that has loaded another's checkpoint has copied any fault in it, so
-it becomes a witness only when it agrees with a majority of witnesses, or with every
-member.
+As in :mod:`hraftd.server.monitoring.replica_checks`, only *independent replicas* count
+towards a majority. A member that has loaded another member's checkpoint has copied any
+fault in it, so the member counts as independent only when it agrees with a majority of
+independent replicas, or with every member. The two checks differ in one rule: there, a
+nonvoter can second a sole voter, whereas here only voters count.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 _CAUSE = "a command is not deterministic, or its code was changed"
 
 
-def _is_witness(member: str, report: Report) -> bool:
+def _is_independent(member: str, report: Report) -> bool:
     return report.source in ("", member)
 
 
@@ -43,7 +44,7 @@ def _is_majority(count: int, voters: Collection[str]) -> bool:
 
 
 @define(eq=False)
-class Comparisons:
+class ChecksumReports:
     """Compares this member's latest checksums with those reported in the journal."""
 
     _member: str
@@ -55,7 +56,7 @@ class Comparisons:
     _reports: dict[str, Report] = Factory(dict)
     #: By member and path, the checksums in its last comparable report that differed.
     _differing: dict[str, dict[str, int]] = Factory(dict)
-    #: The other witnesses whose copies have been equal to this member's since a member
+    #: The other independent replicas that have been equal to this copy since a member
     #: last began to differ. An earlier agreement says nothing about that difference.
     _agreeing: set[str] = Factory(set)
 
@@ -96,7 +97,7 @@ class Comparisons:
             elif member != self._member:
                 # A replay that went differently stays reported until the next restart.
                 self._differing.pop(member, None)
-                if _is_witness(member, report):
+                if _is_independent(member, report):
                     equal.add(member)
         self._agreeing |= equal
 
@@ -107,7 +108,7 @@ class Comparisons:
         self, loaded: Report | None, others: Collection[str], voters: Collection[str]
     ) -> bool:
         """
-        Return whether enough copies equal this member's to make it a witness.
+        Return whether enough copies equal this member's to make it independent.
 
         :param loaded: the checksums of the checkpoint that it loaded, which count until
             it takes another.
@@ -119,21 +120,23 @@ class Comparisons:
             for member, report in self._reports.items()
             if own and report.position == own.position and not differences(own, report)
         }
-        witnesses = [it for it in equal if it in voters and _is_witness(it, equal[it])]
-        return equal.keys() >= set(others) or _is_majority(len(witnesses), voters)
+        independent = [
+            it for it in equal if it in voters and _is_independent(it, equal[it])
+        ]
+        return equal.keys() >= set(others) or _is_majority(len(independent), voters)
 
     def contradiction(self, voters: Collection[str]) -> str | None:
         """
         Return an error message if this member's copy differs from the majority's.
 
-        Only the witnesses among ``voters`` count towards the majority.
+        Only the independent replicas among ``voters`` count towards the majority.
         """
         groups: defaultdict[tuple[str, int], list[str]] = defaultdict(list)
         for member, checksums in sorted(self._differing.items()):
             assert self._latest is not None
             report = self._reports[member]
             is_current = report.position == self._latest.position
-            if member in voters and is_current and _is_witness(member, report):
+            if member in voters and is_current and _is_independent(member, report):
                 for pair in checksums.items():
                     groups[pair].append(member)
         for (name, _), members in groups.items():
@@ -154,7 +157,7 @@ class Comparisons:
         if self._differing.keys().isdisjoint(others):
             return False
         sharing = {*self._agreeing}
-        if self._latest and _is_witness(self._member, self._latest):
+        if self._latest and _is_independent(self._member, self._latest):
             sharing.add(self._member)
         return not _is_majority(len(sharing.intersection(voters)), voters)
 
@@ -214,7 +217,7 @@ class Comparisons:
             for other, checksums in sorted(self._differing.items())
             if other in members
         ]
-        if found and self._latest and not _is_witness(self._member, self._latest):
+        if found and self._latest and not _is_independent(self._member, self._latest):
             found.append(
                 f"this member's copy came from {self._latest.source}, so it cannot "
                 "help to outvote a member"
