@@ -129,7 +129,10 @@ def run_diagnosis(
         return by_address[address]
 
     clock = Clock()
-    LeaderlessDiagnosis(server, clock, lambda: None).startService()
+    diagnosis = LeaderlessDiagnosis(
+        server, clock, lambda: None, None, "http", joiner=None, roster=None
+    )
+    diagnosis.startService()
     clock.advance(QUERY_SECONDS)
     with patch.object(Survey, "status_of", ask), capturedLogs() as events:
         server.listeners.pop()()

@@ -18,7 +18,7 @@ def seconds_to_stop(group, name):
     gateway = Mock(drain=lambda _: succeed(None))
     site = Mock(end_lock_waits=lambda _: succeed(None), drain=AsyncMock())
     server, began = group.servers[name], group.clock.seconds()
-    service = GracefulStop(group.clock, server, gateway, site, [], lambda: None)
+    service = GracefulStop(group.clock, server, gateway, site, [], has_disk=False)
     assert outcome(group, service.stopService()) is None
     return group.clock.seconds() - began
 
