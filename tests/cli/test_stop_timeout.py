@@ -16,7 +16,9 @@ def test_node_gives_up_on_a_stuck_shutdown_in_time_to_flush_its_log(monkeypatch)
     monkeypatch.setattr(Node, "stopService", lambda _: Deferred())
     options, reactor = Options(), MemoryReactorClock()
     options.parseOptions(["--inmem"])
-    stopped = _NodeService(options.settings, reactor, pytest.fail, None).stopService()
+    stopped = _NodeService(
+        options.settings, reactor, pytest.fail, pytest.fail, None
+    ).stopService()
     assert not stopped.called
     reactor.advance(PROMISED_SECONDS - WAIT_SECONDS)
     assert stopped.called

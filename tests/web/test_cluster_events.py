@@ -85,14 +85,14 @@ def test_leader_report_uses_a_new_connection_after_an_auth_failure() -> None:
         """Gets one response, using the credentials current when it was opened."""
 
         def __init__(self) -> None:
-            self._reply = SimpleNamespace(content=answers.pop(0))
+            self._body = answers.pop(0)
 
-        def ask(self, *_: object) -> Deferred:
-            return succeed(self._reply)
+        def get(self, *_: object) -> Deferred:
+            return succeed(self._body)
 
         def close(self) -> None: ...
 
-    report = LeaderReport(Connection)
+    report = LeaderReport(SimpleNamespace(connect=Connection))
     leader = Server("a", "a:12000", "a:11000")
     report.refresh(leader.id, leader.http)
     assert report.members == {}
