@@ -8,8 +8,10 @@ from unittest.mock import patch
 import pytest
 from twisted.internet.defer import Deferred
 
+from hraftd.common.steps import run_in_steps
 from hraftd.etcd_api.auth.changes import _QUEUE_SECONDS
 from hraftd.etcd_api.execution import EtcdRequests
+from hraftd.overload import write_queue
 from hraftd.web.root import Root
 from tests.etcd_api import kv
 from tests.etcd_api.auth import EtcdNode
@@ -107,3 +109,26 @@ def test_cached_response_needs_a_lease_even_at_level_none() -> None:
         with patch.object(node.server, "is_fresh", return_value=has_lease):
             connection.channel.dataReceived(read)
         assert bool(connection.transport.value()) == has_lease
+
+
+@pytest.mark.parametrize(("change", "code"), [("status", 200), ("tokens/revoke", 401)])
+def test_large_write_is_checked_again_after_it_has_been_parsed(change, code) -> None:
+    node = EtcdNode()
+    # The routes are built here, before the cluster has any users.
+    node.ask("PUT /key/k", "old")
+    node.enable()
+    parsed = Deferred()
+
+    async def parse_slowly(steps, call_later):
+        await parsed
+        return await run_in_steps(steps, call_later)
+
+    body = json.dumps({"k": "v" * (node.gateway.tuning.large_body_bytes + 1)})
+    with patch.object(write_queue, "run_in_steps", parse_slowly):
+        connection = node.open("POST /key", body, f"Authorization: {node.root}")
+    node.manage(change)
+    parsed.callback(None)
+    node.clock.pump([0.025] * 8)
+    [answer] = received(connection.transport.value())
+    assert answer.code == code
+    assert (node.gateway.store.get("k").value == "old") == (code == 401)
