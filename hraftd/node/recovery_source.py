@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @frozen
 class RunningMember:
-    """What another member shows of itself. Without a login, that is little."""
+    """What another member reports, which is very little without a login."""
 
     has_leader: bool
     #: Empty if the member does not show its status.
@@ -60,7 +60,7 @@ def check_no_restored_leader(
 
 
 def check_newest(node: StoppedNode, others: Mapping[str, RunningMember]) -> None:
-    """Raise :exc:`CannotRecover` if another node may have writes that this lacks."""
+    """Raise :exc:`CannotRecover` if another node may have writes that ours lacks."""
     logs = {name: it.log for name, it in others.items() if it.log is not None}
     ranking = LogRanking({**logs, node.id: node.log})
     best = ranking.best()

@@ -67,7 +67,7 @@ class ReplicaMonitor:
         self._replica_checks = server.replica_checks
         self._was_outvoted = self._was_halted = self._was_disputed = False
         self._independent_snapshot = MarkerFile(data_dir, "witness")
-        #: The snapshot that the file names, if this run has had it.
+        #: The snapshot that the marker names, if this process has had that snapshot.
         self._named = server.consensus.log.snapshot
         if self._named is not None and self._independent_snapshot.read() != _name_of(
             self._named
@@ -129,7 +129,7 @@ class ReplicaMonitor:
         snapshot = self._server.consensus.log.snapshot
         if snapshot is None or snapshot is self._named:
             return
-        # Otherwise it is the leader's, and has yet to replace the state.
+        # A later snapshot comes from the leader, and has yet to replace the state.
         if snapshot.last_index <= self._server.last_applied:
             self._named = snapshot
             with suppress(OSError):

@@ -92,7 +92,7 @@ class Survey:
         self._headers = {"Hraftd-Recovered": recovered_at} if recovered_at else {}
         self._reactor = reactor
         self._spelling = spelling
-        #: The targets that :meth:`find_running` found the last time.
+        #: The targets that the latest call of :meth:`find_running` returned.
         self._running: set[str] = set()
         self._connections = Connections(reactor, agent, MAX_ANSWER_BYTES)
 
@@ -163,7 +163,7 @@ class Survey:
         """
         Return the targets where a node may be running although :meth:`poll` failed.
 
-        They accept connections, but then hang, fail TLS or reject this node.
+        Such targets accept connections, but then hang, fail TLS or reject this node.
         """
         self._running = {
             target

@@ -34,7 +34,7 @@ _MAY_HAVE_LEADER = (
     "program, add --despite-leader, which skips this check for all members"
 )
 
-#: The most that is read of a member's status, in bytes.
+#: The maximum number of bytes to read of a member's status.
 _MAX_STATUS_BYTES = 1 << 20
 
 #: Timeout in seconds for probing a member, slightly longer than a member takes to

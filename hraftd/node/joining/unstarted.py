@@ -8,10 +8,10 @@ may take an unstarted voter's place without a leader, since an election may need
 vote.
 
 A member that has lost its data must not do so, because it could elect a leader that
-lacks committed entries. The node therefore asks all members, and gives up if any knows
-better. It can be misled only if all that respond have missed its first start, and the
-others accept no connection after a grace period. Neither it nor etcd can tell that from
-a first start.
+lacks committed entries. The node therefore asks all members, and gives up if any member
+knows that the node has run before. The node can be misled only if all members that
+respond have missed its first start, and the others accept no connection after a grace
+period. Neither hraftd nor etcd can tell that situation from a first start.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class UnstartedPlace:
         self._addresses = {founder.raft for founder in founders}
         self._survey = survey
         self._clock = clock
-        #: Since when all answers have agreed, and have come from a majority.
+        #: The time since which all responses have agreed, and come from a majority.
         self._agreed_at: float | None = None
         self._taken_at: float | None = None
 
