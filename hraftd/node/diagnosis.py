@@ -65,7 +65,7 @@ class OwnState:
     is_forming: bool = False
     #: Whether the cluster may list voters that have never run, as with etcd's flags.
     has_unstarted_voters: bool = False
-    has_client_urls: bool = False
+    has_etcd_flags: bool = False
     has_etcd_auth: bool = False
 
 
@@ -276,7 +276,7 @@ class _DataComparison:
             is_cut_off=is_cut_off,
             choices=choices,
             all_restored=everyone if is_newest_old and not has_leader else (),
-            has_client_urls=own.has_client_urls,
+            has_etcd_flags=own.has_etcd_flags,
         )
 
     def _choices(self, copies: Collection[str]) -> RecoveryChoices:

@@ -10,7 +10,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from attrs import evolve, frozen
+from attrs import evolve
+from msgspec import Struct
 from twisted.internet.defer import Deferred, succeed
 
 from hraftd.clock import steady_seconds
@@ -72,8 +73,7 @@ if TYPE_CHECKING:
     from hraftd.web.access.audit import AuditLog
 
 
-@frozen(kw_only=True)
-class NodeEvents:
+class NodeEvents(Struct, frozen=True, kw_only=True):
     """What a node's parts report to its owner."""
 
     #: Called with the reason if the node cannot continue.
@@ -82,8 +82,7 @@ class NodeEvents:
     on_removed: Callable[[], object]
 
 
-@frozen(kw_only=True, eq=False)
-class NodeParts:
+class NodeParts(Struct, frozen=True, kw_only=True):
     """What is needed of a built node to start, use and stop it."""
 
     #: The given settings, with any peer URL that was on record.

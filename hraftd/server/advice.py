@@ -450,7 +450,7 @@ def _old_directory(problem: problems.OldDirectory, spelling: Spelling) -> str:
             "hraftd.sqlite3-floors may be left over: stop all nodes, delete that "
             "file on each, and start them"
         )
-    if problem.has_client_urls:
+    if problem.has_etcd_flags:
         advice += (
             ". If you meant to go back to a snapshot, stop all members, copy their "
             "data directories, and restore it with a new --initial-cluster-token"

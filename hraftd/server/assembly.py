@@ -39,7 +39,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from attrs import frozen
+from msgspec import Struct
 
 from hraftd.raft.consensus import ConsensusModule
 from hraftd.raft.log import Log
@@ -101,8 +101,7 @@ if TYPE_CHECKING:
     from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 
 
-@frozen(kw_only=True)
-class ServerOptions:
+class ServerOptions(Struct, frozen=True, kw_only=True):
     """The keyword arguments of ``RaftServer``, with their defaults filled in."""
 
     rng: Random
@@ -116,8 +115,7 @@ class ServerOptions:
     hands_over_to_leave: bool
 
 
-@frozen(kw_only=True)
-class ServerMethods:
+class ServerMethods(Struct, frozen=True, kw_only=True):
     """The methods of ``RaftServer`` that its parts call."""
 
     advise: Advise
@@ -129,8 +127,7 @@ class ServerMethods:
     on_failure: Callable[[Failure], object]
 
 
-@frozen(kw_only=True, eq=False)
-class ServerParts:
+class ServerParts(Struct, frozen=True, kw_only=True):
     """The parts that ``RaftServer`` calls."""
 
     core: ConsensusModule

@@ -11,7 +11,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from attrs import frozen
+from msgspec import Struct
 from twisted.internet.defer import succeed
 
 from hraftd.interfaces import IFloorChecks, IFloorStorage
@@ -32,8 +32,7 @@ type SaveFloors = Callable[
 type MeasureRoom = Callable[[int], Deferred[int]]
 
 
-@frozen
-class StorageCapabilities:
+class StorageCapabilities(Struct, frozen=True):
     """A storage's optional methods; ``None`` stands for a method that it lacks."""
 
     note_committed: Callable[[int], Deferred[None]] | None
@@ -66,8 +65,7 @@ def apply_in_one_step(index: int, command: bytes) -> None:
     """Decline to apply a command in steps, so that ``apply`` is called for it."""
 
 
-@frozen
-class MachineCapabilities:
+class MachineCapabilities(Struct, frozen=True):
     """A state machine's optional methods, with a neutral default for each."""
 
     apply_in_steps: ApplyInSteps
@@ -99,8 +97,7 @@ def abandon(restoration: Restoration) -> None:
     getattr(restoration, "abandon", lambda: None)()
 
 
-@frozen
-class PeerCapabilities:
+class PeerCapabilities(Struct, frozen=True):
     """The peers' optional methods, with a neutral default for each."""
 
     honours_leases: Callable[[str], bool]

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import TYPE_CHECKING
 
-from attrs import frozen
+from msgspec import Struct
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,29 +23,25 @@ if TYPE_CHECKING:
 # Forming a cluster, and joining one.
 
 
-@frozen
-class SilentFounder:
+class SilentFounder(Struct, frozen=True):
     """The node has promised to follow a founder that does not respond."""
 
     founder: str
 
 
-@frozen
-class ExpectedByRecovery:
+class ExpectedByRecovery(Struct, frozen=True):
     """A recovered cluster is looking for the node, which was about to form another."""
 
     address: str
 
 
-@frozen
-class MissingVoters:
+class MissingVoters(Struct, frozen=True):
     """A new cluster has not had its expected voters yet."""
 
     has_leader: bool
 
 
-@frozen(kw_only=True)
-class AlreadyVoter:
+class AlreadyVoter(Struct, frozen=True, kw_only=True):
     """A node without data has asked to join a cluster in which its id has a vote."""
 
     me: str
@@ -61,8 +57,7 @@ class AlreadyVoter:
 # Leaving a cluster.
 
 
-@frozen
-class Removed:
+class Removed(Struct, frozen=True):
     """The node is not a member any more."""
 
     me: str
@@ -70,16 +65,14 @@ class Removed:
     members: tuple[Server, ...]
 
 
-@frozen
-class RemovalCommitted:
+class RemovalCommitted(Struct, frozen=True):
     """The node has just applied the entry that removes it."""
 
 
 # Reaching the other members.
 
 
-@frozen(kw_only=True)
-class Moved:
+class Moved(Struct, frozen=True, kw_only=True):
     """Nodes are not at the addresses that the cluster has on record."""
 
     me: str
@@ -91,8 +84,7 @@ class Moved:
     needs_consent: bool
 
 
-@frozen(kw_only=True)
-class CutOff:
+class CutOff(Struct, frozen=True, kw_only=True):
     """The cluster has a leader and lists the node, which does not hear from it."""
 
     me: str
@@ -102,24 +94,21 @@ class CutOff:
     moved: Moved | None
 
 
-@frozen
-class OneWayLink:
+class OneWayLink(Struct, frozen=True):
     """The node hears from the leader, but cannot connect to it."""
 
     me: str
     leader: Server
 
 
-@frozen
-class NoMajority:
+class NoMajority(Struct, frozen=True):
     """Too few voters can be reached to elect a leader."""
 
     voters: int
     unreachable: tuple[str, ...]
 
 
-@frozen
-class NoElection:
+class NoElection(Struct, frozen=True):
     """Enough voters can be reached, but they have not elected a leader."""
 
 
@@ -133,8 +122,7 @@ def without_leader(voters: int, unreachable: Sequence[str]) -> NoMajority | NoEl
 # Recoveries, and other clusters.
 
 
-@frozen
-class MissedRecovery:
+class MissedRecovery(Struct, frozen=True):
     """The cluster was recovered without one of its nodes."""
 
     left_out: str
@@ -151,8 +139,7 @@ class SourceRefusal(Enum):
     SHORTER_LOG = auto()
 
 
-@frozen
-class AwaitingSource:
+class AwaitingSource(Struct, frozen=True):
     """The node was recovered together with others, and has yet to get its data."""
 
     me: str
@@ -161,8 +148,7 @@ class AwaitingSource:
     refusal: SourceRefusal | None = None
 
 
-@frozen(kw_only=True)
-class ForeignPeer:
+class ForeignPeer(Struct, frozen=True, kw_only=True):
     """A peer from another cluster has tried to connect."""
 
     me: str
@@ -173,8 +159,7 @@ class ForeignPeer:
     left_out: str | None
 
 
-@frozen(kw_only=True)
-class ForeignTarget:
+class ForeignTarget(Struct, frozen=True, kw_only=True):
     """The node has data, and has asked to join another cluster."""
 
     me: str
@@ -185,8 +170,7 @@ class ForeignTarget:
     missed_recovery: MissedRecovery | None
 
 
-@frozen
-class KeptApart:
+class KeptApart(Struct, frozen=True):
     """There is no leader, and a voter is running with another cluster id."""
 
     member: str
@@ -197,8 +181,7 @@ class KeptApart:
     is_expected: bool
 
 
-@frozen
-class SecondCluster:
+class SecondCluster(Struct, frozen=True):
     """Another cluster responds at addresses where ``expected`` should."""
 
     cluster_id: str
@@ -206,8 +189,7 @@ class SecondCluster:
     expected: str | None
 
 
-@frozen
-class Claimed:
+class Claimed(Struct, frozen=True):
     """Another cluster counts the node as a member, although it has other data."""
 
     me: str
@@ -217,8 +199,7 @@ class Claimed:
 # Data directories that were restored from old copies.
 
 
-@frozen
-class DataSource:
+class DataSource(Struct, frozen=True):
     """A node that a recovery could continue from."""
 
     id: str
@@ -226,8 +207,7 @@ class DataSource:
     at_risk: tuple[str, ...]
 
 
-@frozen(kw_only=True)
-class RecoveryChoices:
+class RecoveryChoices(Struct, frozen=True, kw_only=True):
     """The nodes that a cluster with restored members could continue from."""
 
     newest: DataSource
@@ -237,8 +217,7 @@ class RecoveryChoices:
     silent: tuple[str, ...]
 
 
-@frozen(kw_only=True)
-class OldDirectory:
+class OldDirectory(Struct, frozen=True, kw_only=True):
     """A voter lacks entries that it has acknowledged."""
 
     member: str
@@ -250,19 +229,17 @@ class OldDirectory:
     choices: RecoveryChoices | None
     #: All members, if even the newest data is old, so that all may have been restored.
     all_restored: tuple[str, ...]
-    has_client_urls: bool
+    has_etcd_flags: bool
 
 
-@frozen
-class LoneCopy:
+class LoneCopy(Struct, frozen=True):
     """The node is a copy from when it was the only voter, and has elected itself."""
 
     me: str
     others_lead: bool = False
 
 
-@frozen(kw_only=True)
-class Forked:
+class Forked(Struct, frozen=True, kw_only=True):
     """Some nodes lack entries that the node with the newest data has committed."""
 
     me: str
@@ -276,8 +253,7 @@ class Forked:
     is_listed: bool
 
 
-@frozen(kw_only=True)
-class Superseded:
+class Superseded(Struct, frozen=True, kw_only=True):
     """The node has another history than the newest data, which has a leader."""
 
     me: str
@@ -286,8 +262,7 @@ class Superseded:
     is_listed: bool
 
 
-@frozen
-class ConflictingLeader:
+class ConflictingLeader(Struct, frozen=True):
     """A leader's log lacks an entry that the node knows to be committed."""
 
     #: The algorithm's description of the conflict.
@@ -297,8 +272,7 @@ class ConflictingLeader:
 # Replicas that differ; see hraftd.server.monitoring.replica_checks.
 
 
-@frozen
-class Outvoted:
+class Outvoted(Struct, frozen=True):
     """The node's data differs from the majority's."""
 
     me: str
@@ -306,23 +280,19 @@ class Outvoted:
     data_dir: Path | None
 
 
-@frozen
-class Disputed:
+class Disputed(Struct, frozen=True):
     """The replicas differ, and no majority agrees so far."""
 
 
-@frozen
-class Halted:
+class Halted(Struct, frozen=True):
     """The replicas differ, no majority agrees, and the node refuses requests."""
 
 
-@frozen
-class Uncounted:
+class Uncounted(Struct, frozen=True):
     """The node is not an independent replica, and a comparison needs it to be one."""
 
 
-@frozen
-class Withholding:
+class Withholding(Struct, frozen=True):
     """The node leads although it is outvoted, and keeps its snapshot to itself."""
 
     followers: tuple[str, ...]

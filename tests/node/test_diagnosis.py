@@ -98,7 +98,7 @@ def server_with(problems: set[str]) -> SimpleNamespace:
         configuration=Configuration(tuple(map(member, VOTERS))),
         log=replace(LATEST, is_old="old" in problems),
         leader_id=None,
-        has_client_urls=False,
+        has_unstarted_voters=False,
         advise=partial(advise, spelling=NATIVE),
         is_member=True,
         is_withdrawn=False,

@@ -71,7 +71,7 @@ def test_unstarted_voter_counts_for_commands_once_it_has_an_address() -> None:
 @pytest.mark.parametrize("displace", [False, True])
 def test_members_share_a_client_url_but_no_raft_address(displace: bool) -> None:
     leader, shared = leading(), member("a").http
-    leader.has_client_urls = True
+    leader.may_share_http = leader.has_unstarted_voters = True
     with pytest.raises(MembershipConflict):
         leader.add_server(evolve(member("b"), raft=member("a").raft))
     leader.add_server(evolve(member("b"), http=shared), displace)

@@ -10,7 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 
 from hraftd.kv.store import KeyValueStore
-from hraftd.server.monitoring.slowness import Problem, SlowPart
+from hraftd.server.monitoring.slowness import SlowPart, Symptom
 from hraftd.web.access.audit import AuditLog
 from tests.tools.sites import FakePeerStats, build_gateway, build_site
 from tests.web import ME, Browser, OneNode, ScriptedServer
@@ -51,7 +51,7 @@ def families() -> dict[str, Any]:
     """Return, by name, the metrics of a three-node leader and of a secure node."""
     clock = Clock()
     server = ScriptedServer(leader=ME, role="leader")
-    server.slow = (SlowPart(Problem.SLOW_LINK, "node1", 7.0, "it is slow"),)
+    server.slow = (SlowPart(Symptom.SLOW_LINK, "node1", 7.0, "it is slow"),)
     gateway = build_gateway(server, KeyValueStore(), clock)
     waiting = {"node1": 1024, "node2": 0}
     site = build_site(gateway, server, clock, peers=FakePeerStats(unanswered=waiting))

@@ -95,7 +95,7 @@ class FloorRaiser:
             voter.id: self._matched(voter.id)
             for voter in core.configuration.voters
             # An empty node may still take the place of a voter that has not started.
-            if voter.http or not core.has_client_urls
+            if voter.http or not core.has_unstarted_voters
         }
 
     def _append_target(self, name: str) -> None:

@@ -132,7 +132,7 @@ class MembershipChanges:
         if applicant is not None and known is not None:
             server = evolve(server, suffrage=known.suffrage)
         after = before.vacated_for(claim).with_server(
-            server, may_share_http=core.has_client_urls
+            server, may_share_http=core.may_share_http
         )
         if after is not before:
             leader.check_change()

@@ -27,6 +27,10 @@ A false alarm is worse than a missed one, so:
   every member has it, so that nobody is left to outvote. Only an agreed digest ends a
   halt.
 
+A replicated class has a similar check
+(:mod:`hraftd.replicated.checkpoints.checksum_reports`), in which only voters count.
+Here, a nonvoter can second a sole voter.
+
 This is not in the paper.
 """
 

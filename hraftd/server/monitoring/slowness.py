@@ -55,7 +55,7 @@ _ROUND_TRIP_SHARE = 0.25
 RECOVERED_SECONDS = 10.0
 
 
-class Problem(Enum):
+class Symptom(Enum):
     """What is wrong with a disk or a link."""
 
     SLOW_DISK = "slow_disk"
@@ -79,7 +79,7 @@ class Problem(Enum):
 class SlowPart:
     """A disk or a link that is slow or does not work."""
 
-    problem: Problem
+    problem: Symptom
     #: The owner of the disk, or the server at the other end of the link.
     server_id: str
     #: The duration of a sync or a round trip, the lag, or how long this has lasted.
@@ -124,7 +124,7 @@ class SlowParts:
     _unlinked_since: int | None = field(default=None, init=False)
     #: By part and server id: the problems that were logged, and the tick at which any
     #: of them was last seen.
-    _logged: dict[tuple[str, str], tuple[set[Problem], int]] = field(
+    _logged: dict[tuple[str, str], tuple[set[Symptom], int]] = field(
         factory=dict, init=False
     )
 
@@ -193,14 +193,14 @@ class SlowParts:
 
     def _slow_disk(self, server_id: str, seconds: float) -> SlowPart:
         message = f"disk syncs on {server_id} are taking {seconds:.2f} s or more"
-        return SlowPart(Problem.SLOW_DISK, server_id, seconds, message + self._effect())
+        return SlowPart(Symptom.SLOW_DISK, server_id, seconds, message + self._effect())
 
     def _hung_disk(self, server_id: str, seconds: float) -> SlowPart:
         message = (
             f"a disk sync on {server_id} has been stalled for {seconds:.0f} s, so "
             f"{server_id} counts as failed until the sync finishes"
         )
-        return SlowPart(Problem.HUNG_DISK, server_id, seconds, message + self._effect())
+        return SlowPart(Symptom.HUNG_DISK, server_id, seconds, message + self._effect())
 
     def _effect(self) -> str:
         """
@@ -244,7 +244,7 @@ class SlowParts:
                     f"{server_id} has no room for the leader's {what}, and cannot "
                     f"catch up; enlarge its disk{other}"
                 )
-                yield SlowPart(Problem.HUNG_DISK, server_id, seconds, message)
+                yield SlowPart(Symptom.HUNG_DISK, server_id, seconds, message)
             else:
                 yield self._hung_disk(server_id, seconds)
             return
@@ -275,7 +275,7 @@ class SlowParts:
         has_advanced = received > 0 or progress.match_index > backlog.match_index
         if progress.is_stuck or not has_advanced:
             return SlowPart(
-                Problem.BLOCKED_LINK,
+                Symptom.BLOCKED_LINK,
                 server_id,
                 lag,
                 f"{server_id} responds to heartbeats from {me} but is {lag:.0f} s "
@@ -284,7 +284,7 @@ class SlowParts:
             )
         rate = f" at {received / elapsed / 1000:,.0f} kB/s" if received else ""
         return SlowPart(
-            Problem.SLOW_LINK,
+            Symptom.SLOW_LINK,
             server_id,
             lag,
             f"{server_id} is {lag:.0f} s behind {me}, and is catching up{rate}",
@@ -296,7 +296,7 @@ class SlowParts:
         timeout = core.timing.election_timeout * TICK
         if seconds is not None and seconds > _ROUND_TRIP_SHARE * timeout:
             yield SlowPart(
-                Problem.LONG_LINK,
+                Symptom.LONG_LINK,
                 server_id,
                 seconds,
                 f"a round trip between {core.server_id} and {server_id} takes "
@@ -323,7 +323,7 @@ class SlowParts:
         seconds = self._since(self._unlinked_since)
         if seconds >= LINK_SECONDS:
             yield SlowPart(
-                Problem.ONE_WAY_LINK,
+                Symptom.ONE_WAY_LINK,
                 leader.id,
                 seconds,
                 self._advise(OneWayLink(core.server_id, leader)),
@@ -360,7 +360,7 @@ class SlowParts:
                 index=index,
             )
 
-    def _can_see(self, server_id: str, problems: set[Problem]) -> bool:
+    def _can_see(self, server_id: str, problems: set[Symptom]) -> bool:
         """Whether this server would notice if ``server_id`` still had the problems."""
         core = self._core
         if server_id == core.server_id:
@@ -368,4 +368,4 @@ class SlowParts:
         silence = core.ticks_since_contact(server_id)
         if silence is not None:
             return silence < core.timing.election_timeout
-        return problems == {Problem.ONE_WAY_LINK} and server_id == core.leader_id
+        return problems == {Symptom.ONE_WAY_LINK} and server_id == core.leader_id

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import socket
-from functools import partial
 from itertools import pairwise
 from random import Random
 from typing import TYPE_CHECKING
@@ -36,7 +35,6 @@ from hraftd.raft.configuration import (
     Suffrage,
 )
 from hraftd.raft.errors import ChangeInProgress, NotLeader, TransferInProgress
-from hraftd.server.advice import advise
 from hraftd.server.identity.bootstrap import GRACE_SECONDS, LISTEN_SECONDS, node_of
 from hraftd.web.site import HttpSite
 from tests.node.joining.strangers import Fixed, SilentAgent
@@ -98,7 +96,6 @@ class Joining(SynchronousTestCase):
         self.newcomer = ScriptedServer(
             server_id=NEWCOMER.id, cluster_id=None, configuration=Configuration()
         )
-        self.newcomer.advise = partial(advise, spelling=self.newcomer.spelling)
         self.events: list[dict[str, object]] = []
         globalLogPublisher.addObserver(self.events.append)
         self.addCleanup(globalLogPublisher.removeObserver, self.events.append)
